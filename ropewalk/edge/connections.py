@@ -18,13 +18,14 @@ Checked by: tests/edge/test_connections.py
 
 import asyncio
 import heapq
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from http import HTTPStatus
+from types import MethodType
 from typing import Any, Final, cast
 
 import httptools
 import msgspec
-from starlette.types import Scope
+from starlette.types import ASGIApp, Receive, Scope, Send
 from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.httptools_impl import (
     HEADER_VALUE_RE,
@@ -187,6 +188,8 @@ class Connection(HttpToolsProtocol):
     def __init__(self, owner: Connections, **given: Any) -> None:
         super().__init__(**given)
         self._owner = owner
+        self._application: ASGIApp = self.app
+        self.app = self._answer
         self._caller = Caller()
         self._rest = b""
         self._refusal = b""
@@ -312,9 +315,6 @@ class Connection(HttpToolsProtocol):
         super().on_headers_complete()
         # Fields behind the body are no headers (RFC 9110, 6.5.1), and the scope has the list of these.
         self.headers = []
-        self._files.offer(self.cycle)
-        if self.scope["method"] != "GET":
-            WholeBody(self.cycle)
         self._has_cycle = True
         if not self.pipeline:
             self._running = self.cycle
@@ -385,6 +385,16 @@ class Connection(HttpToolsProtocol):
                 self.transport.write(held)
 
     # What uvicorn tells.
+
+    def _answer(self, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
+        """Have the application answer a request, with whole bodies and with files.
+
+        Nothing is put on the request's own object. It would refer to itself, and stay until garbage is collected.
+        """
+        cycle = cast(RequestResponseCycle, cast(MethodType, send).__self__)
+        if scope["method"] != "GET":
+            receive = WholeBody(cycle).receive
+        return self._application(scope, receive, self._files.offer(cycle))
 
     def on_response_complete(self) -> None:
         """Go on with the next request in line."""

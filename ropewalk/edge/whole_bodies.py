@@ -6,7 +6,6 @@ application has not read yet.
 Checked by: tests/edge/test_whole_bodies.py
 """
 
-from collections.abc import Awaitable, Callable
 from typing import Any
 
 from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
@@ -17,14 +16,12 @@ class WholeBody:
 
     def __init__(self, cycle: RequestResponseCycle) -> None:
         self._cycle = cycle
-        self._receive: Callable[[], Awaitable[Any]] = cycle.receive
         self._has_ended = False
-        cycle.receive = self._next  # type: ignore[method-assign]
 
-    async def _next(self) -> Any:
+    async def receive(self) -> Any:
         """Return the next message for the application."""
         cycle = self._cycle
-        message = await self._receive()
+        message: Any = await cycle.receive()
         is_unread = not (self._has_ended or cycle.more_body or cycle.response_complete)
         if message["type"] == "http.disconnect" and is_unread:
             message = {"type": "http.request", "body": bytes(cycle.body), "more_body": False}

@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
 
+from starlette.types import Send
 from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
@@ -112,10 +113,10 @@ class FileSending:
         self._check: Callable[[], None] = _nothing
         self._ended: Callable[[Exception | None], None] | None = None
 
-    def offer(self, cycle: RequestResponseCycle) -> None:
-        """Let the application answer a request with parts of files."""
+    def offer(self, cycle: RequestResponseCycle) -> Send:
+        """Return a `send` with which the application may answer a request with parts of files."""
         cycle.scope["extensions"] = _EXTENSIONS  # type: ignore[typeddict-item]
-        cycle.send = partial(self._send, cycle, cycle.send)  # type: ignore[method-assign]
+        return partial(self._send, cycle, cycle.send)
 
     def stop(self) -> None:
         """Send nothing more: the connection is lost."""

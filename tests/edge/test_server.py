@@ -1,11 +1,13 @@
 """The port that a node listens on: taken, given back, and never left with an unanswered request."""
 
 import asyncio
+import gc
 import socket
 
 import httpx
 import pytest
 from starlette.types import Message
+from uvicorn.protocols.http.httptools_impl import RequestResponseCycle
 
 from ropewalk import open_engine, open_node
 from ropewalk.edge.application import Edge
@@ -44,6 +46,26 @@ def test_a_stop_answers_what_was_accepted() -> None:
     answers = asyncio.run(main())
     assert answers
     assert {each.status_code for each in answers} == {200}
+
+
+def test_a_request_is_freed_without_a_collection_of_garbage() -> None:
+    def requests() -> int:
+        return sum(type(each) is RequestResponseCycle for each in gc.get_objects())
+
+    async def main() -> int:
+        async with open_node(counters(), open_engine("memory:")) as node, serving(node, port=0) as url:
+            async with httpx.AsyncClient(base_url=url) as client:
+                before = requests()
+                for _ in range(10):
+                    (await client.post("/commands/Add", json={"counter": "a", "amount": 1})).raise_for_status()
+                    (await client.get("/state/a")).raise_for_status()
+            return requests() - before
+
+    gc.disable()
+    try:
+        assert asyncio.run(main()) <= 1, "its connection keeps the last one"
+    finally:
+        gc.enable()
 
 
 def test_an_error_of_the_block_is_raised_as_itself() -> None:
