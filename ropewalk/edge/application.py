@@ -15,6 +15,7 @@ Checked by: tests/edge/test_edge.py, tests/runtime/test_traces.py
 import logging
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
 from http import HTTPStatus
 from importlib.metadata import version
 from time import time_ns
@@ -198,7 +199,7 @@ class Edge(Application):
 
     def __init__(self, node: Node, *, below: str = "", more: Sequence[Operation] = ()) -> None:
         service = node.service
-        pages = documentation(service.name, document_of(service, below=below))
+        pages = documentation(service.name, partial(document_of, service, below=below))
         own = all_operations_of(service)
         # The service's own come last: one may take the place of a page.
         super().__init__(node, [*_without(more, map(_first_part, own)), *pages, *own], below=below)

@@ -4,7 +4,8 @@ Checked by: tests/edge/test_edge.py
 """
 
 import html
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import cache
 from typing import Final
 
 import msgspec
@@ -77,12 +78,20 @@ def folder(name: str) -> Operation:
     return Operation(method="GET", path=f"/{name}", summary="", handler=handle)
 
 
-def documentation(name: str, document: Document) -> Iterator[Operation]:
-    """The operations that show what a service answers. They are not in the document themselves."""
+def documentation(name: str, document: Callable[[], Document]) -> Iterator[Operation]:
+    """The operations that show what a service answers. They are not in the document themselves.
+
+    The document is made when it is first asked for, so that a node starts sooner.
+    """
     escaped = html.escape(name)
     yield _page("/", _INDEX.format(name=escaped).encode(), media=_HTML)
     yield _page("/docs", _DOCS.format(name=escaped).encode(), media=_HTML)
-    yield _page("/openapi.json", msgspec.json.encode(document), media=JSON)
+    encoded = cache(lambda: msgspec.json.encode(document()))
+
+    async def handle(_: ServiceHandle, __: Request) -> Response:
+        return Response(encoded(), media_type=JSON)
+
+    yield Operation(method="GET", path="/openapi.json", summary="", handler=handle)
     for file in _FILES:
         yield _file(file)
 

@@ -14,7 +14,7 @@ import asyncio
 import errno
 import socket
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import Final, Protocol, cast
 
 import uvicorn
@@ -32,6 +32,7 @@ HOST: Final = "127.0.0.1"
 PORT: Final = 8080
 
 _BACKLOG: Final = 2_048
+_DATE_S: Final = 1.0
 
 
 @asynccontextmanager
@@ -104,7 +105,7 @@ async def serving_application(
             yield _url(listener)
         finally:
             application.close()
-            server.should_exit = True
+            server.ends.set()
             # Else an error of the block would cut off those who wait for an answer.
             await served
             sweeping.cancel()
@@ -116,10 +117,19 @@ class _Server(uvicorn.Server):
     def __init__(self, config: uvicorn.Config) -> None:
         super().__init__(config)
         self.accepts = asyncio.Event()
+        self.ends = asyncio.Event()
 
     async def startup(self, sockets: list[socket.socket] | None = None) -> None:
         await super().startup(sockets)
         self.accepts.set()
+
+    async def main_loop(self) -> None:
+        """Renew the date of answers each second. Uvicorn's own loop wakes ten times as often, to look for its end."""
+        while not self.ends.is_set():
+            await self.on_tick(0)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_DATE_S):
+                    await self.ends.wait()
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:
