@@ -20,6 +20,7 @@ from ropewalk.cli.apart import run_folder
 from ropewalk.cli.supervising import last_words
 from ropewalk.engines.system import end_with_parent
 from ropewalk.errors import NotAccepted
+from ropewalk.runtime.signals import cancelled_by, unhandled
 from ropewalk.runtime.tasks import beside
 
 _AS_HERE: Final[Mapping[str, str]] = {}
@@ -54,34 +55,9 @@ async def demo_folder() -> AsyncIterator[Path]:
     SIGTERM and a closed terminal end the block too. After `kill -9`, a later demonstration deletes the folder.
     Raises NotAccepted if its disk gets full: services would wait for room, and their callers with them.
     """
-    with _broken_off_by_signals(), run_folder("ropewalk-demo-") as folder:
+    with cancelled_by(unhandled(), once=True), run_folder("ropewalk-demo-") as folder:
         async with beside(_watch_room(folder)):
             yield folder
-
-
-@contextmanager
-def _broken_off_by_signals() -> Iterator[None]:
-    """Cancel the block on SIGTERM or SIGHUP, and then exit as shells expect. An ignored signal stays ignored."""
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
-    heeded = [each for each in (signal.SIGTERM, signal.SIGHUP) if signal.getsignal(each) is signal.SIG_DFL]
-    received: list[int] = []
-
-    def break_off(number: int) -> None:
-        if task is not None and not received:
-            received.append(number)
-            task.cancel()
-
-    for number in heeded:
-        loop.add_signal_handler(number, break_off, number)
-    try:
-        yield
-    except asyncio.CancelledError:
-        if received:
-            raise SystemExit(128 + received[0]) from None
-        raise
-    finally:
-        for number in heeded:
-            loop.remove_signal_handler(number)
 
 
 async def _watch_room(folder: Path) -> None:

@@ -30,15 +30,18 @@ def unhandled() -> list[signal.Signals]:
 
 
 @contextmanager
-def cancelled_by(numbers: Sequence[signal.Signals]) -> Iterator[None]:
-    """Let these signals cancel this task until the block ends; then exit as a signal would have done it."""
+def cancelled_by(numbers: Sequence[signal.Signals], *, once: bool = False) -> Iterator[None]:
+    """Let these signals cancel this task until the block ends; then exit as a signal would have done it.
+
+    With `once`, further signals don't interrupt the task while it cleans up.
+    """
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     told: list[int] = []
 
     def end(number: int) -> None:
-        told.append(number)
-        if task is not None:
+        if task is not None and not (once and told):
             task.cancel()
+        told.append(number)
 
     for number in numbers:
         loop.add_signal_handler(number, end, number)
