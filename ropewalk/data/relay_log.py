@@ -55,6 +55,7 @@ class RelayLog:
         suspect_s: float = SUSPECT_S,
     ) -> None:
         self._logs = logs
+        self._copied = [log if isinstance(log, CopiedLog) else None for log in logs]
         self._release = release
         self._suspect_s = suspect_s
         self._claim = Claim()
@@ -242,8 +243,8 @@ class RelayLog:
     def _note(self, course: Course, side: int) -> None:
         """Remember a course now and then, and which records one copy lacked."""
         self._courses.note(course)
-        log = self._logs[side]
-        if isinstance(log, CopiedLog) and log.lacking and course.places[side] in log.lacking:
+        log = self._copied[side]
+        if log is not None and course.places[side] in log.lacking:
             self.lacking.add(Position(course.position))
 
     async def _begin(self, *, instead_of: Course | None = None) -> Course:
