@@ -1,6 +1,7 @@
 """Patient records in FHIR over HTTP, each change on the disk and each request in the audit trail before its answer.
 
-Observations have seven elements, and are valid. A search among many is for the newest ones of a patient with a code.
+Observations have seven elements, and are valid. A search among many is for the newest ones of a patient with a code:
+ten of the 62 or 63 that match, among the patient's 500.
 """
 
 import asyncio
@@ -93,9 +94,10 @@ def run_searched(setting: Setting) -> Result:
         asyncio.run(_load(url, range(many)))
         # The index is up to date with the first answer.
         httpx.get(f"{url}/fhir/Observation?_count=1", timeout=_WAIT_S).raise_for_status()
-        took = asyncio.run(_asked(url, search, seconds=setting.scale.seconds, connections=1))
+        seconds = setting.scale.seconds
+        rounds = [asyncio.run(_asked(url, search, seconds=seconds, connections=1)) for _ in range(setting.scale.rounds)]
     name = f"the newest observations of a patient among {many:,}, p99"
-    p99_ms, p50_ms = (float(np.percentile(took, percent)) * 1e3 for percent in (99, 50))
+    p99_ms, p50_ms = (_percentile_ms(rounds, percent) for percent in (99, 50))
     return Result([Measure(name, "ms", p99_ms, more_is_better=False, must=20, aim=5, details={"p50_ms": p50_ms})])
 
 
@@ -122,7 +124,7 @@ def _observation(number: int) -> dict[str, object]:
         "resourceType": "Observation",
         "status": "final",
         "category": [{"coding": [{"system": "http://hl7.org/fhir/observation-category", "code": "vital-signs"}]}],
-        "code": {"coding": [{"system": "http://loinc.org", "code": _CODES[number % len(_CODES)]}]},
+        "code": {"coding": [{"system": "http://loinc.org", "code": _CODES[(number + day) % len(_CODES)]}]},
         "subject": {"reference": f"Patient/{number % _PATIENTS}"},
         "effectiveDateTime": f"{2000 + day // 336 % 26}-{day // 28 % 12 + 1:02}-{day % 28 + 1:02}T09:30:00Z",
         "valueQuantity": {"value": 60 + number % 40, "unit": "1", "system": "http://unitsofmeasure.org", "code": "1"},
@@ -158,9 +160,14 @@ def _rate(
         setting.tell(f"{len(rounds[-1]) / seconds:,.0f}/s")
     details = {
         "requests a second of processor time": median(per_processor_s),
-        **{f"p{each}_ms": median(float(np.percentile(took, each)) * 1e3 for took in rounds) for each in (50, 99)},
+        **{f"p{each}_ms": _percentile_ms(rounds, each) for each in (50, 99)},
     }
     return Measure(name, "records/s", median(map(len, rounds)) / seconds, must=must, aim=aim, details=details)
+
+
+def _percentile_ms(rounds: Sequence[Sequence[float]], percent: int) -> float:
+    """Return the median of the rounds' percentiles."""
+    return median(float(np.percentile(took, percent)) * 1e3 for took in rounds)
 
 
 async def _asked(url: str, call: Call, *, seconds: float, connections: int) -> list[float]:

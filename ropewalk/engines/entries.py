@@ -26,10 +26,8 @@ from ropewalk.errors import NotAccepted, Rejected, reason_of
 
 LOG = logging.getLogger("ropewalk")
 
+# The file is not mapped into memory. After each write SQLite would map it anew, which takes longer than a search.
 _CACHE: Final = "PRAGMA cache_size = -32768"
-
-# A search reads hundreds of pages here and there. With a system call for each it takes twice the processor time.
-_MAPPED: Final = "PRAGMA mmap_size = 2147418112"
 
 # A checkpoint each 64 MB: most pages have changed several times by then, and are moved once. With one each 4 MB, the
 # default, an index of many documents is written at half the speed.
@@ -148,7 +146,6 @@ class EntryStore:
         if self._path is not None:
             self._reading = self._connected()
             self._reading.execute(_CACHE)
-            self._reading.execute(_MAPPED)
         self._names = {text: name for name, text in self._database.execute("SELECT name, text FROM names")}
         sql = "SELECT after, beside, base FROM progress WHERE form = ?"
         row = self._database.execute(sql, (self._form,)).fetchone()

@@ -43,6 +43,12 @@ _FORM: Final = "1"
 _TOGETHER: Final = 1_024
 """Resources that are written to the index at once, if there are as many: they share pages of the file."""
 
+_TRAIL_TOGETHER: Final = 256
+"""The same for events of the trail, which come with every read. Requests wait while the thread prepares a write."""
+
+_TRAIL_BEHIND_MAX: Final = 16_384
+"""Events that the index of the trail may lack before it counts as behind. A search adds so many in a second or two."""
+
 _AT_ONCE: Final = 32
 _AT_ONCE_BEHIND: Final = 256
 """Resources that are read at once, so that nobody waits for more than a millisecond or two. An index that is behind
@@ -97,7 +103,7 @@ class Finder:
                 try:
                     store = await self._opened()
                     if taken := await self._take(node, store):
-                        await asyncio.sleep(_GATHER_S if taken < _TOGETHER else 0.0)
+                        await asyncio.sleep(_GATHER_S if taken < _TRAIL_TOGETHER else 0.0)
                     else:
                         await node.partitions[0].read_events(store.progress.after, limit=1, wait_s=_WAIT_S)
                     failure = ""
@@ -204,8 +210,8 @@ class Finder:
                 after = each.number
                 if len(keys) >= _TOGETHER:
                     break
-            trail = await lines_of(node, progress.beside, _TOGETHER)
-            is_behind = after < kept.last or progress.beside + len(trail.lines) < trail.count
+            trail = await lines_of(node, progress.beside, _TRAIL_TOGETHER)
+            is_behind = after < kept.last or trail.count - progress.beside > _TRAIL_BEHIND_MAX
             at_once = _AT_ONCE_BEHIND if is_behind else _AT_ONCE
             documents = await _documents(node, [*keys], at_once=at_once)
             for start in range(0, len(trail.lines), at_once):
