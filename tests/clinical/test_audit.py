@@ -100,6 +100,8 @@ def test_each_access_and_each_refusal_is_one_event_about_its_patient() -> None:
         ("GET", "/audit/refusals", "0"),
         ("GET", "/audit/emergencies", "0"),
         ("POST", "/fhir/Patient/1", "4"),
+        ("GET", "/fhir/Patient/", "0"),
+        ("GET", "/fhir/Patient/?_id=1", "0"),
         ("GET", "/fhir", "4"),
         ("GET", "/fhir/Foo/1", "4"),
         ("GET", "/fhir/Patient/1/_history?_cuont=1", "4"),
@@ -127,6 +129,17 @@ def test_a_request_of_a_batch_that_can_not_be_asked_leaves_an_event() -> None:
             bundle["entry"] = [{"request": {"method": "HEAD", "url": "Patient/1"}}]
             answer = (await site.ask("POST", "/fhir", bundle)).json()
             assert answer["entry"][0]["response"]["status"] == "405 Method Not Allowed"
+            assert (await site.ask("GET", "/audit/seal")).json()["entries"] == before + 1
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("type_", ["batch", "transaction"])
+def test_an_empty_bundle_leaves_an_event(type_: str) -> None:
+    async def main() -> None:
+        async with open_site() as site:
+            before = (await site.ask("GET", "/audit/seal")).json()["entries"]
+            await site.ask("POST", "/fhir", {"resourceType": "Bundle", "type": type_})
             assert (await site.ask("GET", "/audit/seal")).json()["entries"] == before + 1
 
     asyncio.run(main())

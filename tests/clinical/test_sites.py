@@ -30,6 +30,8 @@ def test_concurrent_versions_are_a_conflict_until_somebody_decides() -> None:
                 HTTPStatus.SERVICE_UNAVAILABLE, "GET", "Patient/1", Ropewalk_Token=one, Ropewalk_Deadline="0.2"
             )
             assert "north" in missing
+            [noted] = (await south.get("AuditEvent?patient=Patient/1&_sort=-date&_count=1"))["entry"]
+            assert noted["resource"]["outcomeDesc"] == "HTTP 503"
             await switched(south, "north", is_open=True)
 
             shown = [

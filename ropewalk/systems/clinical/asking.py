@@ -6,6 +6,7 @@
 Checked by: tests/clinical/test_rest.py
 """
 
+import asyncio
 import re
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -68,6 +69,9 @@ _NO_NAME: Final = ("$", "_")
 
 _MS: Final = 1_000_000
 
+_NOTED_S: Final = 1.0
+"""How long an answer with status 503 waits for its event in the trail."""
+
 TERMS: Final = (
     Parameter(WHO, "Who asks, as a reference: Practitioner/17.", place="header"),
     Parameter(WHY, "Why: a code of HL7's purposes of use. TREAT if absent.", place="header"),
@@ -116,6 +120,7 @@ class Caller:
         self.http = http
         self.request_id = NO_ID
         self._has_reached = False
+        self._was_shed = False
         self.asked = Asked("", "", does, since_ms=now_ns() // _MS)
         self.key = "/".join(http.path_params.get(name, "") for name in ("type", "id")).strip("/")
 
@@ -188,7 +193,11 @@ class Caller:
 
     async def _submit(self, command: Command, request_id: bytes) -> tuple[Answer, VectorClock]:
         requests = [Request(request_id, encode_message(command))]
-        reply, token = await submitted(self.service, 0, requests, deadline_s=deadline_s_of(self.http))
+        try:
+            reply, token = await submitted(self.service, 0, requests, deadline_s=deadline_s_of(self.http))
+        except NotAccepted:
+            self._was_shed = True
+            raise
         return cast(Answer, decode_value(reply, Answer)), token
 
     async def token(self) -> VectorClock:
@@ -228,6 +237,13 @@ class Caller:
             status, _ = issues_of(error)
             await note(self.service, self.asked, [self.key] if "/" in self.key else (), status=status)
 
+    async def note_not_accepted(self, error: NotAccepted) -> None:
+        """Add the request to the trail, unless the site can't write now: then the event would add to its load."""
+        if not self._was_shed:
+            with suppress(NotAccepted, OutcomeUnknown, TimeoutError):
+                async with asyncio.timeout(_NOTED_S):
+                    await self.note_refused(error)
+
 
 def _is_consent(change: Change) -> bool:
     return change.key.startswith("Consent/")
@@ -256,7 +272,11 @@ def operation(
                 # An error may tell something of the record, and names no patient by itself.
                 await caller.check_consents([caller.key])
             return await give(caller)
-        except (NotAccepted, OutcomeUnknown):
+        except OutcomeUnknown:
+            # If it took effect, it is in the trail.
+            raise
+        except NotAccepted as error:
+            await caller.note_not_accepted(error)
             raise
         except RopewalkError as error:
             await caller.note_refused(error)

@@ -57,10 +57,11 @@ def fhir_operations(finder: Finder) -> Sequence[Operation]:
     """Return what a site is asked in FHIR."""
     operations = [METADATA, *search_operations(finder), *conditional_operations(finder), *RESOURCE_OPERATIONS]
     transaction = transaction_operation(finder, operations)
-    # Some clients end the base URL with a slash.
-    again = msgspec.structs.replace(transaction, path="/fhir/")
+    # Some clients end the base URL or that of a type with a slash.
+    ending = [transaction, *(each for each in operations if each.path == "/fhir/{type}")]
+    again = [msgspec.structs.replace(each, path=f"{each.path}/") for each in ending]
     others = operation("GET", "/fhir/{path:path}", "Refuse any other path", "read", refuse)
-    return [*operations, transaction, again, others]
+    return [*operations, transaction, *again, others]
 
 
 def _at_site(service: Service, site: str, *, index: Path | None = None, **others: Any) -> Service:

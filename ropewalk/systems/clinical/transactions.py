@@ -29,7 +29,7 @@ from ropewalk.edge.requests import deadline_s_of, with_body
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.operations import Operation
-from ropewalk.systems.clinical.asking import Caller, operation
+from ropewalk.systems.clinical.asking import Caller, note, operation
 from ropewalk.systems.clinical.binaries import BINARY
 from ropewalk.systems.clinical.bodies import body_in, check_whole, parsed, raise_if_wrong, value_in
 from ropewalk.systems.clinical.conditional import only_match
@@ -110,6 +110,9 @@ def transaction_operation(finder: Finder, operations: Sequence[Operation]) -> Op
             case other:
                 told = f"A {other} can't be applied. Send a transaction or a batch, or store it at /fhir/Bundle."
                 raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, told, expression="Bundle.type")
+        if not entries:
+            # Otherwise each entry has left an event.
+            await note(caller.service, caller.asked)
         # FHIR has no empty arrays.
         answer = {"resourceType": "Bundle", "type": f"{bundle['type']}-response"}
         return fhir_response({**answer, "entry": answers} if answers else answer, token=await caller.token())
