@@ -15,17 +15,20 @@ from ropewalk.errors import Rejected
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.restore import settled
 from ropewalk.runtime.service import Service
+from ropewalk.runtime.splitting import companion_to_divide
 
+_COMMERCE: Final = "commerce"
 _COORDINATION: Final = "coordination"
 _LOGISTICS: Final = "logistics"
 _PAYMENTS: Final = "payments"
+_STOCK: Final = "stock"
 _TRACKS: Final = "tracks"
 
-_SYSTEMS: Final = frozenset({_COORDINATION, _TRACKS, _PAYMENTS})
+_SYSTEMS: Final = frozenset({_COORDINATION, _STOCK, _TRACKS, _PAYMENTS})
 """Systems that come with Ropewalk, and are told how many partitions they have."""
 
-_FIXED: Final = frozenset({"clinical", "commerce", "media"})
-"""Systems that can't be divided: their partitions know how many there are, or they have only one."""
+_FIXED: Final = frozenset({"clinical", "media"})
+"""Systems that can't be divided: they have one partition, and grow by sites or by edge nodes."""
 
 _STAYS: Final = {_PAYMENTS: " Banks stay in the shards where they are."}
 """For each system, a sentence about the data that stays in the old partitions."""
@@ -47,9 +50,12 @@ def to_divide(name: str, *, held: Mapping[str, int], partitions: int) -> Program
     match name:
         case _ if name in _FIXED:
             raise click.UsageError(
-                f"{name} keeps the number of partitions of its first start. To restore it, leave out the name and "
-                "--partitions."
+                f"{name} always has one partition. To restore it, leave out the name and --partitions."
             )
+        case _ if name == _COMMERCE:
+            from ropewalk.systems.commerce.service import commerce_with
+
+            return Program(companion_to_divide(commerce_with(partitions=held.get(_STOCK, 1)), _STOCK))
         case _ if name == _COORDINATION:
             from ropewalk.services.coordination.service import coordination_of
 

@@ -73,8 +73,8 @@ def restore(
 
     The service can then start there. FILE is checked completely first, so a damaged one changes nothing.
 
-    With --partitions the service gets more partitions. That needs its program: MODULE:SERVICE, `coordination`,
-    `logistics` or `payments`.
+    With --partitions the service gets more partitions. That needs its program: MODULE:SERVICE, `commerce`,
+    `coordination`, `logistics` or `payments`.
     """
     if (service is None) != (partitions is None):
         raise click.UsageError("Use MODULE:SERVICE and --partitions together.")

@@ -62,7 +62,7 @@ class Split(msgspec.Struct, frozen=True):
 def split(*, service: str, folder: Path, partitions: int, as_json: bool) -> None:
     """Divide a stopped service into more partitions.
 
-    Besides MODULE:SERVICE, the names `coordination`, `logistics` and `payments` are possible.
+    Besides MODULE:SERVICE, the names `commerce`, `coordination`, `logistics` and `payments` are possible.
 
     The divided data is written to a new folder and compared with the old, and then takes its place. The old data is
     kept in FOLDER.before-split.

@@ -103,7 +103,7 @@ def coordination(*, partitions: int, place: Place, as_json: bool) -> None:
 
 
 @up.command()
-@_spread("Number of partitions to spread the stock over. It can't change after the first start.")
+@_spread("Number of partitions to spread the stock over. To change it later, restore a backup.")
 @click.option(
     "--catalogue",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),

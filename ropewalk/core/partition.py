@@ -255,17 +255,18 @@ class Partition:
         The divided ones begin to number their messages anew, so none may be on its way. One of them keeps the events.
         """
         invariant(isinstance(self.machine, Divisible), "the machine can be divided", machine=self.machine.name)
-        self._begin_anew(partitions=partitions, keeps_events=keeps_events)
+        self.begin_anew(partitions=partitions, keeps_events=keeps_events)
         return cast(Divisible, self.machine).keep(belongs)
 
     def take_share(self, whole: "Partition", *, partitions: int, keeps_events: bool) -> int:
         """Become one of the `partitions` that another one is divided among by its machine, as `divide` does."""
         parts = whole.save().parts
         self._load_own(parts, msgspec.msgpack.decode(parts["partition"], type=_Saved))
-        self._begin_anew(partitions=partitions, keeps_events=keeps_events)
+        self.begin_anew(partitions=partitions, keeps_events=keeps_events)
         return cast(Growing, self.machine).take_share(cast(Growing, whole.machine))
 
-    def _begin_anew(self, *, partitions: int, keeps_events: bool) -> None:
+    def begin_anew(self, *, partitions: int, keeps_events: bool) -> None:
+        """Number messages anew, as one of so many partitions. No message may be on its way."""
         self.mailbox.begin_anew()
         self.traces.load(None)
         self.partitions = partitions

@@ -33,7 +33,7 @@ from ropewalk.data.snapshots import write_snapshot
 from ropewalk.engines.memory import MemoryShelf
 from ropewalk.errors import Damaged, Rejected, invariant
 from ropewalk.runtime.partition.recovery import kept_partitions, load_snapshot, recover
-from ropewalk.runtime.service import Service
+from ropewalk.runtime.service import Companion, Service
 
 _FIRST: Final = Position(1)
 
@@ -55,17 +55,18 @@ async def count_partitions(service: Service, engine: Engine) -> int:
     return await kept_partitions(partition, storage.log)
 
 
+def companion_to_divide(service: Service, name: str) -> Service:
+    """Return one companion of a service, with all the others and the service itself as companions that do nothing."""
+    alone = {each.name: msgspec.structs.replace(each, followers=(), operations=()) for each in service.together()}
+    divided = alone.pop(name)
+    return msgspec.structs.replace(divided, followers=[Companion(each) for each in alone.values()])
+
+
 def check_divides(services: Sequence[Service], *, partitions: int) -> None:
-    """Raise Rejected if the first of these can't be divided so, or one of the others can't be copied beside it."""
-    _check_numbers(services[0], partitions)
-    for service in services:
-        machine = service.machine(MemoryShelf(), service.places[0])
-        _check_divisible(machine, service.name)
-        if service is not services[0] and not isinstance(machine, Divisible):
-            raise Rejected(
-                f"{services[0].name} can't be divided, because {service.name} runs on the same node and can't be "
-                "copied without being divided. Restore the backup without more partitions."
-            )
+    """Raise Rejected if the first of these can't be divided so. The others are only copied."""
+    divided = services[0]
+    _check_numbers(divided, partitions)
+    _check_divisible(divided.machine(MemoryShelf(), divided.places[0]), divided.name)
 
 
 async def split_together(
@@ -115,6 +116,7 @@ async def split(
     parts: list[Part] = []
     for number, place in enumerate(service.places):
         parent = await _recovered(service, await source.open(service.name, number), place)
+        _check_divisible(parent.machine, place.log_name)
         _check_parent(service, parent, number)
         if len(parent.aside):
             raise Rejected(
@@ -146,9 +148,15 @@ async def split(
 async def renumber(service: Service, source: Engine, target: Engine) -> None:
     """Copy a service that exchanges messages with one that is divided: as it is, but its mail begins anew too."""
     for number, place in enumerate(service.places):
-        parent = await _recovered(service, await source.open(service.name, number), place)
+        kept, storage = await source.open(service.name, number), await target.open(service.name, number)
+        parent = await _recovered(service, kept, place)
         _check_parent(service, parent, number)
-        await _divide(service, parent, await target.open(service.name, number), place=place)
+        saved, copy = parent.save(), _new_partition(service, storage, place)
+        for blob in saved.blobs:
+            storage.shelf.put(blob, kept.shelf.get(blob))
+        copy.load(saved.parts)
+        copy.begin_anew(partitions=place.partitions, keeps_events=True)
+        await _write_checked(service, copy, storage, place)
 
 
 async def _recovered(service: Service, storage: Storage, place: Place) -> Partition:
@@ -168,7 +176,7 @@ async def _divide(service: Service, parent: Partition, storage: Storage, *, plac
     child = _new_partition(service, storage, place)
     divided_from = place.partition % service.partitions
     keeps_events = place.partition == divided_from
-    if isinstance(parent.machine, Growing) and place.partitions > service.partitions:
+    if isinstance(parent.machine, Growing):
         things = child.take_share(parent, partitions=place.partitions, keeps_events=keeps_events)
     else:
         child.load(parent.save().parts)
@@ -179,12 +187,16 @@ async def _divide(service: Service, parent: Partition, storage: Storage, *, plac
         )
     if keeps_events:
         copy_history(parent.feed, child.feed)
-    child.machine.check()
-    position = child.applied.position
-    await _write(child, storage)
+    await _write_checked(service, child, storage, place)
+    return Part(place.partition, divided_from, child.applied.position, things)
+
+
+async def _write_checked(service: Service, partition: Partition, storage: Storage, place: Place) -> None:
+    """Check a partition, write it, and read it back."""
+    partition.machine.check()
+    await _write(partition, storage)
     again = await _recovered(service, storage, place)
-    invariant(again.digest() == child.digest(), "what was written is read back", partition=place.log_name)
-    return Part(place.partition, divided_from, position, things)
+    invariant(again.digest() == partition.digest(), "what was written is read back", partition=place.log_name)
 
 
 async def _write(partition: Partition, storage: Storage) -> None:
@@ -211,7 +223,6 @@ def _check_divisible(machine: Machine, name: str) -> None:
 
 def _check_parent(service: Service, parent: Partition, number: int) -> None:
     name = Place(service.name, number).log_name
-    _check_divisible(parent.machine, name)
     if parent.partitions != service.partitions:
         raise Rejected(f"{name} has {parent.partitions} partitions, not {service.partitions}.")
     if parent.mailbox.waiting:

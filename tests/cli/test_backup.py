@@ -130,9 +130,9 @@ def test_what_does_not_fit_together_is_a_usage_error(taken: Path) -> None:
 @pytest.mark.parametrize(
     ("system", "reason"),
     [
-        ("commerce", "commerce keeps the number of partitions of its first start"),
-        ("clinical", "clinical keeps the number of partitions of its first start"),
-        ("media", "media keeps the number of partitions of its first start"),
+        ("commerce", "The backup has town, but the program has catalogue, commerce"),
+        ("clinical", "clinical always has one partition"),
+        ("media", "media always has one partition"),
         ("logistics", "tracks and places can only be divided together, but the data has town"),
     ],
 )

@@ -10,14 +10,13 @@ import asyncio
 from collections.abc import Collection, Mapping
 from typing import Final
 
-import msgspec
-
 from ropewalk.core.place import log_name
 from ropewalk.edge.clients import connect
 from ropewalk.edge.events import FEEDS, GetFeeds
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.service import Service
+from ropewalk.runtime.splitting import companion_to_divide
 from ropewalk.services.subscribers import following
 from ropewalk.systems.logistics.places.service import NAME as PLACES
 from ropewalk.systems.logistics.service import STAGES, logistics_with
@@ -41,11 +40,7 @@ def logistics_to_divide(held: Collection[str], *, partitions: int) -> Service:
         )
     here = [name for name in STAGES if name in held]
     elsewhere = {name: "http://localhost" for name in STAGES if name not in held}
-    root = logistics_with(partitions=partitions, stages=here, elsewhere=elsewhere)
-    services = {each.service.name: each.service for each in root.followers}
-    tracks = services.pop(TRACKS)
-    together = [msgspec.structs.replace(root, followers=(), operations=()), *services.values()]
-    return msgspec.structs.replace(tracks, followers=[Companion(each) for each in together])
+    return companion_to_divide(logistics_with(partitions=partitions, stages=here, elsewhere=elsewhere), TRACKS)
 
 
 async def hear_all_tracks(services: Mapping[str, ServiceHandle]) -> None:
