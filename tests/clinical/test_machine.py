@@ -19,6 +19,7 @@ from ropewalk.systems.clinical.service import clinical
 from ropewalk.systems.clinical.trail import Audited, Trail, asking_trail, line_of
 from ropewalk.systems.clinical.versions import Versions
 from tests.clinical.sites import consent, observation, patient
+from tests.stored import replay
 
 WHO = Asked("Practitioner/17", "TREAT", "update", "", 1_700_000_000_000)
 COMMANDS: list[Command] = [
@@ -96,3 +97,11 @@ def test_a_version_that_went_ahead_into_the_history_is_listed_once() -> None:
     requests = [Request(NO_ID, encode_message(command)) for command in commands]
     found = decode_value(site.apply(Batch(Position(1), 10**9, requests)).replies[-1], Found)
     assert ([version.number for [version] in found.found], found.next) == ([2, 1], "")
+
+
+def test_a_stored_log_with_a_version_that_went_ahead_is_read() -> None:
+    site = machine(MemoryShelf())
+    replay(Path(__file__).parent / "stored" / "preserved.txt", site)
+    asked = Request(NO_ID, encode_message(LookBack(WHO, "Patient/1", 9)))
+    found = decode_value(site.apply(Batch(Position(9), 2**62, [asked])).replies[0], Found)
+    assert [version.number for [version] in found.found] == [2, 1]

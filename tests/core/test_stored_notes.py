@@ -7,8 +7,7 @@ aside, and one of them is tried again in vain.
 from collections import deque
 from pathlib import Path
 
-from ropewalk.core.chain import Position
-from ropewalk.core.codec import decode_record, encode_value
+from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Machine
 from ropewalk.core.mailbox import Opening, Result, Retry
 from ropewalk.core.partition import Partition
@@ -16,12 +15,10 @@ from ropewalk.core.place import Place
 from ropewalk.core.results import NOTED_WITHIN
 from ropewalk.engines.memory import MemoryShelf
 from tests.services.rooms import rooms
+from tests.stored import records_in
 
 STORED = Path(__file__).parent / "stored" / "notes.txt"
-RECORDS = [
-    decode_record(Position(number), bytes.fromhex("".join(text.split())), machine_version_max=1)
-    for number, text in enumerate(STORED.read_text().split("\n\n"), start=1)
-]
+RECORDS = records_in(STORED, machine_version_max=1)
 
 
 def machine(*, is_mended: bool) -> Machine:

@@ -1,6 +1,7 @@
 """The rules of titles: what their lists say when encoders go on, start again, repeat themselves or end."""
 
 from collections.abc import Sequence
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -8,10 +9,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ropewalk.core.chain import Position
+from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.effects import At
 from ropewalk.core.keyed import Applied, Entry
 from ropewalk.core.refusals import Refused
 from ropewalk.data.blobs import BlobRef, Hashing
+from ropewalk.engines.memory import MemoryShelf
 from ropewalk.systems.media.limits import UNNAMED_S
 from ropewalk.systems.media.machine import RULES, answer, apply, version_of
 from ropewalk.systems.media.messages import (
@@ -35,6 +38,8 @@ from ropewalk.systems.media.messages import (
     Value,
     Variants,
 )
+from ropewalk.systems.media.service import titles_with
+from tests.stored import replay
 
 SECOND_NS = 1_000_000_000
 
@@ -236,6 +241,15 @@ def test_records_of_an_earlier_release_are_applied_by_its_rules() -> None:
     node.encode("a", 0, 0, target_s=3)
     node.encode("a", 0, 1, target_s=6)
     assert node.match.target_s == 6
+
+
+def test_a_stored_log_of_version_2_is_applied_by_its_rules() -> None:
+    """Its encoder has raised the target duration from 3 to 6 without need."""
+    service = titles_with()
+    machine = service.machine(MemoryShelf(), service.places[0])
+    replay(Path(__file__).parent / "stored" / "live.txt", machine)
+    found = decode_value(machine.read(encode_value("match/index.m3u8")), Value)
+    assert (found.target_s, [each.file.path for each in found.segments]) == (3, ["0.ts", "1.ts"])
 
 
 def test_a_date_range_stays_for_as_long_as_its_segments(node: Node) -> None:
