@@ -45,9 +45,9 @@ SNAPSHOT_LOG_BYTES: Final = 64 * 1_048_576
 """A partition writes a snapshot after so many bytes of records, or as many as its last snapshot has if that is more.
 This bounds how much a start has to replay."""
 
-SNAPSHOT_LOG_RECORDS: Final = 20_000
+SNAPSHOT_LOG_RECORDS: Final = 5_000
 """A partition also writes a snapshot after so many records, because small ones take long to replay: a node reads some
-6,000 a second from NATS."""
+6,000 a second from NATS, and applies 1,000 of the slowest kind, while the log goes on growing."""
 
 SNAPSHOT_BYTES_A_RECORD: Final = 200
 """A large state waits for more records than that, one for each 200 bytes of its last snapshot. So snapshots take only
