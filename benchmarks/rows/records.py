@@ -95,7 +95,9 @@ def run_searched(setting: Setting) -> Result:
         # The index is up to date with the first answer.
         httpx.get(f"{url}/fhir/Observation?_count=1", timeout=_WAIT_S).raise_for_status()
         seconds = setting.scale.seconds
-        rounds = [asyncio.run(_asked(url, search, seconds=seconds, connections=1)) for _ in range(setting.scale.rounds)]
+        rounds = [
+            asyncio.run(_asked(url, search, seconds=seconds, connections=1)) for _ in range(setting.scale.rounds)
+        ]
     name = f"the newest observations of a patient among {many:,}, p99"
     p99_ms, p50_ms = (_percentile_ms(rounds, percent) for percent in (99, 50))
     return Result([Measure(name, "ms", p99_ms, more_is_better=False, must=20, aim=5, details={"p50_ms": p50_ms})])

@@ -35,7 +35,9 @@ def openapi(title: str, version: str, operations: Sequence[Operation]) -> Docume
         raise Rejected(f"Can't describe {title}: {error}") from error
     schemas = {_key(each): schema for each, schema in zip(types, described, strict=True)}
     paths: dict[str, dict[str, object]] = {}
-    for operation in operations:
+    with_slash = {(each.method, f"{each.path}/", each.handler) for each in operations}
+    # An operation that is also answered with a slash at the end is listed once.
+    for operation in (each for each in operations if (each.method, each.path, each.handler) not in with_slash):
         path = _PATH_PARAMETER.sub(r"{\1}", operation.path)
         paths.setdefault(path, {})[operation.method.lower()] = _operation(operation, schemas)
     document = {

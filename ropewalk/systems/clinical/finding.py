@@ -47,7 +47,7 @@ _TRAIL_TOGETHER: Final = 256
 """The same for events of the trail, which come with every read. Requests wait while the thread prepares a write."""
 
 _TRAIL_BEHIND_MAX: Final = 16_384
-"""Events that the index of the trail may lack before it counts as behind. A search adds so many in a second or two."""
+"""Events that the index of the trail may lack before it counts as behind. A search adds these in a second or two."""
 
 _AT_ONCE: Final = 32
 _AT_ONCE_BEHIND: Final = 256
