@@ -24,11 +24,14 @@ _PAYMENTS: Final = "payments"
 _STOCK: Final = "stock"
 _TRACKS: Final = "tracks"
 
-_SYSTEMS: Final = frozenset({_COORDINATION, _STOCK, _TRACKS, _PAYMENTS})
+_SYSTEMS: Final = frozenset({_COMMERCE, _COORDINATION, _LOGISTICS, _PAYMENTS})
 """Systems that come with Ropewalk, and are told how many partitions they have."""
 
 _FIXED: Final = frozenset({"clinical", "media"})
 """Systems that can't be divided: they have one partition, and grow by sites or by edge nodes."""
+
+_SAGAS_KEPT_S: Final = 86_400
+"""How long a checkout is remembered that ends while its shop is divided: the most that `--keep-minutes` allows."""
 
 _STAYS: Final = {_PAYMENTS: " Banks stay in the shards where they are."}
 """For each system, a sentence about the data that stays in the old partitions."""
@@ -55,7 +58,8 @@ def to_divide(name: str, *, held: Mapping[str, int], partitions: int) -> Program
         case _ if name == _COMMERCE:
             from ropewalk.systems.commerce.service import commerce_with
 
-            return Program(companion_to_divide(commerce_with(partitions=held.get(_STOCK, 1)), _STOCK))
+            shop = commerce_with(partitions=held.get(_STOCK, 1), kept_s=_SAGAS_KEPT_S)
+            return Program(companion_to_divide(shop, _STOCK))
         case _ if name == _COORDINATION:
             from ropewalk.services.coordination.service import coordination_of
 
@@ -80,8 +84,8 @@ def to_divide(name: str, *, held: Mapping[str, int], partitions: int) -> Program
     return Program(found)
 
 
-def next_step(service: str, partitions: int) -> str:
-    """Return how a service starts with more partitions."""
-    if service in _SYSTEMS:
-        return f"Next: start it with --partitions {partitions}.{_STAYS.get(service, '')}"
+def next_step(name: str, service: str, partitions: int) -> str:
+    """Return how a service starts with more partitions. `name` is that of its program, as for `to_divide`."""
+    if name in _SYSTEMS:
+        return f"Next: start it with --partitions {partitions}.{_STAYS.get(name, '')}"
     return f"Next: set partitions={partitions} in the code of {service}, and start it."

@@ -103,7 +103,7 @@ def restore(
     if as_json:
         say(msgspec.json.encode(restored))
     else:
-        _show(restored, None if found is None else found.service, nodes=nodes)
+        _show(restored, None if found is None else found.service, name=service or "", nodes=nodes)
 
 
 async def _restore(
@@ -158,10 +158,10 @@ def _take_back(folder: Path, had: set[Path] | None) -> None:
         folder.rmdir()
 
 
-def _show(restored: Restored, service: Service | None, *, nodes: int | None) -> None:
+def _show(restored: Restored, service: Service | None, *, name: str, nodes: int | None) -> None:
     say(f"{restored.engine} has {told(restored.services)} as of {moment(restored.time_ns)}.")
     if service is not None:
-        say(next_step(service.name, restored.services[service.name]))
+        say(next_step(name, service.name, restored.services[service.name]))
     if nodes is not None:
         say(f"Start it with --nodes {nodes} --folder {restored.engine}.")
     elif not restored.engine.startswith(_SQLITE):

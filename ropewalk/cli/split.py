@@ -78,7 +78,7 @@ def split(*, service: str, folder: Path, partitions: int, as_json: bool) -> None
     if as_json:
         say(msgspec.json.encode(done))
     else:
-        _show(done)
+        _show(done, name=service)
 
 
 async def _split(name: str, folder: Path, partitions: int, *, on_part: Callable[[Part], None]) -> Split:
@@ -153,11 +153,11 @@ def _copy_others(folder: Path, copy: Path) -> None:
             shutil.copy2(path, copy / path.name)
 
 
-def _show(done: Split) -> None:
+def _show(done: Split, *, name: str) -> None:
     table = Table("partition", "divided from", "values and timers", title=f"{done.service}", title_justify="left")
     for part in done.parts:
         table.add_row(str(part.partition), str(part.divided_from), f"{part.things:,}")
     console = open_console()
     console.print(table)
     console.print(f"{done.folder} now has {done.partitions} partitions. The old data is in {done.kept}.")
-    console.print(next_step(done.service, done.partitions))
+    console.print(next_step(name, done.service, done.partitions))
