@@ -126,6 +126,11 @@ def _apart_ms(text: str) -> Sequence[float]:
     help=f"With --nodes 3: the faults to cause, of {','.join(KINDS)}.",
 )
 @click.option(
+    "--rate",
+    type=click.IntRange(10),
+    help="With --nodes 3: about how many writes clients send a second at most. [default: as many as are answered]",
+)
+@click.option(
     "--streams",
     type=click.Choice(["1", "2"]),
     default="2",
@@ -149,7 +154,8 @@ def _apart_ms(text: str) -> Sequence[float]:
 @click.pass_context
 def prove(
     context: click.Context, service: str, *, commands: str | None, seeds: int | None, first: int, seed: int | None,
-    nodes: str, seconds: float, faults: str, streams: str, regions: str, html: Path | None, as_json: bool,
+    nodes: str, seconds: float, faults: str, rate: int | None, streams: str, regions: str, html: Path | None,
+    as_json: bool,
 ) -> None:  # fmt: skip
     """Test a service in simulated worlds full of faults.
 
@@ -184,6 +190,7 @@ def prove(
             apart_ms=_apart_ms(regions),
             seed=seed,
             seconds=seconds,
+            rate=rate,
             html=html,
             as_json=as_json,
         )
@@ -210,11 +217,11 @@ def prove(
 
 def _check_options(context: click.Context, service: str, nodes: str) -> None:
     """Raise UsageError if an option was given that has no meaning for this service with so many nodes."""
-    others, needs = ["seconds", "faults", "streams", "regions", "html"], "needs --nodes 3"
+    others, needs = ["seconds", "faults", "rate", "streams", "regions", "html"], "needs --nodes 3"
     if nodes != "1":
         others, needs = ["seeds"], "needs --nodes 1"
         if service in PROVED:
-            others = ["seeds", "faults", "streams", "regions", "html"]
+            others = ["seeds", "faults", "rate", "streams", "regions", "html"]
             needs = f"can't be used with {service} --nodes {nodes}"
         elif nodes == "5":
             raise click.UsageError(f"--nodes 5 is for {' and '.join(PROVED)}. Use --nodes 3.")
@@ -261,6 +268,7 @@ def _prove_nodes(
     apart_ms: Sequence[float],
     seed: int,
     seconds: float,
+    rate: int | None,
     html: Path | None,
     as_json: bool,
 ) -> NoReturn:
@@ -282,6 +290,7 @@ def _prove_nodes(
             words=words_of(context, but=())(0),
             seed=seed,
             seconds=seconds,
+            rate=rate,
             is_shown=sys.stderr.isatty() and not as_json,
         )
     except RopewalkError as error:

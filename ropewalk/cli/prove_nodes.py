@@ -51,6 +51,7 @@ def prove_on_nodes(
     words: Sequence[str],
     seed: int,
     seconds: float,
+    rate: int | None = None,
     is_shown: bool,
 ) -> Proof:
     """Run a service on three nodes of this machine for so long, and judge what clients were told.
@@ -85,6 +86,7 @@ def prove_on_nodes(
                 regions=_REGIONS if apart_ms else (),
                 seed=seed,
                 seconds=seconds,
+                rate=rate,
                 is_shown=is_shown,
             )
         )
@@ -111,6 +113,7 @@ async def _run(
     regions: Sequence[str],
     seed: int,
     seconds: float,
+    rate: int | None,
     is_shown: bool,
 ) -> tuple[Ran, bool]:
     columns = (
@@ -148,6 +151,7 @@ async def _run(
                     stopped=stopped,
                     on_progress=show,
                     callers=hosts.callers,
+                    rate=rate,
                 )
             finally:
                 await engine.close()

@@ -221,14 +221,16 @@ async def run_on_nodes(
     on_progress: Callable[[Progress], None],
     is_simulated: bool = False,
     callers: Sequence[Callers] = (),
+    rate: int | None = None,
 ) -> Ran:
     """Ask for so long, or until `stopped`, while the nodes are harmed; then judge.
 
     All clients ask over the switchboard of the engine, unless there are `callers`, for example in several regions.
-    Simulated nodes live in virtual time, which knows no threads.
+    Together they write about `rate` times a second at most. Simulated nodes live in virtual time, which knows no
+    threads.
     """
     asking = callers or [Callers(engine.switchboard, nodes.urls)]
-    run = _Run(service, workload, engine, nodes, Random(seed), asking, is_simulated=is_simulated)
+    run = _Run(service, workload, engine, nodes, Random(seed), asking, is_simulated=is_simulated, rate=rate)
     broken: Promise | None = None
     verdict: Holds | Breach
     try:
@@ -291,6 +293,7 @@ class _Run:
         callers: Sequence[Callers],
         *,
         is_simulated: bool,
+        rate: int | None,
     ) -> None:
         self._callers = callers
         self._services = services_of(service)
@@ -299,7 +302,9 @@ class _Run:
         self._nodes = nodes
         self._random = random
         self._aside: Callable[..., Coroutine[Any, Any, Any]] = _here if is_simulated else asyncio.to_thread
-        self._pace = _SIMULATED if is_simulated else _REAL
+        # On average a client waits for half of `client_s`.
+        real = _REAL if rate is None else _REAL._replace(client_s=2 * CLIENTS / rate)
+        self._pace = _SIMULATED if is_simulated else real
         self._newest: Asked | None = None
         self._places: Mapping[str, tuple[Service, Place]] = {
             place.log_name: (each, place) for each in self._services for place in each.places

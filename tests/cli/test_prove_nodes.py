@@ -31,10 +31,12 @@ def prove(service: str, *options: str) -> "subprocess.CompletedProcess[str]":
 
 def test_what_clients_were_told_follows_from_the_logs_whatever_happens_to_nodes(tmp_path: Path) -> None:
     page, faults = tmp_path / "page.html", "kill,stop,cut,clock,disk"
-    ran = prove("tests.canaries.mistaken:sound", "--for", "60", "--faults", faults, "--html", str(page))
+    ran = prove(
+        "tests.canaries.mistaken:sound", "--for", "60", "--rate", "100", "--faults", faults, "--html", str(page)
+    )
     assert ran.returncode == 0, ran.stdout + ran.stderr
     proved = json.loads(ran.stdout)
-    assert proved["acknowledged"] > 0
+    assert 0 < proved["acknowledged"] < 2 * 60 * 100
     assert proved["reads"] > 0
     assert proved["breaches"] == []
     assert {*proved["promises"].values()} == {"held"}
