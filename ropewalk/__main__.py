@@ -3,14 +3,23 @@
 Checked by: tests/cli/test_main.py
 """
 
+import atexit
+import gc
 import sys
 from types import ModuleType
+
+_NEW_OBJECTS = 10_000
+"""After how many new objects Python collects garbage. Imports and requests make many objects and hardly a cycle, so
+with Python's own 700 that takes a tenth of the time."""
 
 
 def main() -> None:
     """Run the command line."""
     # httpx imports a command line of its own, if it can, with a highlighter for 500 languages. Here it can't.
     sys.modules.setdefault("httpx._main", ModuleType("httpx._main"))
+    gc.set_threshold(_NEW_OBJECTS)
+    # Otherwise Python looks through all objects several times before it exits.
+    atexit.register(gc.freeze)
     try:
         # Imported here: that takes long enough to be broken off.
         from ropewalk.cli.main import main as run

@@ -47,9 +47,6 @@ CONSOLE: Final = "ROPEWALK_CONSOLE"
 
 PAGES: Final = ("docs", "health", "metrics")
 
-_NEW_OBJECTS: Final = 10_000
-"""How many new objects Python collects garbage after: its own number is 700."""
-
 _SWITCH_S: Final = 0.001
 """How long a thread keeps the interpreter while another one waits for it: Python's own figure is 5 ms."""
 
@@ -162,8 +159,6 @@ async def _serve(
         # What was imported and loaded stays: to look through it at each full collection stops all for 20 ms.
         gc.collect()
         gc.freeze()
-        # A request makes hundreds of objects and hardly a cycle: to look for some so often takes a tenth of the time.
-        gc.set_threshold(_NEW_OBJECTS, *gc.get_threshold()[1:])
         # The log's thread needs the interpreter several times for each write, and all callers wait for it.
         sys.setswitchinterval(_SWITCH_S)
         urls = {name: f"{url}/{name}" if len(nodes) > 1 else url for name in nodes}
