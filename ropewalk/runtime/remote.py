@@ -142,7 +142,7 @@ class _Raised(msgspec.Struct, frozen=True):
     retry_after_s: float = 0.0
 
 
-_QUESTIONS: Final = (
+_QUESTIONS: Final = msgspec.msgpack.Decoder(
     _Submit | _Read | _Keys | _Deliver | _LastAccepted | _RetryAside | _ReadEvents | _Look | _Where | _Ping
 )
 
@@ -186,7 +186,7 @@ class Answering:
     async def answer(self, question: bytes) -> bytes:
         """Return the encoded answer to an encoded question."""
         try:
-            asked = msgspec.msgpack.decode(question, type=_QUESTIONS)
+            asked = _QUESTIONS.decode(question)
         except msgspec.DecodeError as error:
             return self._raised(
                 Rejected(
