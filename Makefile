@@ -11,9 +11,16 @@ SHOWN := story payments clinical cluster commerce logistics media
 demo: .venv/ready  ## an order from the click to the doorstep; DEMO="--port 8081" elsewhere, DEMO=payments for a system
 	@$(BIN)/python -m ropewalk demo $(if $(filter $(SHOWN),$(DEMO)),,story) $(DEMO) || { [ $$? -eq 1 ] && echo 'with options: make demo DEMO="$(or $(filter $(SHOWN),$(DEMO)),story) --port 8081"'; exit 1; }
 
-test: .venv/ready  ## every test
-	@$(BIN)/python -c 'from ropewalk.systems.payments.warming import warm_up_payments; warm_up_payments()'
+COMPILE_LEDGER := $(BIN)/python -c 'from ropewalk.systems.payments.warming import warm_up_payments; warm_up_payments()'
+
+test: .venv/collected  ## every test
+	@$(COMPILE_LEDGER)
 	$(BIN)/python -m pytest -q -n 4 --dist worksteal $(TEST)
+
+# Each worker of pytest would compile the ledger and the tests itself. Errors are shown when the tests run.
+.venv/collected: .venv/ready
+	@$(COMPILE_LEDGER) & $(BIN)/python -m pytest -q --collect-only > /dev/null; wait
+	@touch $@
 
 lint: .venv/ready  ## format, lint, types, layers
 	$(BIN)/ruff format --check .

@@ -80,16 +80,20 @@ class Burst:
     async def run(self, goes_on: Callable[[], bool]) -> None:
         """Send batch after batch for as long as it goes on."""
         while goes_on():
-            rows = self._next_batch()
-            statuses = np.frombuffer(await self._ask("/ledger/transfers", rows), RESULT)["status"]
-            is_done = np.isin(statuses, (TransferStatus.CREATED, TransferStatus.EXISTS))
-            invariant(bool(is_done.all()), "every transfer is made")
-            now_s = perf_counter()
-            self.pause_s, self._last_s = max(self.pause_s, now_s - self._last_s), now_s
-            np.add.at(self.debits, (rows["debit_account_id_low"] - 1).astype("i8"), rows["amount_low"])
-            np.add.at(self.credits, (rows["credit_account_id_low"] - 1).astype("i8"), rows["amount_low"])
-            self.transfers += rows.size
-            self._advanced.set()
+            await self.send_batch()
+
+    async def send_batch(self) -> None:
+        """Send the next batch until a node has answered it."""
+        rows = self._next_batch()
+        statuses = np.frombuffer(await self._ask("/ledger/transfers", rows), RESULT)["status"]
+        is_done = np.isin(statuses, (TransferStatus.CREATED, TransferStatus.EXISTS))
+        invariant(bool(is_done.all()), "every transfer is made")
+        now_s = perf_counter()
+        self.pause_s, self._last_s = max(self.pause_s, now_s - self._last_s), now_s
+        np.add.at(self.debits, (rows["debit_account_id_low"] - 1).astype("i8"), rows["amount_low"])
+        np.add.at(self.credits, (rows["credit_account_id_low"] - 1).astype("i8"), rows["amount_low"])
+        self.transfers += rows.size
+        self._advanced.set()
 
     async def wait_for(self, transfers: int) -> None:
         """Return when so many more transfers are acknowledged."""

@@ -1,5 +1,7 @@
 """Simulated towns: a bounded number of seeds here, thousands in `make prove`."""
 
+from functools import cache
+
 import pytest
 
 from ropewalk.proving.town import run_town
@@ -14,6 +16,7 @@ FAULTS = [
 ]  # fmt: skip
 
 
+@cache
 def town(seed: int, name: str = "town") -> Holds:
     verdict = run_town(TOWNS[name](seed), seed)
     if isinstance(verdict, Breach):
@@ -32,12 +35,12 @@ def test_every_promise_holds_over_all_partitions(name: str, first: int) -> None:
 
 @pytest.mark.parametrize("name", SEEDS)
 def test_a_seed_gives_the_same_town_every_time(name: str) -> None:
-    assert town(7, name) == town(7, name)
+    assert town(7, name) == run_town(TOWNS[name](7), 7)
 
 
 def test_a_name_that_has_both_is_proved_in_worlds_and_in_towns() -> None:
     assert run_seed("coordination", 4) == run_world(WORKLOADS["coordination"](4), 4)
-    assert run_seed("coordination", 5) == run_town(TOWNS["coordination"](5), 5)
+    assert run_seed("coordination", 5) == town(5, "coordination")
     assert run_seed("town", 4) == town(4)
 
 

@@ -1,4 +1,7 @@
-"""Real NATS servers: one, and a cluster of three, each started once for the tests of a process."""
+"""Real NATS servers: one, and a cluster of three, each started once for the tests of a file.
+
+They don't run for longer: servers spend processor time on every stream that they have, used or not.
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -21,11 +24,11 @@ def running(factory: pytest.TempPathFactory, count: int) -> Iterator[LocalServer
         servers.stop_all()
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def one_server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServers]:
     yield from running(tmp_path_factory, 1)
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="module")
 def three_servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServers]:
     yield from running(tmp_path_factory, 3)

@@ -18,6 +18,7 @@ from ropewalk.engines.nats.servers import LocalServers
 from ropewalk.errors import Damaged
 from ropewalk.proving.conformance import payloads
 from tests.runtime.served import Add, counters
+from tests.waiting import pause
 
 WRONG = 5
 NUMBERS = count()
@@ -62,7 +63,7 @@ def test_a_damaged_copy_on_one_server_is_found_while_the_service_runs(
             async with asyncio.timeout(90):
                 # As long as another copy has answered each time.
                 while not (verified := (await node.cluster.verify())[0]).damaged:
-                    pass
+                    await pause()
             assert f"the record at position {WRONG} is missing" in verified.damaged[node.cluster.name]
 
     asyncio.run(main())
@@ -89,6 +90,7 @@ def test_a_follower_reads_from_another_copy_what_its_own_server_lacks(
         async with asyncio.timeout(90):
             while not following.lacking:
                 assert await payloads(following) == records
+                await pause()
         assert following.lacking == {WRONG}
         await writing.append(b"next")
         assert await payloads(following) == [*records, b"next"]

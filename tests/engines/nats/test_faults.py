@@ -20,6 +20,7 @@ from ropewalk.proving.conformance import ENGINE_CHECKS, SHARED_CHECKS, EngineChe
 from tests.engines.nats.cut import cuttable
 from tests.engines.nats.test_engine import NUMBERS, Renamed
 from tests.engines.nats.test_relay import Insisting
+from tests.waiting import pause
 
 TRIES = 20
 """How often a check may be told that a server is away. It then begins again with a new log."""
@@ -28,7 +29,7 @@ Fault = tuple[Callable[[], None], Callable[[], None]]
 """How it begins, and how it ends."""
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def faults(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[LocalServers, dict[str, Fault]]]:
     with cuttable(tmp_path_factory.mktemp("faults")) as (servers, relays):
 
@@ -190,7 +191,7 @@ async def nothing_acknowledged_moves_or_is_lost(open_engine: Callable[[], Rename
                     told[await log.append(payload)] = payload
                     break
                 except (NotAccepted, OutcomeUnknown):
-                    await asyncio.sleep(0)
+                    await pause()
 
     await asyncio.gather(*(write(log, name) for name, log in enumerate(logs)))
     for log in logs:
@@ -207,6 +208,7 @@ async def through(log: Log, last: Position) -> list[bytes]:
         try:
             found = await payloads(log, after=START)
         except NotAccepted:
+            await pause()
             continue
         if len(found) >= last:
             return found

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import cycle, takewhile
 from pathlib import Path
+from random import random
 from time import monotonic
 from typing import Any
 
@@ -24,6 +25,9 @@ TRANSFERS = 20_000
 
 KILLING_S = 60
 """How long the kills go on at least."""
+
+BETWEEN_BATCHES_S = 0.2
+"""The longest pause of a caller. Together they send some 30,000 transfers a second."""
 
 
 class Nodes:
@@ -73,12 +77,17 @@ def test_every_server_and_node_is_killed_under_load_and_the_books_balance(
     async def scenario(servers: LocalServers, nodes: Nodes) -> None:
         is_over = False
 
+        async def call(burst: Burst) -> None:
+            while not is_over:
+                await burst.send_batch()
+                await asyncio.sleep(random() * BETWEEN_BATCHES_S)
+
         async with httpx.AsyncClient(timeout=5.0) as http, asyncio.timeout(400):
             burst = Burst(http, nodes.urls)
             await burst.open_accounts()
             async with asyncio.TaskGroup() as tasks:
                 for _ in range(4):
-                    tasks.create_task(burst.run(lambda: not is_over))
+                    tasks.create_task(call(burst))
                 for number in in_turn():
                     await burst.wait_for(TRANSFERS)
                     servers.signal(number, signal.SIGKILL)

@@ -9,6 +9,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from itertools import cycle
 from pathlib import Path
+from random import random
 
 import httpx
 
@@ -21,6 +22,9 @@ from tests.waiting import pause
 NODES = 3
 KILLS = 6
 SERVICE = "tests.runtime.test_handles:COUNTERS"
+
+_BETWEEN_CALLS_S = 0.05
+"""Callers leave the processor to the node that is starting."""
 
 
 class Nodes:
@@ -83,6 +87,7 @@ def test_every_node_is_killed_and_nothing_acknowledged_is_lost(three_servers: Lo
             turns = cycle(range(NODES))
             while not is_over:
                 told.append(await add(http, nodes, turns))
+                await asyncio.sleep(random() * _BETWEEN_CALLS_S)
 
         async def acknowledged(count: int) -> None:
             more = len(told) + count
