@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from itertools import cycle, takewhile
 from pathlib import Path
-from random import random
 from time import monotonic
 from typing import Any
 
@@ -18,7 +17,7 @@ from ropewalk.cli.trial_cluster import TrialCluster
 from ropewalk.engines.nats.servers import LocalServers
 from tests.cli.running import Running, running
 from tests.engines.nats import conftest
-from tests.waiting import pause
+from tests.waiting import pause, pause_up_to
 
 TRANSFERS = 20_000
 """How many are acknowledged while one of the six is gone."""
@@ -80,7 +79,7 @@ def test_every_server_and_node_is_killed_under_load_and_the_books_balance(
         async def call(burst: Burst) -> None:
             while not is_over:
                 await burst.send_batch()
-                await asyncio.sleep(random() * BETWEEN_BATCHES_S)
+                await pause_up_to(BETWEEN_BATCHES_S)
 
         async with httpx.AsyncClient(timeout=5.0) as http, asyncio.timeout(400):
             burst = Burst(http, nodes.urls)

@@ -9,7 +9,6 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import ExitStack, asynccontextmanager
 from itertools import cycle
 from pathlib import Path
-from random import random
 
 import httpx
 
@@ -17,7 +16,7 @@ from ropewalk.engines.nats.connection import connect
 from ropewalk.engines.nats.log import names_of, second_of
 from ropewalk.engines.nats.servers import LocalServers
 from tests.cli.running import Running, running
-from tests.waiting import pause
+from tests.waiting import pause, pause_up_to
 
 NODES = 3
 KILLS = 6
@@ -87,7 +86,7 @@ def test_every_node_is_killed_and_nothing_acknowledged_is_lost(three_servers: Lo
             turns = cycle(range(NODES))
             while not is_over:
                 told.append(await add(http, nodes, turns))
-                await asyncio.sleep(random() * _BETWEEN_CALLS_S)
+                await pause_up_to(_BETWEEN_CALLS_S)
 
         async def acknowledged(count: int) -> None:
             more = len(told) + count
