@@ -98,7 +98,10 @@ class _Killed(Exception):
     pass
 
 
-def test_a_trace_goes_on_after_a_crash(tmp_path: Path) -> None:
+def test_a_trace_goes_on_after_a_crash(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def deliver_nothing(*_: object) -> None:
+        await asyncio.Event().wait()
+
     async def begin() -> None:
         async with open_node(STREET, SqliteEngine(tmp_path), check=False) as node:
             with TRACER.start_as_current_span("caller"):
@@ -110,7 +113,9 @@ def test_a_trace_goes_on_after_a_crash(tmp_path: Path) -> None:
             return trace_id_of(await arrived(node))
 
     collected().clear()
-    with pytest.raises(_Killed):
+    with monkeypatch.context() as patch, pytest.raises(_Killed):
+        # The parcel is still on its way at the crash. What is replayed afterwards leaves no span.
+        patch.setattr("ropewalk.runtime.node._Post.deliver", deliver_nothing)
         asyncio.run(begin())
     assert {span.name for span in spans()} >= {"caller", "apply"}
     assert asyncio.run(go_on()) == spans()[0].context.trace_id
