@@ -161,6 +161,15 @@ def _more_ms(leading: str, other: str, calls: int) -> float:
     return float(np.median(took[other]) - np.median(took[leading])) * 1e3
 
 
+async def _failure_of_transfer(http: httpx.AsyncClient, url: str, body: bytes) -> str | None:
+    """Send a transfer; return why it failed, if it did."""
+    try:
+        answer = await http.post(f"{url}/ledger/transfers", content=body, headers=_JSON)
+    except httpx.TransportError as error:
+        return repr(error)
+    return None if answer.is_success else f"{answer.status_code} {answer.text}"
+
+
 async def _pause_s(cluster: TrialCluster, number: int, setting: Setting, *, drains: bool = False) -> float:
     """Kill or drain the node that leads while clients ask all nodes; return how long one waited at most."""
     took: list[float] = []
@@ -170,18 +179,12 @@ async def _pause_s(cluster: TrialCluster, number: int, setting: Setting, *, drai
         urls = cycle(cluster.urls[seed % 3 :] + cluster.urls[: seed % 3])
         url = next(urls)
         for body in _transfers(seed):
-            began, answered = time.perf_counter(), False
-            while not answered:
-                try:
-                    answer = await http.post(f"{url}/ledger/transfers", content=body, headers=_JSON)
-                    answered = answer.is_success
-                except httpx.TransportError:
-                    answered = False
-                if drains and not answered:
-                    raise AssertionError("A request failed while a node was drained.")
-                if not answered:
-                    url = next(urls)
-                    await asyncio.sleep(0.005)
+            began = time.perf_counter()
+            while failure := await _failure_of_transfer(http, url, body):
+                if drains:
+                    raise AssertionError(f"A request to {url} failed while a node was drained: {failure}")
+                url = next(urls)
+                await asyncio.sleep(0.005)
             took.append(time.perf_counter() - began)
             if is_over:
                 return

@@ -220,10 +220,10 @@ class _Process:
     def _elsewhere(self, log_name: str) -> RemotePartition | None:
         return None if self._switchboard is None else RemotePartition(log_name, self._switchboard)
 
-    def _announced(self, partition: LocalPartition) -> AbstractAsyncContextManager[object]:
+    def _announced(self, partition: LocalPartition) -> AbstractAsyncContextManager[AsyncExitStack]:
         """Let other processes reach a partition while it is led here."""
         if self._switchboard is None:
-            return nullcontext()
+            return AsyncExitStack()
         return Answering(partition).reachable(self._switchboard)
 
     async def _lead_again(self, service: Service, partition: LocalPartition) -> None:

@@ -11,8 +11,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
-from itertools import count
+from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
@@ -51,6 +50,9 @@ _ATTEMPT_S: Final = 1.0
 
 _KEPT_S: Final = 60.0
 """How long an answer is kept for a caller who asks for it again."""
+
+_STAYS_S: Final = 0.1
+"""How long a process that has handed over stays reachable at least, so that others learn of it before it ends."""
 
 _ID_BYTES: Final = 16
 _AGAIN_S: Final = 0.02
@@ -161,23 +163,36 @@ class Answering:
     A call whose answer was lost is sent again, and gets the answer of the first time. If it never came, and was to
     come here, it is new. If another process led then, nobody can tell.
 
-    While it owes answers, it answers to a name of its own too. So those who wait learn at once if this process ends.
+    It answers to a name of its own too, also after another process has taken over. So a call that was on its way then
+    is refused and not lost, and those who wait learn at once if this process ends.
     """
 
     def __init__(self, partition: PartitionHandle) -> None:
         self._partition = partition
         self._id = os.urandom(_ID_BYTES)
         self._calls: dict[bytes, tuple[asyncio.Future[bytes], Caller]] = {}
+        self._deposed_s: float | None = None
 
     @asynccontextmanager
-    async def reachable(self, switchboard: Switchboard) -> AsyncIterator[None]:
-        """Answer on a switchboard until the block ends, and then what was asked before."""
+    async def reachable(self, switchboard: Switchboard) -> AsyncIterator[AsyncExitStack]:
+        """Answer on a switchboard until the block ends, and then what was asked before.
+
+        Close what this yields when another process leads. New questions are refused from then on.
+        """
         name = self._partition.log_name
-        async with (
-            switchboard.answering(_own_name(name, self._id), self._answer_own),
-            switchboard.answering(name, self.answer),
-        ):
-            yield
+        async with switchboard.answering(_own_name(name, self._id), self._answer_own):
+            async with AsyncExitStack() as term:
+                await term.enter_async_context(switchboard.answering(name, self.answer))
+                term.callback(self._note_deposed)
+                yield term
+                if self._deposed_s is not None:
+                    await asyncio.sleep(self._deposed_s + _STAYS_S - asyncio.get_running_loop().time())
+            # Those who wait would take the end of its own name for the loss of their answers.
+            if owed := [told for told, _ in self._calls.values() if not told.done()]:
+                await asyncio.wait(owed)
+
+    def _note_deposed(self) -> None:
+        self._deposed_s = asyncio.get_running_loop().time()
 
     async def _answer_own(self, question: bytes) -> bytes:
         """Answer a question that is for this process alone. An empty one asks whether it is still there."""
@@ -217,6 +232,8 @@ class Answering:
         return answer
 
     async def _answer(self, asked: _Question) -> bytes:
+        if self._deposed_s is not None:
+            return self._raised(NotLeading(f"Another process leads {self._partition.log_name} now."))
         try:
             value = await _answered(self._partition, asked)
         except RopewalkError as error:
@@ -396,9 +413,9 @@ class RemotePartition:
         return leader
 
     async def _leads(self, process: bytes) -> bool:
-        """Return whether a process that has refused a question leads. Raises Unreachable if nobody does.
+        """Look for the leader; return whether it is the process that has refused a question.
 
-        All who were refused before the leader is looked for share one look.
+        Raises Unreachable if nobody leads. All who were refused before the look share it.
         """
         refused_s = asyncio.get_running_loop().time()
         async with self._looking:
@@ -408,7 +425,8 @@ class RemotePartition:
                 except OutcomeUnknown:
                     self._found = asyncio.get_running_loop().time(), b""
             # Where nobody answers in time, no other process has shown that it leads.
-            return self._found[1] in (process, b"")
+            self._leader = self._found[1] or process
+            return self._leader == process
 
     async def _end_waits(self, *, leader: bytes) -> None:
         """End the waits for answers of processes that are gone. `leader` leads now; nobody does if it is empty."""
@@ -436,26 +454,44 @@ class RemotePartition:
             return not is_replaced
         return True
 
-    async def _answer(self, question: _Question, *, deadline_s: float, directly: bool) -> bytes:
-        """Return the leader's answer. Raises OutcomeUnknown if none comes in time, or the leader has ended.
+    async def _answer(self, question: _Question, *, deadline_s: float, of: bytes) -> bytes:
+        """Return the answer `of` one process, or of whoever leads if that is empty.
 
-        One that is asked `directly` may have lost its lead, and not know it. Then the next attempt finds the new one.
+        Raises OutcomeUnknown if none comes in time, or the process has ended. One that is asked by its own name may
+        have lost its lead, and not know it. Then the next attempt finds the new one.
         """
+        name = _own_name(self._log_name, of) if of else self._log_name
         try:
             async with asyncio.timeout(None) as wait:
-                self._waiting[wait] = self._leader
+                self._waiting[wait] = of or self._leader
                 try:
                     asked = msgspec.msgpack.encode(question)
-                    if directly and self._direct is not None and self._leader:
-                        own_name = _own_name(self._log_name, self._leader)
-                        answer = await self._direct.ask_directly(own_name, asked, deadline_s=deadline_s)
+                    if of and self._direct is not None:
+                        answer = await self._direct.ask_directly(name, asked, deadline_s=deadline_s)
                         if answer is not None:
                             return answer
-                    return await self._switchboard.ask(self._log_name, asked, deadline_s=deadline_s)
+                    return await self._switchboard.ask(name, asked, deadline_s=deadline_s)
                 finally:
                     del self._waiting[wait]
         except TimeoutError:
             raise OutcomeUnknown(f"The leader of {self._log_name} ended before it answered.") from None
+        except Unreachable as error:
+            raise Unreachable(f"No node leads {self._log_name}.") from error
+
+    async def _repeated(self, question: _Question, *, lost: int) -> tuple[_Question, bytes]:
+        """Return a question for its next attempt, and the process to ask; none if that is whoever leads.
+
+        A call that has had no effect goes to a new leader by that one's own name, so that the next handover can't
+        lose it.
+        """
+        if not isinstance(question, _Submit):
+            return question, b""
+        if lost:
+            return msgspec.structs.replace(question, attempt=lost), b""
+        if self._leader == question.leader and await self._leads(question.leader):
+            # A node of an early release has no name of its own.
+            return question, b""
+        return msgspec.structs.replace(question, leader=self._leader), self._leader
 
     def _level(self, level: ReadLevel) -> _Level:
         match level:
@@ -469,25 +505,28 @@ class RemotePartition:
     async def _ask(self, question: _Question, type_: type[T], *, wait_s: float = DEADLINE_DEFAULT_S) -> T:
         """Ask the leader, and again when the answer is lost or there is no leader yet."""
         now_s = asyncio.get_running_loop().time
-        ends_s, lost, attempts = now_s() + wait_s, 0, count()
+        ends_s, lost, attempts, of = now_s() + wait_s, 0, 0, self._leader
         while True:
-            if lost and isinstance(question, _Submit):
-                question = msgspec.structs.replace(question, attempt=lost)
-            left_s = max(ends_s - now_s(), 0.0) + _HOP_S
+            attempts += 1
             try:
-                attempt_s = min(left_s, _ATTEMPT_S * 2**lost)
-                told = await self._answer(question, deadline_s=attempt_s, directly=next(attempts) == 0)
+                if attempts > 1:
+                    question, of = await self._repeated(question, lost=lost)
+                attempt_s = min(max(ends_s - now_s(), 0.0) + _HOP_S, _ATTEMPT_S * 2**lost)
+                told = await self._answer(question, deadline_s=attempt_s, of=of)
                 answer = msgspec.msgpack.decode(told, type=_Answer)
+                if answer.raised is not None and answer.raised.error == Unreachable.__name__:
+                    raise Unreachable(answer.raised.message)
                 self._leader = answer.leader
                 if answer.raised is None:
                     return msgspec.msgpack.decode(answer.value, type=type_)
-                if answer.raised.error == Unreachable.__name__:
-                    raise Unreachable(answer.raised.message)
                 is_refused = answer.raised.error == NotAccepted.__name__
                 if is_refused and now_s() < ends_s and not await self._leads(answer.leader):
                     # It has lost its lead, and perhaps the way to the log too. Nothing happened there.
                     continue
             except Unreachable as error:
+                if attempts == 1 and of:
+                    # Another process may lead already.
+                    continue
                 self.missed()
                 if now_s() + _AGAIN_S > ends_s:
                     if lost:

@@ -35,7 +35,9 @@ class Way(Switchboard):
         try:
             async with asyncio.timeout(deadline_s):
                 await self.go()
-                answer = await self._answering[name].answer(request)
+                # A leader's own name begins with that of its log.
+                leader = self._answering.get(name) or self._answering[name.rpartition("/")[0]]
+                answer = await leader.answer(request)
                 await self.go()
                 return answer
         except TimeoutError:

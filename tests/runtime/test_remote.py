@@ -183,6 +183,38 @@ def test_a_call_whose_answer_was_lost_with_its_leader_is_not_sent_to_the_next_on
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("late", ["question", "answer"])
+def test_a_call_without_an_id_that_is_on_its_way_during_a_handover_takes_effect_once(late: str) -> None:
+    async def scenario() -> None:
+        shared = SharedMemory()
+        sent, is_handed_over = asyncio.Event(), asyncio.Event()
+
+        class Slow(Losing):
+            async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
+                if b"_Submit" not in request or sent.is_set():
+                    return await self._switchboard.ask(name, request, deadline_s=deadline_s)
+                [handler] = self._switchboard._handlers[name]
+                answer = await handler(request) if late == "answer" else None
+                sent.set()
+                await is_handed_over.wait()
+                return answer or await handler(request)
+
+        async with asyncio.timeout(30), open_node(COUNTERS, shared.engine()) as first:
+            before = cast(LocalPartition, first.at("visits"))
+            caller = RemotePartition(before.log_name, Slow(shared.switchboard, questions=False))
+            async with open_node(COUNTERS, shared.engine()) as second, asyncio.TaskGroup() as tasks:
+                answering = tasks.create_task(caller.submit(added(1)))
+                await sent.wait()
+                await cast(LocalPartition, second.at("visits")).take_lead()
+                await before.wait_deposed()
+                await caller.ping()
+                is_handed_over.set()
+                assert (await answering).replies == [encode_value(1)]
+                assert (await caller.submit(added(1))).replies == [encode_value(2)]
+
+    asyncio.run(scenario())
+
+
 def test_who_waits_for_a_leader_that_has_ended_learns_it_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ropewalk.runtime.remote._ATTEMPT_S", 3_600.0)
 

@@ -14,7 +14,6 @@ from contextlib import (
     AbstractContextManager,
     AsyncExitStack,
     asynccontextmanager,
-    nullcontext,
     suppress,
 )
 from typing import Any, Final, Protocol, TypeVar, cast
@@ -190,7 +189,8 @@ class LocalPartition:
 
     It outlives its replica: a partition that has stopped is recovered with another one. While it `may_lead`, it takes
     a lead that nobody has at once, else only if no other process does for some seconds. `elsewhere` reaches whoever
-    leads when this process does not; `announced` makes this process reachable for others while it leads.
+    leads when this process does not; `announced` makes this process reachable for others from when it leads, and
+    what it yields is closed when another one takes over.
 
     If this program lacks a part of the one that wrote the log, it never leads. Whoever leads answers everything, and
     while nobody does, this process answers reads as well as it can.
@@ -207,7 +207,7 @@ class LocalPartition:
         transport: Transport | None,
         accept_replay: bool = False,
         elsewhere: Elsewhere | None = None,
-        announced: Callable[["LocalPartition"], AbstractAsyncContextManager[object]] = nullcontext,
+        announced: Callable[["LocalPartition"], AbstractAsyncContextManager[AsyncExitStack]] | None = None,
         events_kept: EventsKept | None = None,
     ) -> None:
         self.identity = identity
@@ -710,7 +710,9 @@ class LocalPartition:
     async def _lead(self) -> None:
         """Serve calls until told to stop, or until another process leads."""
         self.metrics.leads.set(1)
-        await self._reachable.enter_async_context(self._announced(self))
+        term = await self._reachable.enter_async_context(
+            AsyncExitStack() if self._announced is None else self._announced(self)
+        )
         self._ready.set()
         if self._elsewhere is not None:
             self._tasks.create_task(_end_waits(self._elsewhere))
@@ -723,13 +725,15 @@ class LocalPartition:
             self.stopped_because = error
             self._leader.end(error)
             self.metrics.leads.set(0)
-            await self._reachable.aclose()
+            await term.aclose()
 
     async def _take_lead(self, asked: "asyncio.Future[None]") -> None:
         """Open a term. A follower that fails to goes on following, unless its state is no longer whole.
 
         If nobody led, two may try at once. Then the first one leads, and the other leaves it the lead.
         """
+        # What answered for its last term.
+        await self._reachable.aclose()
         leader, term = self._new_leader(self.replica), self.partition.term
         try:
             await self.replica.catch_up()
