@@ -113,10 +113,11 @@ def test_a_trace_goes_on_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monke
             return trace_id_of(await arrived(node))
 
     collected().clear()
-    with monkeypatch.context() as patch, pytest.raises(_Killed):
+    with monkeypatch.context() as patch:
         # The parcel is still on its way at the crash. What is replayed afterwards leaves no span.
         patch.setattr("ropewalk.runtime.node._Post.deliver", deliver_nothing)
-        asyncio.run(begin())
+        with pytest.raises(_Killed):
+            asyncio.run(begin())
     assert {span.name for span in spans()} >= {"caller", "apply"}
     assert asyncio.run(go_on()) == spans()[0].context.trace_id
     assert "timer Announce" in {span.name for span in spans()}
