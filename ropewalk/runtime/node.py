@@ -193,7 +193,7 @@ class _Process:
                     transport=self._post,
                     accept_replay=self._accept_replay,
                     elsewhere=self._elsewhere(identity.log_name),
-                    announced=self._announced,
+                    announced=None if self._switchboard is None else partial(_announced, self._switchboard),
                     events_kept=service.events_kept,
                 )
             )
@@ -219,12 +219,6 @@ class _Process:
 
     def _elsewhere(self, log_name: str) -> RemotePartition | None:
         return None if self._switchboard is None else RemotePartition(log_name, self._switchboard)
-
-    def _announced(self, partition: LocalPartition) -> AbstractAsyncContextManager[AsyncExitStack]:
-        """Let other processes reach a partition while it is led here."""
-        if self._switchboard is None:
-            return AsyncExitStack()
-        return Answering(partition).reachable(self._switchboard)
 
     async def _lead_again(self, service: Service, partition: LocalPartition) -> None:
         """Lead a partition anew whenever it has stopped for a reason that may be over by itself."""
@@ -261,6 +255,11 @@ class _Process:
                 LOG.warning("%s has started again", name)
                 return True
         raise AssertionError("the last pause repeats for ever")
+
+
+def _announced(switchboard: Switchboard, partition: LocalPartition) -> AbstractAsyncContextManager[AsyncExitStack]:
+    """Let other processes reach a partition while it is led here."""
+    return Answering(partition).reachable(switchboard)
 
 
 async def _show(service: Service, partition: LocalPartition, lacks: LacksPart) -> bool:

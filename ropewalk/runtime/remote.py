@@ -34,6 +34,7 @@ from ropewalk.observability.traces import contexts_of, continued, headers_of
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.partition.calls import Answers
 from ropewalk.runtime.partition.leader import NotLeading
+from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.readers import FeedPage, ReadAnswer
 
 T = TypeVar("T")
@@ -215,7 +216,7 @@ class Answering:
             # The connection over which it was asked first may be lost.
             caller.stays = True
             return await asyncio.shield(told)
-        if asked.attempt and asked.leader != self._id and any(request.id == NO_ID for request in asked.requests):
+        if asked.attempt and asked.leader != self._id and _lacks_id(asked):
             lost = "The previous leader stopped before its answer arrived. The request may have taken effect."
             return self._raised(OutcomeUnknown(lost))
         told, caller = asyncio.get_running_loop().create_future(), Caller()
@@ -253,8 +254,10 @@ class Answering:
 async def _answered(partition: PartitionHandle, asked: _Question) -> object:
     match asked:
         case _Submit(requests, deadline_s, priority, trace=context):
+            # If the lead is lost meanwhile, the caller finds the next leader. It is not passed on from here.
+            submit = partition.submit_here if isinstance(partition, LocalPartition) else partition.submit
             with continued("submit", headers_of(context), log=partition.log_name):
-                return await partition.submit(requests, deadline_s=deadline_s, priority=priority)
+                return await submit(requests, deadline_s=deadline_s, priority=priority)
         case _Read(query, level, deadline_s):
             return await partition.read(query, level=_level_of(partition, level), deadline_s=deadline_s)
         case _Keys(after, limit, level, deadline_s):
@@ -413,7 +416,7 @@ class RemotePartition:
         return leader
 
     async def _leads(self, process: bytes) -> bool:
-        """Look for the leader; return whether it is the process that has refused a question.
+        """Look for the leader and note it; return whether it is the process that has refused a question.
 
         Raises Unreachable if nobody leads. All who were refused before the look share it.
         """
@@ -425,8 +428,8 @@ class RemotePartition:
                 except OutcomeUnknown:
                     self._found = asyncio.get_running_loop().time(), b""
             # Where nobody answers in time, no other process has shown that it leads.
-            self._leader = self._found[1] or process
-            return self._leader == process
+            self._leader = self._found[1] or self._leader
+            return self._found[1] in (process, b"")
 
     async def _end_waits(self, *, leader: bytes) -> None:
         """End the waits for answers of processes that are gone. `leader` leads now; nobody does if it is empty."""
@@ -454,44 +457,48 @@ class RemotePartition:
             return not is_replaced
         return True
 
-    async def _answer(self, question: _Question, *, deadline_s: float, of: bytes) -> bytes:
+    async def _answer(self, question: _Question, *, deadline_s: float, of: bytes) -> _Answer:
         """Return the answer `of` one process, or of whoever leads if that is empty.
 
         Raises OutcomeUnknown if none comes in time, or the process has ended. One that is asked by its own name may
         have lost its lead, and not know it. Then the next attempt finds the new one.
         """
-        name = _own_name(self._log_name, of) if of else self._log_name
+        name, told = _own_name(self._log_name, of) if of else self._log_name, None
         try:
             async with asyncio.timeout(None) as wait:
                 self._waiting[wait] = of or self._leader
                 try:
                     asked = msgspec.msgpack.encode(question)
                     if of and self._direct is not None:
-                        answer = await self._direct.ask_directly(name, asked, deadline_s=deadline_s)
-                        if answer is not None:
-                            return answer
-                    return await self._switchboard.ask(name, asked, deadline_s=deadline_s)
+                        told = await self._direct.ask_directly(name, asked, deadline_s=deadline_s)
+                    if told is None:
+                        told = await self._switchboard.ask(name, asked, deadline_s=deadline_s)
                 finally:
                     del self._waiting[wait]
         except TimeoutError:
             raise OutcomeUnknown(f"The leader of {self._log_name} ended before it answered.") from None
-        except Unreachable as error:
-            raise Unreachable(f"No node leads {self._log_name}.") from error
+        except Unreachable:
+            pass
+        # A node of an early release answers nothing to its own name, or has none.
+        if not told:
+            raise Unreachable(f"No node leads {self._log_name}.")
+        return msgspec.msgpack.decode(told, type=_Answer)
 
     async def _repeated(self, question: _Question, *, lost: int) -> tuple[_Question, bytes]:
-        """Return a question for its next attempt, and the process to ask; none if that is whoever leads.
+        """Return a question for its next attempt, and the process to ask, which is empty for whoever leads.
 
-        A call that has had no effect goes to a new leader by that one's own name, so that the next handover can't
-        lose it.
+        A call that has had no effect goes to a new leader by that one's own name: the next handover can't lose it,
+        and no second process can take it.
         """
         if not isinstance(question, _Submit):
             return question, b""
         if lost:
             return msgspec.structs.replace(question, attempt=lost), b""
         if self._leader == question.leader and await self._leads(question.leader):
-            # A node of an early release has no name of its own.
-            return question, b""
-        return msgspec.structs.replace(question, leader=self._leader), self._leader
+            if self._found[1] != question.leader:
+                raise Unreachable(f"The leader of {self._log_name} does not answer.")
+            return msgspec.structs.replace(question, attempt=0), b""
+        return msgspec.structs.replace(question, leader=self._leader, attempt=0), self._leader
 
     def _level(self, level: ReadLevel) -> _Level:
         match level:
@@ -506,15 +513,21 @@ class RemotePartition:
         """Ask the leader, and again when the answer is lost or there is no leader yet."""
         now_s = asyncio.get_running_loop().time
         ends_s, lost, attempts, of = now_s() + wait_s, 0, 0, self._leader
+        # The only process that may have taken a call whose answer was lost, if there is just one.
+        knows = b""
         while True:
             attempts += 1
             try:
                 if attempts > 1:
                     question, of = await self._repeated(question, lost=lost)
+                if not lost:
+                    knows = of if _lacks_id(question) else b""
                 attempt_s = min(max(ends_s - now_s(), 0.0) + _HOP_S, _ATTEMPT_S * 2**lost)
-                told = await self._answer(question, deadline_s=attempt_s, of=of)
-                answer = msgspec.msgpack.decode(told, type=_Answer)
+                answer = await self._answer(question, deadline_s=attempt_s, of=of)
+                if lost and knows not in (b"", answer.leader) and await self._may_answer(knows, is_replaced=True):
+                    answer = await self._answer(question, deadline_s=attempt_s, of=knows)
                 if answer.raised is not None and answer.raised.error == Unreachable.__name__:
+                    lost = 0 if knows and answer.leader == knows else lost
                     raise Unreachable(answer.raised.message)
                 self._leader = answer.leader
                 if answer.raised is None:
@@ -541,6 +554,11 @@ class RemotePartition:
                 lost += 1
             else:
                 _raise(answer.raised)
+
+
+def _lacks_id(question: _Question) -> bool:
+    """Return True if a question would take effect again at another leader."""
+    return isinstance(question, _Submit) and any(request.id == NO_ID for request in question.requests)
 
 
 def _do_nothing() -> None:

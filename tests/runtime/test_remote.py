@@ -183,8 +183,11 @@ def test_a_call_whose_answer_was_lost_with_its_leader_is_not_sent_to_the_next_on
     asyncio.run(scenario())
 
 
+@pytest.mark.parametrize("is_lost", [False, True], ids=["late", "lost"])
 @pytest.mark.parametrize("late", ["question", "answer"])
-def test_a_call_without_an_id_that_is_on_its_way_during_a_handover_takes_effect_once(late: str) -> None:
+def test_a_call_without_an_id_that_is_on_its_way_during_a_handover_takes_effect_once(
+    late: str, is_lost: bool
+) -> None:
     async def scenario() -> None:
         shared = SharedMemory()
         sent, is_handed_over = asyncio.Event(), asyncio.Event()
@@ -197,6 +200,8 @@ def test_a_call_without_an_id_that_is_on_its_way_during_a_handover_takes_effect_
                 answer = await handler(request) if late == "answer" else None
                 sent.set()
                 await is_handed_over.wait()
+                if is_lost:
+                    raise OutcomeUnknown("the connection broke")
                 return answer or await handler(request)
 
         async with asyncio.timeout(30), open_node(COUNTERS, shared.engine()) as first:
@@ -211,6 +216,34 @@ def test_a_call_without_an_id_that_is_on_its_way_during_a_handover_takes_effect_
                 is_handed_over.set()
                 assert (await answering).replies == [encode_value(1)]
                 assert (await caller.submit(added(1))).replies == [encode_value(2)]
+
+    asyncio.run(scenario())
+
+
+def test_a_call_waits_while_nobody_says_who_leads_and_then_goes_to_one_process() -> None:
+    async def scenario() -> None:
+        shared, names = SharedMemory(), list[str]()
+
+        class Silent(Losing):
+            is_silent = False
+
+            async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
+                if self.is_silent and b"_Ping" in request:
+                    self.is_silent = False
+                    raise OutcomeUnknown("it is silent")
+                names.extend([name] if b"_Submit" in request else [])
+                return await self._switchboard.ask(name, request, deadline_s=deadline_s)
+
+        async with asyncio.timeout(30), open_node(COUNTERS, shared.engine()) as first:
+            before, way = cast(LocalPartition, first.at("visits")), Silent(shared.switchboard, questions=False)
+            caller = RemotePartition(before.log_name, way)
+            await caller.ping()
+            async with open_node(COUNTERS, shared.engine()) as second:
+                await cast(LocalPartition, second.at("visits")).take_lead()
+                await before.wait_deposed()
+                way.is_silent = True
+                assert (await caller.submit(added(1))).replies == [encode_value(1)]
+        assert len(names) == len({*names} - {before.log_name}) == 2, "a stopped leader would hear the log's name too"
 
     asyncio.run(scenario())
 

@@ -561,8 +561,10 @@ def test_every_follower_asks_for_a_new_leader_though_its_records_arrive_all_the_
             await add_many(first)
             assert await add_many(first) == 0
             await second.leaders[second.partition_of("visits")].take_lead()
-            # The former leader asks too.
-            assert await add_many(second) == 2
+            # The former leader asks too. Both ask again for a while: at first the leader before may answer.
+            assert await add_many(second) > 2
+            await add_many(second)
+            assert await add_many(second) == 0
 
     run_virtual(main())
 

@@ -65,6 +65,9 @@ _PING_S: Final = 0.1
 _PING_LEADERLESS_S: Final = 0.02
 """The same while there is none."""
 
+_NEW_TERM_S: Final = 0.5
+"""How long a follower goes on asking in a new term, though records come. At first the leader before may answer."""
+
 _TAKE_ATTEMPTS_MAX: Final = 2
 """How often a follower tries to take a lead that nobody has. The first attempt often follows an old record, because a
 leader that dies may not have told anybody of its last one.
@@ -223,7 +226,7 @@ class LocalPartition:
         self.leaves_lead_to: Sequence[str] = ()
         """Processes whose older program can't read what this one would write. A lead that nobody has is theirs."""
         self._now_s = asyncio.get_running_loop().time
-        self._pinged_s = 0.0
+        self._pinged_s = self._new_term_s = 0.0
         self._leaderless_s: float | None = None
         self._rank_s = (
             _RANK_MAX_S * int.from_bytes(checksum(identity.log_name.encode(), identity.writer)[:2]) / 0xFFFF
@@ -285,6 +288,10 @@ class LocalPartition:
             # The token of the reply has what is applied here.
             await self._wait_applied(answers.position, ends_s=ends_s)
         return answers
+
+    async def submit_here(self, requests: Sequence[Request], *, deadline_s: float, priority: Priority) -> Answers:
+        """The same as `submit`, but raises NotLeading if another process takes over first."""
+        return await self._leader.submit(requests, deadline_s=deadline_s, priority=priority)
 
     async def _wait_applied(self, position: Position, *, ends_s: float) -> None:
         """Return when a record that another process has written for a caller is applied here too."""
@@ -732,7 +739,7 @@ class LocalPartition:
 
         If nobody led, two may try at once. Then the first one leads, and the other leaves it the lead.
         """
-        # What answered for its last term.
+        # Stop answering to the name of its last term.
         await self._reachable.aclose()
         leader, term = self._new_leader(self.replica), self.partition.term
         try:
@@ -804,9 +811,11 @@ class LocalPartition:
         await self.replica.catch_up()
         # Of a new leader the others must hear by asking: they may wait for answers of the one before.
         if self.partition.term != term:
-            self._pinged_s, self._leaderless_s = 0.0, None
+            self._pinged_s, self._leaderless_s, self._new_term_s = 0.0, None, self._now_s()
         elif self.partition.read_through > read_through:
-            self._pinged_s, self._leaderless_s = self._now_s(), None
+            self._leaderless_s = None
+            if self._now_s() - self._new_term_s > _NEW_TERM_S:
+                self._pinged_s = self._now_s()
 
     def _look_now(self) -> None:
         """Look for the leader at once: a caller has found none."""
