@@ -9,7 +9,7 @@ Without `after` the page has the newest events. It looks through a bounded numbe
 Checked by: tests/console/test_pages.py
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 import msgspec
@@ -187,15 +187,21 @@ def _read(node: Node, partition: int, key: str, after: int | None, looked: int) 
         if not page:
             break
         traces = handle.partition.traces.of_events(through + 1, len(page))
-        found = [_Found(partition, each, traces.get(each.number, b"")) for each in page]
-        rows += [each for each in found if _is_about(each, key)]
+        rows += [_Found(partition, each, traces.get(each.number, b"")) for each in _about(key, page, traces)]
         through = page[-1].number
     return _Read(rows, through, newest)
 
 
-def _is_about(found: _Found, key: str) -> bool:
-    subject = found.numbered.event.subject
-    return not key or subject == key or subject.startswith(f"{key}/") or trace_of(found.context) == key
+def _about(key: str, events: Sequence[NumberedEvent], traces: Mapping[int, bytes]) -> Sequence[NumberedEvent]:
+    """Return the events that are about a key or below it, or of the trace with this id."""
+    if not key:
+        return events
+    below, traced = f"{key}/", {number for number, context in traces.items() if trace_of(context) == key}
+    return [
+        each
+        for each in events
+        if (subject := each.event.subject) == key or subject.startswith(below) or each.number in traced
+    ]
 
 
 def _view(partition: int, numbered: NumberedEvent, context: bytes) -> EventRow:
