@@ -58,7 +58,7 @@ _SHOWN = ("payments", "story", "clinical", "cluster", "commerce", "logistics", "
 @click.argument("what", type=click.Choice(_SHOWN), default=_SHOWN[0], metavar="[NAME]")
 @click.option("--once", is_flag=True, help="Exit when done instead of staying up. CI=true does the same.")
 @click.option(
-    "--port", type=PORTS, help=f"Port to listen on; 0 picks a free one. [default: {PORT}, or a free one with --once]"
+    "--port", type=PORTS, help=f"Port to listen on; 0 picks a free one. [default: {PORT}, or a free one if it exits]"
 )
 @click.option(
     "--entries",
@@ -103,19 +103,17 @@ def demo(*, what: str, once: bool, port: int | None, entries: int, seconds: floa
     All data is deleted at the end.
     """
     click.get_current_context().with_resource(without_proxies())
-    stays = not (once or as_json) and os.environ.get("CI") != "true"
+    always_exits = what in ("cluster", "commerce")
+    stays = not (once or as_json or always_exits) and os.environ.get("CI") != "true"
     chosen = port if port is not None else PORT if stays else 0
-    picks_ports = what in ("cluster", "commerce")
-    if picks_ports and port is not None:
-        raise click.UsageError(f"`demo {what}` picks free ports. Leave out --port.")
     try:
         # Before a minute is spent for nothing.
         check_room()
-        open_listener("127.0.0.1", 0 if picks_ports else chosen).close()
+        open_listener("127.0.0.1", chosen).close()
     except RopewalkError as error:
         raise click.ClickException(str(error)) from error
-    if picks_ports:
-        _demo_nodes(what, seconds=seconds, as_json=as_json)
+    if always_exits:
+        _demo_nodes(what, port=chosen, seconds=seconds, as_json=as_json)
         return
     if what == "story":
         _demo_story(port=chosen, stays=stays, as_json=as_json)
@@ -162,7 +160,7 @@ def _demo_page(what: str, *, port: int, stays: bool, as_json: bool) -> None:
         raise click.ClickException(str(error)) from error
 
 
-def _demo_nodes(what: str, *, seconds: float, as_json: bool) -> None:
+def _demo_nodes(what: str, *, port: int, seconds: float, as_json: bool) -> None:
     # Imported here: the NATS servers of a cluster are an extra.
     from ropewalk.cli.demo_cluster import show_cluster
     from ropewalk.cli.demo_commerce import show_commerce
@@ -171,9 +169,9 @@ def _demo_nodes(what: str, *, seconds: float, as_json: bool) -> None:
     try:
         compile_ledger(console)
         if what == "commerce":
-            asyncio.run(show_commerce(console))
+            asyncio.run(show_commerce(console, port=port))
         else:
-            asyncio.run(show_cluster(console, seconds=seconds))
+            asyncio.run(show_cluster(console, seconds=seconds, port=port))
     except RopewalkError as error:
         raise click.ClickException(str(error)) from error
 

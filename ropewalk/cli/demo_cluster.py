@@ -146,12 +146,12 @@ class Burst:
         raise NotAccepted(f"No node of the cluster has answered for {_GIVE_UP_S:.0f} s.")
 
 
-async def show_cluster(console: Console, *, seconds: float) -> None:
+async def show_cluster(console: Console, *, seconds: float, port: int = 0) -> None:
     """Start three nodes, kill the leading one in the middle of a burst, and check the books."""
     async with demo_folder() as folder:
         console.print("Starting three NATS servers and three nodes on this machine.")
         async with (
-            trial_cluster(["up", "payments"], folder) as cluster,
+            trial_cluster(["up", "payments"], folder, port=port) as cluster,
             httpx.AsyncClient(timeout=_ANSWER_S) as http,
         ):
             for name, url in zip(cluster.names, cluster.urls, strict=True):

@@ -144,14 +144,13 @@ class _Connections:
             writer.close()
 
 
-async def show_commerce(console: Console, *, buyers: int = BUYERS, units: int = UNITS) -> Sold:
+async def show_commerce(console: Console, *, buyers: int = BUYERS, units: int = UNITS, port: int = 0) -> Sold:
     """Start a shop with three edge nodes, sell more than there is, and check the books."""
     async with demo_folder() as folder:
         console.print(f"A shop with {units:,} lamps, three edge nodes, and {buyers:,} buyers.")
         async with AsyncExitStack() as stack:
-            shop, _ = await stack.enter_async_context(
-                started(folder, "shop", "up", "commerce", "--engine", f"sqlite:{folder}/data", environment=_SECRET)
-            )
+            words = ("up", "commerce", "--engine", f"sqlite:{folder}/data")
+            shop, _ = await stack.enter_async_context(started(folder, "shop", *words, port=port, environment=_SECRET))
             http = await stack.enter_async_context(httpx.AsyncClient(timeout=_ANSWER_S))
             await _fill(http, shop, units)
             edges = [

@@ -118,10 +118,10 @@ async def soon(find: Callable[[], Awaitable[T | None]]) -> T:
 
 
 @asynccontextmanager
-async def trial_cluster(words: Sequence[str], folder: Path) -> AsyncIterator[TrialCluster]:
+async def trial_cluster(words: Sequence[str], folder: Path, *, port: int = 0) -> AsyncIterator[TrialCluster]:
     """Run `ropewalk WORDS --nodes 3` until the block ends."""
     command = [sys.executable, "-m", "ropewalk", *words, "--nodes", "3", "--folder", str(folder / "cluster")]
-    command += ["--port", "0", "--json"]
+    command += ["--port", str(port), "--json"]
     with (folder / "cluster.log").open("wb") as log:
         process = await asyncio.create_subprocess_exec(
             *command, stdout=subprocess.PIPE, stderr=log, start_new_session=True, preexec_fn=end_with_parent()

@@ -164,7 +164,7 @@ def test_a_system_comes_back_at_its_address_each_time_that_it_is_killed(tmp_path
     assert first_url == second_url
 
 
-@pytest.mark.parametrize("what", ["payments", "story", "clinical", "logistics", "media"])
+@pytest.mark.parametrize("what", ["payments", "story", "clinical", "cluster", "commerce", "logistics", "media"])
 def test_a_port_in_use_is_told_before_anything_starts(what: str) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         ran = CliRunner().invoke(main, ["demo", what, "--port", str(taken.getsockname()[1])])
