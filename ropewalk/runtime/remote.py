@@ -11,7 +11,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from typing import Any, Final, NoReturn, TypeVar
 
 import msgspec
@@ -406,10 +406,10 @@ class RemotePartition:
         """Return the token of a reply: what a later read asks for with `AtLeast`."""
         return VectorClock({self._log_name: position})
 
-    async def _find_leader(self) -> bytes:
+    async def _find_leader(self, *, within_s: float = _PING_S) -> bytes:
         """Return who answers to the partition's name now. Raises as `ping`."""
         began_s = asyncio.get_running_loop().time()
-        within_s = _PING_S / 2 if self._silent else _PING_S
+        within_s = min(within_s, _PING_S / 2 if self._silent else _PING_S)
         told = await self._switchboard.ask(self._log_name, msgspec.msgpack.encode(_Ping()), deadline_s=within_s)
         leader = msgspec.msgpack.decode(told, type=_Answer).leader
         self._found = began_s, leader
@@ -423,9 +423,12 @@ class RemotePartition:
         refused_s = asyncio.get_running_loop().time()
         async with self._looking:
             if self._found[0] <= refused_s:
-                try:
-                    await self._find_leader()
-                except OutcomeUnknown:
+                # A ping is lost if it is on its way to a leader that gives up the partition's name just then.
+                for within_s in _AGAIN_S, _PING_S:
+                    with suppress(OutcomeUnknown):
+                        await self._find_leader(within_s=within_s)
+                        break
+                else:
                     self._found = asyncio.get_running_loop().time(), b""
             # Where nobody answers in time, no other process has shown that it leads.
             self._leader = self._found[1] or self._leader
@@ -479,12 +482,11 @@ class RemotePartition:
             raise OutcomeUnknown(f"The leader of {self._log_name} ended before it answered.") from None
         except Unreachable:
             pass
-        # A node of an early release answers nothing to its own name, or has none.
         if not told:
-            raise Unreachable(f"No node leads {self._log_name}.")
+            raise _Unanswered(f"No node leads {self._log_name}.")
         return msgspec.msgpack.decode(told, type=_Answer)
 
-    async def _repeated(self, question: _Question, *, lost: int) -> tuple[_Question, bytes]:
+    async def _repeated(self, question: _Question, *, lost: int, was_heard: bool) -> tuple[_Question, bytes]:
         """Return a question for its next attempt, and the process to ask, which is empty for whoever leads.
 
         A call that has had no effect goes to a new leader by that one's own name: the next handover can't lose it,
@@ -494,10 +496,11 @@ class RemotePartition:
             return question, b""
         if lost:
             return msgspec.structs.replace(question, attempt=lost), b""
-        if self._leader == question.leader and await self._leads(question.leader):
-            if self._found[1] != question.leader:
-                raise Unreachable(f"The leader of {self._log_name} does not answer.")
-            return msgspec.structs.replace(question, attempt=0), b""
+        if self._leader == question.leader:
+            await self._leads(question.leader)
+            if not was_heard and self._found[1] == question.leader:
+                # It leads, and is of an early release, which takes no calls by its own name.
+                return question, b""
         return msgspec.structs.replace(question, leader=self._leader, attempt=0), self._leader
 
     def _level(self, level: ReadLevel) -> _Level:
@@ -514,12 +517,12 @@ class RemotePartition:
         now_s = asyncio.get_running_loop().time
         ends_s, lost, attempts, of = now_s() + wait_s, 0, 0, self._leader
         # The only process that may have taken a call whose answer was lost, if there is just one.
-        knows = b""
+        knows, was_heard = b"", True
         while True:
             attempts += 1
             try:
                 if attempts > 1:
-                    question, of = await self._repeated(question, lost=lost)
+                    question, of = await self._repeated(question, lost=lost, was_heard=was_heard)
                 if not lost:
                     knows = of if _lacks_id(question) else b""
                 attempt_s = min(max(ends_s - now_s(), 0.0) + _HOP_S, _ATTEMPT_S * 2**lost)
@@ -537,6 +540,7 @@ class RemotePartition:
                     # It has lost its lead, and perhaps the way to the log too. Nothing happened there.
                     continue
             except Unreachable as error:
+                was_heard = not isinstance(error, _Unanswered)
                 if attempts == 1 and of:
                     # Another process may lead already.
                     continue
@@ -603,6 +607,10 @@ class RemoteHearing:
             if self._found:
                 self.position = await self._partition.position()
         return self._found.pop(0)
+
+
+class _Unanswered(Unreachable):
+    """Nobody takes questions by a name."""
 
 
 class _Unasked(Exception):

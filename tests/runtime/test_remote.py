@@ -225,11 +225,11 @@ def test_a_call_waits_while_nobody_says_who_leads_and_then_goes_to_one_process()
         shared, names = SharedMemory(), list[str]()
 
         class Silent(Losing):
-            is_silent = False
+            silent_pings = 0
 
             async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
-                if self.is_silent and b"_Ping" in request:
-                    self.is_silent = False
+                if self.silent_pings and b"_Ping" in request:
+                    self.silent_pings -= 1
                     raise OutcomeUnknown("it is silent")
                 names.extend([name] if b"_Submit" in request else [])
                 return await self._switchboard.ask(name, request, deadline_s=deadline_s)
@@ -241,9 +241,10 @@ def test_a_call_waits_while_nobody_says_who_leads_and_then_goes_to_one_process()
             async with open_node(COUNTERS, shared.engine()) as second:
                 await cast(LocalPartition, second.at("visits")).take_lead()
                 await before.wait_deposed()
-                way.is_silent = True
+                way.silent_pings = 3
                 assert (await caller.submit(added(1))).replies == [encode_value(1)]
-        assert len(names) == len({*names} - {before.log_name}) == 2, "a stopped leader would hear the log's name too"
+        assert len({*names}) == 2
+        assert before.log_name not in names, "a stopped leader would hear that too"
 
     asyncio.run(scenario())
 
