@@ -30,7 +30,13 @@ class Listening(BaseHTTPRequestHandler):
 
     def do_POST(self) -> None:
         body = self.rfile.read(int(self.headers["Content-Length"] or 0))
-        while size := int(self.rfile.readline(), 16) if self.headers["Transfer-Encoding"] else 0:
+        while self.headers["Transfer-Encoding"]:
+            line = self.rfile.readline()
+            if not line:
+                # The command has broken off its upload.
+                return
+            if not (size := int(line, 16)):
+                break
             body += self.rfile.read(size)
             self.rfile.read(2)
         self.heard.append(body)
