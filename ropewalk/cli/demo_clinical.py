@@ -175,7 +175,7 @@ async def _audit(console: Console, sites: Sequence[_Hospital]) -> tuple[Sequence
     lines = (await site.ask("GET", "/audit/export")).content.splitlines()
     count, _, problem = verified(lines)
     invariant(not problem, "the trail is whole", problem=problem)
-    console.print(f"The audit trail is verified: [green]{count} events as they were written.[/]")
+    console.print(f"The audit trail of {site.name} is verified: [green]{count} events as they were written.[/]")
     # It failed, if one believes this: one digit.
     altered = [*lines]
     altered[1] = altered[1].replace(b'"outcome":"0"', b'"outcome":"4"', 1)
