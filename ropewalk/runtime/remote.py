@@ -461,7 +461,7 @@ class RemotePartition:
         return True
 
     async def _answer(self, question: _Question, *, deadline_s: float, of: bytes) -> _Answer:
-        """Return the answer `of` one process, or of whoever leads if that is empty.
+        """Ask the process with the id `of`, and return its answer. If `of` is empty, ask the leader.
 
         Raises OutcomeUnknown if none comes in time, or the process has ended. One that is asked by its own name may
         have lost its lead, and not know it. Then the next attempt finds the new one.
@@ -487,7 +487,7 @@ class RemotePartition:
         return msgspec.msgpack.decode(told, type=_Answer)
 
     async def _repeated(self, question: _Question, *, lost: int, was_heard: bool) -> tuple[_Question, bytes]:
-        """Return a question for its next attempt, and the process to ask, which is empty for whoever leads.
+        """Return the question to send next, and the id of the process to ask. An empty id means the leader.
 
         A call that has had no effect goes to a new leader by that one's own name: the next handover can't lose it,
         and no second process can take it.
