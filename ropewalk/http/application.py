@@ -65,7 +65,7 @@ from ropewalk.observability.metrics import REGISTRY, access_refused
 from ropewalk.observability.span_recorder import Sampler, note_request, samples_of_callers
 from ropewalk.observability.trace_buffer import SLOW_NS
 from ropewalk.observability.traces import answered, is_traced_by_caller, is_tracing, request_span, traces_all
-from ropewalk.runtime.extensions import ACCESS_OPERATIONS
+from ropewalk.runtime.extensions import ACCESS_OPERATIONS, FALLBACK_OPERATIONS
 from ropewalk.runtime.guard import Guard
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import JSON, Operation
@@ -453,9 +453,11 @@ def document_of(service: Service, *, below: str = "", is_guarded: bool = False) 
 
 def all_operations_of(service: Service) -> Sequence[Operation]:
     """Return the operations of a service, and those that every service has."""
+    fallbacks = FALLBACK_OPERATIONS.of(service)
+    taken = {(each.method, each.path) for each in service.operations if each not in fallbacks}
     return [
         *typed_operations(service),
-        *service.operations,
+        *(each for each in service.operations if each not in fallbacks or (each.method, each.path) not in taken),
         *(FOLLOWING_OPERATIONS if service.shows_events else ()),
         *ASIDE_OPERATIONS,
         *CLUSTER_OPERATIONS,

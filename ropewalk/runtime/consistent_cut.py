@@ -80,6 +80,8 @@ async def take_cut(
         if not refused and sorted(log for log, _ in found) == sorted(logs):
             return dict(found)
         why = refused[0] if refused else f"no node leads {', '.join(sorted(set(logs).difference(dict(found))))}"
+        if unknown := ", ".join(sorted(dict(found).keys() - logs)):
+            why = f"this node lacks {unknown}. Ask a node that runs the newer program."
         # Two processes that ask at the same time refuse each other: not again at the same time.
         await asyncio.sleep(_AGAIN_S * random_below(1_000) / 1_000)
     raise NotAccepted(f"The partitions can't be read at one moment now: {why}", retry_after_s=_PAUSE_S)

@@ -12,7 +12,7 @@ Promise:    a key that was a field of `Service` in 0.2.0 has that field's value,
 Checked by: tests/runtime/test_extensions.py
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
 
@@ -114,6 +114,15 @@ INTERNAL_EVENTS: Final = ExtensionKey[frozenset[str]]("ropewalk.internal_events"
 
 ACCESS_REFUSAL: Final = ExtensionKey[str]("ropewalk.access_refusal", default="")
 """The reason why a service, as it is configured, must not start under access control."""
+
+MAY_BEGIN_EMPTY: Final = ExtensionKey[bool]("ropewalk.may_begin_empty", default=False)
+"""True for a companion that older data and backups may lack, because an upgrade adds it.
+
+Its parent's other logs must be able to rebuild it, or have sent it messages: then its loss is noticed.
+"""
+
+FALLBACK_OPERATIONS: Final = ExtensionKey[Sequence[Operation]]("ropewalk.fallback_operations", default=())
+"""Those of a service's operations that are left out if it has another one with the same method and path."""
 
 PurgeHook = Callable[[Any], Awaitable[None]]
 """A function that is awaited with the service's node, on every node. If it raises, the purge fails."""

@@ -36,7 +36,7 @@ from ropewalk.net.rpc import ListeningRpcTransport, RpcTransport
 from ropewalk.runtime.arguments import RequestId, as_request_id, as_text, check_deadline, check_level, check_whole
 from ropewalk.runtime.clock_watch import ClockWatch
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.extensions import AFTER_PURGE, BEFORE_PURGE, NOTE_BACKUP, PLAN, READ_DECIDED
+from ropewalk.runtime.extensions import AFTER_PURGE, BEFORE_PURGE, MAY_BEGIN_EMPTY, NOTE_BACKUP, PLAN, READ_DECIDED
 from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
 from ropewalk.runtime.partition.calls import Bounds
@@ -221,7 +221,9 @@ class _Process:
         self.cluster.purger.hooks_before += [partial(hook, node) for hook in BEFORE_PURGE.of(service)]
         self.cluster.purger.hooks_after += [partial(hook, node) for hook in AFTER_PURGE.of(service)]
         self.nodes[service.name] = node
-        node.companions = {each.service.name: await self.run(each.service) for each in service.followers}
+        # Those that may begin empty come last, since the others' messages show whether they have run before.
+        companions = sorted([each.service for each in service.followers], key=MAY_BEGIN_EMPTY.of)
+        node.companions = {each.name: await self.run(each) for each in companions}
         return node
 
     def supervisors(self) -> Iterator[Coroutine[object, object, None]]:
@@ -271,7 +273,8 @@ class _Process:
                 )
             )
         there = [each.partition for each in self._post.partitions.values()]
-        await check_none_lost(service.name, storages, beside=there, has_older_data=self._has_older_data)
+        has_older_data = self._has_older_data and not MAY_BEGIN_EMPTY.of(service)
+        await check_none_lost(service.name, storages, beside=there, has_older_data=has_older_data)
         await self._watch_clock()
         for partition in partitions:
             partition.second_opinion = self._opinions.get(service.name)

@@ -28,6 +28,7 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.retry_loops import retry
 from ropewalk.runtime.backup import Backup
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import open_nodes
 from ropewalk.runtime.repartition import check_divides, split_together
@@ -140,6 +141,7 @@ def _as_backed_up(service: Service, head: Head) -> list[Service]:
     """Return a service and its companions, each with its partition count from the backup."""
     held = {at.service: at.partitions for at in head.partitions.values()}
     together = {each.name: each for each in service.together()}
+    held = {name: each.partitions for name, each in together.items() if MAY_BEGIN_EMPTY.of(each)} | held
     if set(held) != set(together):
         raise Rejected(
             f"The backup has {', '.join(sorted(held))}, but the program has {', '.join(sorted(together))}. "

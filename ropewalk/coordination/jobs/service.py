@@ -21,10 +21,10 @@ from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.coordination.jobs.worker import JobKind, running_jobs
 from ropewalk.core.codec import encode_message
 from ropewalk.errors import Rejected
-from ropewalk.http.companions import with_companions
+from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
 from ropewalk.observability.metrics import JOB_QUEUES, QueueDepth
-from ropewalk.runtime.extensions import ExtensionKey, extend
+from ropewalk.runtime.extensions import FALLBACK_OPERATIONS, MAY_BEGIN_EMPTY, ExtensionKey, extend
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.service import Companion, Service
 from ropewalk.storage.segment_store import open_store
@@ -42,8 +42,14 @@ _ASLEEP_MAX_S: Final = 10.0
 """The scheduler's longest sleep, and so its delay in noticing that the clock has jumped."""
 
 
-def with_jobs(service: Service, *kinds: JobKind, schedules: Sequence[Schedule] = ()) -> Service:
+@at_each_site
+def with_jobs(
+    service: Service, *kinds: JobKind, schedules: Sequence[Schedule] = (), is_recoverable: bool = False
+) -> Service:
     """Return the service with a job queue, if it has none yet, and with these kinds of jobs and schedules.
+
+    `is_recoverable` says that another log records the caller's jobs too, as for sagas and workflows. If all callers
+    say so, the queue may start empty next to older data without a warning.
 
     Raises Rejected if two have the same name.
     """
@@ -53,12 +59,22 @@ def with_jobs(service: Service, *kinds: JobKind, schedules: Sequence[Schedule] =
         listed = [each.settings.name for each in names]
         if twice := next((name for name in listed if listed.count(name) > 1), None):
             raise Rejected(f"Two {what} of {service.name} are named {twice!r}. Rename one.")
+    name = f"{service.name}{SUFFIX}"
     if known is None:
-        name = f"{service.name}{SUFFIX}"
         queue = Service(name, lambda shelf, _: JobMachine(name, open_store(shelf, "jobs")), shows_events=False)
+        queue = extend(queue, MAY_BEGIN_EMPTY.to(True))
         service = with_companions(service, Companion(queue, _schedule, on_every_node=_measure_and_work))
-        service = extend(service, operations=operations_of([POLL, AWAIT_JOBS, *ROUTER.endpoints]))
+        # A service that gains the queue at an upgrade may have a route such as /jobs of its own.
+        operations = operations_of([POLL, AWAIT_JOBS, *ROUTER.endpoints])
+        service = extend(service, FALLBACK_OPERATIONS.to(operations), operations=operations)
+    if not is_recoverable:
+        companions = [_expecting_data(each) if each.service.name == name else each for each in service.followers]
+        service = replace(service, followers=companions)
     return extend(service, JOB_KINDS.to(all_kinds), SCHEDULES.to(all_schedules))
+
+
+def _expecting_data(queue: Companion) -> Companion:
+    return replace(queue, service=extend(queue.service, MAY_BEGIN_EMPTY.to(False)))
 
 
 def definitions_of(service: Service) -> messages.Define:

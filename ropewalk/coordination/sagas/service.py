@@ -44,7 +44,7 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.http.companions import at_each_site, neighbours_of, with_companions
 from ropewalk.runtime.arguments import as_text, check_whole
 from ropewalk.runtime.definitions import SECONDS_MAX, check_functions, check_types
-from ropewalk.runtime.extensions import ExtensionKey, extend
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, ExtensionKey, extend
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.partition.calls import ReadOnlyPartition
 from ropewalk.runtime.service import Companion, Service
@@ -83,7 +83,8 @@ def with_sagas(
     check_whole("kept_s", kept_s, least=0, most=SECONDS_MAX)
     for saga in sagas:
         _check_definition(saga)
-    there = [service, *(follower.service for follower in service.followers)]
+    # A refused step stores the names of these services, so a companion that an upgrade adds must not be among them.
+    there = [service, *(each.service for each in service.followers if not MAY_BEGIN_EMPTY.of(each.service))]
     rules = Rules(definitions_of(sagas), neighbours_of([*there, *others]), kept_s)
     own = Service.keyed(
         f"{service.name}{SUFFIX}",
