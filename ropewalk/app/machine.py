@@ -8,8 +8,7 @@ Checked by: tests/app/test_calls.py, tests/app/test_migrations.py
 
 import logging
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from itertools import chain
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -26,11 +25,11 @@ from ropewalk.app.schema import QUEUE, QUEUE_END, SCHEMA, Schema, decode_schema
 from ropewalk.app.transaction import IndexNotReady, Transaction
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
-from ropewalk.core.chunked_encoder import elements
-from ropewalk.core.codec import checksum_in_steps, encode_value
+from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Batch, Causes, Failure, IncompatibleCode, Outcome, Received, Saved, Step
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.core.store_machine import StoreMachine
 from ropewalk.errors import Damaged, Failed, Rejected, described, invariant
 
 LOG = logging.getLogger("ropewalk")
@@ -42,7 +41,7 @@ _NO_RESULTS: Final = Results([], [], [], [], [], [], [], b"")
 _INDEX_WAIT_NS: Final = 500_000_000
 
 
-class AppMachine:
+class AppMachine(StoreMachine):
     """One partition of an app: see `core.machine.Machine` and `core.proposal.Evaluating`.
 
     `now_ns` is the clock for `App.now` in queries. `schema` is the stored one.
@@ -220,15 +219,6 @@ class AppMachine:
 
     # Snapshots.
 
-    @property
-    def is_worth_saving(self) -> bool:
-        """True if the store has filled its memtable since the last snapshot."""
-        return self.store.is_worth_saving
-
-    def save(self) -> Saved:
-        """Return a snapshot."""
-        return self.save_in_pieces().finished()
-
     def save_in_pieces(self) -> Saved:
         """Return a snapshot whose store is flushed while it is written."""
         return Saved({"queue_start": self._queue_start}).joined(self.store.save("app_rows"))
@@ -241,21 +231,8 @@ class AppMachine:
         self._queue_start = bytes(parts["queue_start"])
         self._read_schema()
 
-    def forget_before(self, time_ns: int) -> None:
-        """Do nothing: an app keeps no tombstones."""
-
-    def rewrite(self) -> Iterator[object]:
-        """Rewrite the store without deleted rows: see `core.machine.Purgeable`."""
-        return self.store.rewrite()
-
-    def digest(self) -> bytes:
-        """Return a 16-byte checksum of the whole state."""
-        return b"".join(self.digest_in_steps())
-
-    def digest_in_steps(self) -> Iterator[bytes]:
-        """Return an iterator that computes `digest` of the present state: it yields empty bytes, and then that."""
-        rows = (elements(list(zip(*each, strict=True))) for each in self.store.frozen_rows())
-        return checksum_in_steps(chain([encode_value(self._queue_start)], rows))
+    def _encoded_memory(self) -> bytes:
+        return encode_value(self._queue_start)
 
     def check(self) -> None:
         """Raise Bug unless each table's count and ready indexes agree with its rows. It reads them all."""

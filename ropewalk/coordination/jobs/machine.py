@@ -7,8 +7,7 @@ Checked by: tests/coordination/jobs/test_machine.py
 """
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
-from itertools import chain
+from collections.abc import Mapping
 from typing import Final
 
 import msgspec
@@ -17,11 +16,10 @@ from ropewalk.coordination.jobs import views
 from ropewalk.coordination.jobs.messages import Command, Enqueue, JobState, Query
 from ropewalk.coordination.jobs.state import JOB_ROWS, JOBS, LANE_ROWS, LANES, LANES_END, Catalog, lane_key
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_ns
-from ropewalk.core.chunked_encoder import elements
-from ropewalk.core.codec import checksum_in_steps
 from ropewalk.core.machine import Batch, Causes, Failure, Outcome, Saved, Step
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.refusals import Refused
+from ropewalk.core.store_machine import StoreMachine
 from ropewalk.errors import Rejected, invariant
 
 _COMMANDS: Final[msgspec.msgpack.Decoder[Command]] = msgspec.msgpack.Decoder(Command)
@@ -31,7 +29,7 @@ _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeError, RecursionError)
 
 
-class JobMachine:
+class JobMachine(StoreMachine):
     """The queues and schedules of one service: see `core.machine.Machine`."""
 
     version: Final = 1
@@ -96,15 +94,6 @@ class JobMachine:
         self._catalog.offset_ns += by_ns
         self._catalog.is_rewound = True
 
-    @property
-    def is_worth_saving(self) -> bool:
-        """True if the store has filled its memtable since the last snapshot."""
-        return self.store.is_worth_saving
-
-    def save(self) -> Saved:
-        """Return a snapshot."""
-        return self.save_in_pieces().finished()
-
     def save_in_pieces(self) -> Saved:
         """Return a snapshot whose store is flushed while it is written."""
         return Saved({"catalog": _ENCODE(self._catalog)}).joined(self.store.save("jobs"))
@@ -116,21 +105,8 @@ class JobMachine:
         for id_, lease in self._catalog.leases.items():
             self._held.setdefault(lease.worker, {})[id_] = None
 
-    def forget_before(self, time_ns: int) -> None:
-        """Do nothing: ended jobs stay for their queue's retention."""
-
-    def rewrite(self) -> Iterator[object]:
-        """Rewrite the store without forgotten jobs: see `core.machine.Purgeable`."""
-        return self.store.rewrite()
-
-    def digest(self) -> bytes:
-        """Return a 16-byte checksum of the whole state."""
-        return b"".join(self.digest_in_steps())
-
-    def digest_in_steps(self) -> Iterator[bytes]:
-        """Return an iterator that computes `digest` of the present state: it yields empty bytes, and then that."""
-        rows = (elements(list(zip(*each, strict=True))) for each in self.store.frozen_rows())
-        return checksum_in_steps(chain([_ENCODE(self._catalog)], rows))
+    def _encoded_memory(self) -> bytes:
+        return _ENCODE(self._catalog)
 
     def check(self) -> None:
         """Raise Bug unless all counts agree with the jobs, and every waiting job will get its turn."""
