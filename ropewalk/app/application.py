@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 import msgspec
 
@@ -39,9 +39,11 @@ from ropewalk.coordination.jobs.messages import ScheduleSettings
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Event
+from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.system import now_ns
+from ropewalk.runtime.extensions import START_CHECK, extend
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.event_history import EventsKept
@@ -75,7 +77,7 @@ class App:
     """An application whose state must be right: tables, and the commands and queries on them.
 
     With one partition, a command may change any rows together. With more, tables and functions need `partition_by`.
-    `dropped` names tables and commands that are gone, and whose stored rows and enqueued runs may be deleted.
+    `dropped` names tables and functions that are gone, and whose stored rows and enqueued runs may be deleted.
     `webhooks` adds routes under /webhooks, which send what `publish` publishes. `events_kept` keeps events on disk.
     """
 
@@ -402,6 +404,7 @@ class App:
         private = {field for table in self.code.tables.values() for field in table.private}
         operations = [*operations_of(self.code), *batch_operations(self.code)]
         service = msgspec.structs.replace(self._bare, private=private, operations=operations)
+        service = extend(service, START_CHECK.to(self._check_start))
         if self.code.has_queue:
             from ropewalk.app.job_service import with_app_jobs
 
@@ -531,6 +534,13 @@ class App:
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
         return AppMachine(self.code, open_store(shelf, "app"), place, now_ns=now_ns)
+
+    async def _check_start(self, partitions: Sequence[Partition], engine: Engine) -> None:
+        # Also for an app without jobs, which may have had some. Others don't import the queue.
+        if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
+            from ropewalk.app.job_deploys import check_start
+
+            await check_start(self.code, partitions, engine)
 
     def _opened(self) -> Backend:
         if (in_job := JOB_BACKEND.get()) is not None and in_job[0] is self.code:

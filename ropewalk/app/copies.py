@@ -12,10 +12,13 @@ from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
+from typing import NamedTuple, cast
 
+from ropewalk.app.job_deploys import recovered_queue
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
+from ropewalk.coordination.jobs.client import queue_log
+from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
@@ -29,11 +32,17 @@ from ropewalk.storage.sqlite import open_folder
 
 
 class AppCopy(NamedTuple):
-    """An app's partitions as of `time_ns`. Their machines have no code, and may be changed freely."""
+    """An app's partitions and job queue as of `time_ns`. Their machines have no code, and may be changed freely."""
 
     name: str
     time_ns: int
-    machines: Sequence[AppMachine]
+    partitions: Sequence[Partition]
+    queue: JobMachine | None
+
+    @property
+    def machines(self) -> Sequence[AppMachine]:
+        """The machine of each partition."""
+        return [cast(AppMachine, each.machine) for each in self.partitions]
 
 
 @asynccontextmanager
@@ -53,8 +62,9 @@ async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIt
         async with open_folder(Path(folder)) as engine:
             name = await _chosen(head, engine, name)
             places = sorted((at.partition, at.partitions) for at in head.partitions.values() if at.service == name)
-            machines = [await _recovered(engine, PartitionId(name, *place), head.time_ns) for place in places]
-            yield AppCopy(name, head.time_ns, machines)
+            partitions = [await _recovered(engine, PartitionId(name, *place), head.time_ns) for place in places]
+            has_queue = queue_log(name) in head.partitions
+            yield AppCopy(name, head.time_ns, partitions, await recovered_queue(engine, name) if has_queue else None)
 
 
 async def _chosen(head: Head, engine: Engine, name: str | None) -> str:
@@ -72,8 +82,8 @@ async def _chosen(head: Head, engine: Engine, name: str | None) -> str:
     return apps[0]
 
 
-async def _recovered(engine: Engine, place: PartitionId, time_ns: int) -> AppMachine:
+async def _recovered(engine: Engine, place: PartitionId, time_ns: int) -> Partition:
     storage = await engine.open(place.service, place.partition)
     machine = AppMachine(Registry(), open_store(storage.shelf, "app"), place, now_ns=lambda: time_ns)
-    await recover(Partition(machine), storage, place)
-    return machine
+    await recover(partition := Partition(machine), storage, place)
+    return partition

@@ -103,11 +103,7 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     @cached_property
     def fields(self) -> dict[str, str]:
         """The JSON Schema of each field, including nested ones, by its dotted path."""
-        schema, components = self.codec.json_schema
-        fields: dict[str, set[str]] = {}
-        for path, text in _fields_in(schema, components, "", ()):
-            fields.setdefault(path, set()).add(text)
-        return {path: " ".join(sorted(texts)) for path, texts in sorted(fields.items()) if path}
+        return fields_of(self.codec)
 
     @cached_property
     def open_fields(self) -> frozenset[str] | None:
@@ -188,6 +184,15 @@ class StoredTable:
 def shown(values: Sequence[object]) -> str:
     """Return the values of a key for a message."""
     return ", ".join(repr(each) if isinstance(each, str) else str(each) for each in values)[:200]
+
+
+def fields_of(codec: Codec, root: str = "") -> dict[str, str]:
+    """Return the JSON Schema of each field of a type, including nested ones, by its dotted path below `root`."""
+    schema, components = codec.json_schema
+    fields: dict[str, set[str]] = {}
+    for path, text in _fields_in(schema, components, root, ()):
+        fields.setdefault(path, set()).add(text)
+    return {path: " ".join(sorted(texts)) for path, texts in sorted(fields.items()) if path}
 
 
 def _getter(names: Sequence[str]) -> Callable[[Any], tuple[Any, ...]]:

@@ -63,6 +63,12 @@ class InlineWorker:
         self._queues = [each.settings.name for each in kinds if self._runs_jobs or each.needs_node]
         schedules = [each.settings for each in code.schedules.values()]
         self.submit(messages.Define([each.settings for each in kinds], schedules))
+        for name in sorted(code.dropped):
+            query = messages.ListJobs(name, JobState.WAITING)
+            while query.before:
+                page = self._ask(query, messages.JobPage)
+                self.submit(messages.CancelJobs([each.id for each in page.items], "a deploy", "it is dropped"))
+                query = msgspec.structs.replace(query, before=page.next or 0)
 
     def close(self) -> None:
         """End the threads of the event loops."""

@@ -32,7 +32,7 @@ from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.routes import path_of, problem_of, response_of, summary_of
 from ropewalk.app.schemas import request_schema
 from ropewalk.coordination.jobs.messages import LeasedJob, QueueSettings
-from ropewalk.coordination.jobs.service import RUNS_JOBS, with_jobs
+from ropewalk.coordination.jobs.service import DROPPED_QUEUES, RUNS_JOBS, with_jobs
 from ropewalk.coordination.jobs.worker import JobKind, WorkerContext
 from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.http.authorization import verified_caller
@@ -69,7 +69,7 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
     """Return an app's service with its job queue, its schedules and the routes of its jobs."""
     service = with_jobs(service, *kinds_of(code), schedules=list(code.schedules.values()))
     operations = [each for job in code.jobs.values() for each in _operations(job)]
-    return extend(service, RUNS_JOBS.to(work), operations=operations)
+    return extend(service, RUNS_JOBS.to(work), DROPPED_QUEUES.to(code.dropped), operations=operations)
 
 
 def kinds_of(code: Registry) -> list[JobKind]:

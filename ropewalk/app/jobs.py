@@ -9,11 +9,12 @@ A job's id is its function's name and its key, which is random unless the caller
 Checked by: tests/app/test_jobs.py
 """
 
+import asyncio
 import math
 import os
 import re
 import time
-from collections.abc import Callable, Coroutine, Iterator, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
 from typing import Annotated, Any, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, cast
@@ -37,13 +38,15 @@ from ropewalk.core.machine import Message
 from ropewalk.core.refusals import Refused
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, sentence
 from ropewalk.host.system import now_ns
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
 RESULT_WAIT_S: Final = 5.0
 """The length of one long poll for a job's result."""
+
+_DELIVERY_POLL_S: Final = 0.005
 
 _TEXT_CHARS_MAX: Final = 255
 """Longer keys and values of `per` are replaced by their checksum."""
@@ -71,6 +74,10 @@ class RunOutcome(msgspec.Struct, frozen=True):
     state: JobState
     result: msgspec.Raw
     error: str
+
+
+ON_ITS_WAY: Final = messages.RESULT + to_json(RunOutcome(JobState.WAITING, msgspec.Raw(b"null"), ""))
+"""The outcome of an unknown run while messages that may start it are undelivered."""
 
 
 class Job(Function[P, R]):
@@ -226,7 +233,14 @@ class Job(Function[P, R]):
 
         if isinstance(call, ResultCall):
             asked = msgspec.json.decode(call.arguments, type=AwaitResult)
-            return self.outcome_reply(await client.await_end(node, asked.id, wait_s=asked.wait_s))
+            view = await client.await_end(node, asked.id, wait_s=asked.wait_s)
+            if view is None:
+                ends_s = asyncio.get_running_loop().time() + asked.wait_s
+                if not await has_received(client.queue_of(node), node.partitions, until_s=ends_s):
+                    return ON_ITS_WAY
+                wait_s = max(0.0, ends_s - asyncio.get_running_loop().time())
+                view = await client.await_end(node, asked.id, wait_s=wait_s)
+            return self.outcome_reply(view)
         command = self.enqueue_command(call, options, now_ns=now_ns())
         return start_reply(command, await client.submit(node, command, deadline_s=deadline_s))
 
@@ -321,6 +335,19 @@ class JobRun(Generic[R]):
                 raise Refuse("cancelled", f"The job {self.id} was cancelled.")
             case _:
                 raise Failed(f"The job {self.id} has used its tries, and is a dead letter ({outcome.error}).")
+
+
+async def has_received(receiver: PartitionHandle, senders: Sequence[PartitionHandle], *, until_s: float) -> bool:
+    """Wait until a partition has all messages sent to it so far. Return False at the loop's time `until_s`."""
+    now_s, pause_s = asyncio.get_running_loop().time, _DELIVERY_POLL_S
+    for sender in senders:
+        sent = await sender.last_sent(receiver.log_name)
+        while await receiver.last_accepted(sender.log_name) < sent:
+            if now_s() >= until_s:
+                return False
+            await asyncio.sleep(min(pause_s, until_s - now_s()))
+            pause_s *= 1.5
+    return True
 
 
 def scheduled_job(function: Job[Any, Any] | Command[Any, Any], id_: str, due: datetime) -> Enqueue:

@@ -20,7 +20,7 @@ from ropewalk.app.functions import Query
 from ropewalk.app.keys import END, encode_key
 from ropewalk.app.limits import ANSWER_BYTES_MAX
 from ropewalk.app.messages import Results
-from ropewalk.app.registry import Registry
+from ropewalk.app.registry import JOB_SIGNATURE, Registry
 from ropewalk.app.schema import QUEUE, QUEUE_END, SCHEMA, Schema, decode_schema
 from ropewalk.app.transaction import IndexNotReady, Transaction
 from ropewalk.core.callers import Caller
@@ -206,6 +206,11 @@ class AppMachine(StoreMachine):
             if own.fields != now.fields or started not in ([], migrations.upgrade_of(own)):
                 return name
         return ""
+
+    @property
+    def has_stored_jobs(self) -> bool:
+        """True if the code that wrote the schema had jobs."""
+        return any(name.startswith(JOB_SIGNATURE) for name in self.schema.commands)
 
     def only_show(self) -> bool:
         """Go on applying the log without leading. The node passes calls to the leader."""

@@ -118,7 +118,7 @@ def problems(stored: Schema, code: Registry, store: Readable) -> list[str]:
                 f"The stored table {name} has rows, but the app doesn't define it. If its class was renamed, use "
                 f"app.table(…, name={name!r}). To delete the rows, use App(…, dropped=[{name!r}])."
             )
-    if any(code.signatures.get(name) != signature for name, signature in stored.commands.items()):
+    if any(code.signatures.get(name) != text for name, text in stored.commands.items() if name.isidentifier()):
         found += queue_problems(code, store)
     return found
 

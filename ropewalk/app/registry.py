@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from ropewalk.app.definitions import TableDefinition
+from ropewalk.app.definitions import TableDefinition, fields_of
 from ropewalk.app.functions import Backend, Command, Query
 from ropewalk.app.jobs import Job
 from ropewalk.core.codec import checksum
@@ -16,9 +16,12 @@ if TYPE_CHECKING:
 JOB_BACKEND: Final[ContextVar[tuple["Registry", Backend] | None]] = ContextVar("ropewalk_job_backend", default=None)
 """In a job that a node runs: its app's definitions, and the backend that reaches that node."""
 
+JOB_SIGNATURE: Final = "job:"
+"""The prefix of a job's name among the stored signatures."""
+
 
 class Registry:
-    """An app's definitions by name. `dropped` names the tables and commands whose stored data may be deleted."""
+    """An app's definitions by name. `dropped` names the tables and functions whose stored data may be deleted."""
 
     def __init__(self, dropped: Collection[str] = ()) -> None:
         self.tables: dict[str, TableDefinition] = {}
@@ -37,9 +40,10 @@ class Registry:
 
     @property
     def signatures(self) -> dict[str, str]:
-        """A text for each command that changes when its parameters do."""
-        if len(self._signatures) != len(self.commands):
+        """A text for each command and job that changes when its parameters do."""
+        if len(self._signatures) != len(self.commands) + len(self.jobs):
             self._signatures = {name: _signature(command) for name, command in sorted(self.commands.items())}
+            self._signatures |= {JOB_SIGNATURE + name: _parameters(job) for name, job in sorted(self.jobs.items())}
         return self._signatures
 
 
@@ -47,3 +51,12 @@ def _signature(command: Command[Any, Any]) -> str:
     parameters = command.signature.parameters.items()
     described = [(name, each.default is each.empty, command.codecs[name].json_schema) for name, each in parameters]
     return checksum(json.dumps(described, sort_keys=True, default=str).encode()).hex()
+
+
+def _parameters(job: Job[Any, Any]) -> str:
+    """Return a job's parameters in the form of a table's fields, so that a compatible change can be recognized."""
+    fields: dict[str, str] = {}
+    for name, parameter in job.signature.parameters.items():
+        fields |= fields_of(job.codecs[name], name)
+        fields[name] = fields.get(name, "") + " required" * (parameter.default is parameter.empty)
+    return json.dumps(fields, sort_keys=True)

@@ -10,6 +10,7 @@ import msgspec
 from ropewalk.app import migrations
 from ropewalk.app.copies import AppCopy
 from ropewalk.app.definitions import StoredTable
+from ropewalk.app.job_deploys import job_problems
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.overlay import Overlay
 from ropewalk.app.registry import Registry
@@ -29,6 +30,8 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     refusals = [
         each for machine in copy.machines for each in migrations.problems(machine.schema, code, machine.store)
     ]
+    if copy.queue is not None:
+        refusals += job_problems(code, copy.partitions, copy.queue)
     if partitions != len(copy.machines):
         refusals.append(
             f"The data has {len(copy.machines)} partitions, but the code has {partitions}. Keep the number, or "

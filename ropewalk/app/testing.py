@@ -44,6 +44,7 @@ from ropewalk.errors import Failed
 
 if TYPE_CHECKING:
     from ropewalk.app.inline_worker import InlineWorker
+    from ropewalk.coordination.jobs.machine import JobMachine
 
 R = TypeVar("R")
 
@@ -131,7 +132,11 @@ class AppTest:
             code = self._code if app is None else app.code
             partitions = [self._recovered_app(code, number) for number in range(len(self._places))]
             if code.has_queue or self._worker is not None:
-                partitions.append(self._recovered_queue())
+                from ropewalk.app.job_deploys import check_jobs
+
+                queue = self._recovered_queue()
+                check_jobs(code, partitions, cast("JobMachine", queue.machine))
+                partitions.append(queue)
             if app is not None and code not in self._codes:
                 self.deployed.enter_context(app.using_backend(self))
                 self._codes.append(code)

@@ -157,6 +157,10 @@ class PartitionHandle(Protocol):
         """Return the number of the last message from `sender` that has taken effect, or 0."""
         ...
 
+    async def last_sent(self, receiver: str) -> int:
+        """Return the number of the last message that was sent to the log `receiver`, or 0, by a Strong read."""
+        ...
+
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float = DEADLINE_DEFAULT_S) -> Position:
         """Retry dead letters once, and return the position of the retry's record. Raises like `submit`."""
         ...

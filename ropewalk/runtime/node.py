@@ -36,7 +36,15 @@ from ropewalk.net.rpc import ListeningRpcTransport, RpcTransport
 from ropewalk.runtime.arguments import RequestId, as_request_id, as_text, check_deadline, check_level, check_whole
 from ropewalk.runtime.clock_watch import ClockWatch
 from ropewalk.runtime.cluster import Cluster
-from ropewalk.runtime.extensions import AFTER_PURGE, BEFORE_PURGE, MAY_BEGIN_EMPTY, NOTE_BACKUP, PLAN, READ_DECIDED
+from ropewalk.runtime.extensions import (
+    AFTER_PURGE,
+    BEFORE_PURGE,
+    MAY_BEGIN_EMPTY,
+    NOTE_BACKUP,
+    PLAN,
+    READ_DECIDED,
+    START_CHECK,
+)
 from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
 from ropewalk.runtime.partition.calls import Bounds
@@ -280,6 +288,8 @@ class _Process:
             partition.second_opinion = self._opinions.get(service.name)
             with _named(partition.log_name):
                 await self._recover(service, partition)
+        if (check_start := START_CHECK.of(service)) is not None:
+            await check_start([each.partition for each in partitions], self._engine)
         # Before they lead: an app writes its schema at once, which is no sign of an earlier run.
         self._has_older_data |= any(each.partition.applied.position > 1 for each in partitions)
         # Not before: that one holds more than its terms is to mean that every one has opened its first.

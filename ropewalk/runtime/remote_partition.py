@@ -119,6 +119,10 @@ class _LastAccepted(_Question, frozen=True):
     sender: str
 
 
+class _LastSent(_Question, frozen=True):
+    receiver: str
+
+
 class _RetryAside(_Question, frozen=True):
     numbers: Sequence[int]
     deadline_s: float
@@ -169,6 +173,7 @@ _QUESTIONS: Final = msgspec.msgpack.Decoder(
     | _Keys
     | _Deliver
     | _LastAccepted
+    | _LastSent
     | _RetryAside
     | _ForgetBefore
     | _ReadEvents
@@ -311,6 +316,8 @@ async def _answered(partition: PartitionHandle, asked: _Question) -> object:
             return await partition.keys(after=after, limit=limit, level=found, deadline_s=deadline_s)
         case _Deliver(delivery):
             return await partition.deliver(delivery)
+        case _LastSent(receiver):
+            return await partition.last_sent(receiver)
         case _LastAccepted(sender):
             return await partition.last_accepted(sender)
         case _RetryAside(numbers, deadline_s):
@@ -397,6 +404,10 @@ class RemotePartition:
     async def last_accepted(self, sender: str) -> int:
         """Return the number of the last message from `sender` that has taken effect, or 0."""
         return await self._ask(_LastAccepted(sender), int)
+
+    async def last_sent(self, receiver: str) -> int:
+        """Return the number of the last message that was sent to the log `receiver`, or 0."""
+        return await self._ask(_LastSent(receiver), int)
 
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float = DEADLINE_DEFAULT_S) -> Position:
         """Retry dead letters, and return the position of the retry's record."""

@@ -11,7 +11,7 @@ import pytest
 
 from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError
-from ropewalk.coordination.jobs import client, messages
+from ropewalk.coordination.jobs import client
 from ropewalk.errors import Failed, OutcomeUnknown, Rejected
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http.application import Edge
@@ -68,6 +68,10 @@ def test_jobs_behave_alike_however_the_app_is_reached(m):
         m.hang.call_sync()
     with pytest.raises(Refuse, match="not_found"):
         m.hang.run_with_id(run.id).result_sync()
+    with pytest.raises(Refuse, match="not_found"):
+        m.send.run_with_id("send:unknown").result_sync()
+    enqueued = m.register.call_sync("eve")
+    assert m.send.run_with_id(enqueued).result_sync() == enqueued
     with pytest.raises(Refuse, match="too_large"):
         m.register.call_sync("x" * 131_072)
     for delay in {"after": timedelta(days=1)}, {"at": datetime(2200, 1, 1, tzinfo=UTC)}:
@@ -82,9 +86,8 @@ def test_jobs_behave_alike_however_the_app_is_reached(m):
 def test_a_command_s_job_runs_on_a_node_and_has_a_new_id_when_the_log_begins_again():
     async def main():
         m = mail(partitions=2)
-        async with m.app.open("memory:") as node, client.queue_of(node).subscribe(messages.ENDED) as watch:
+        async with m.app.open("memory:"):
             id_ = await m.register.call("ada")
-            await watch.event(deadline_s=120)
             assert await m.send.run_with_id(id_).result() == id_
             return id_
 

@@ -7,7 +7,7 @@ Checked by: tests/coordination/jobs/test_machine.py
 """
 
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -83,6 +83,16 @@ class JobMachine(StoreMachine):
         except _UNREADABLE as error:
             raise Rejected(f"{self.name} can't answer this query: {error}") from error
         return _ENCODE(views.answer(self.store, self._catalog, asked))
+
+    def unended_counts(self) -> dict[str, int]:
+        """Return how many jobs of each queue wait or run."""
+        return {
+            name: each.arrivals.count + each.delayed + each.running for name, each in self._catalog.queues.items()
+        }
+
+    def unended_arguments(self, queue: str) -> Iterator[bytes]:
+        """Yield the arguments of a queue's jobs that wait or run: see `views.unended_arguments`."""
+        return views.unended_arguments(self.store, self._catalog, queue)
 
     def can_rewind(self, by_ns: int) -> bool:
         """Return True: the queue has its own time, which goes on."""

@@ -6,7 +6,7 @@ Checked by: tests/coordination/jobs/test_worker.py, test_schedules.py
 """
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 import msgspec
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import AWAIT_JOBS, POLL, SUFFIX, read, submit
+from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.routes import ROUTER
 from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
@@ -21,6 +22,7 @@ from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.coordination.jobs.worker import JobKind, running_jobs
 from ropewalk.core.codec import encode_message
 from ropewalk.errors import Rejected
+from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
 from ropewalk.observability.metrics import JOB_QUEUES, QueueDepth
@@ -34,6 +36,9 @@ JOB_KINDS: Final = ExtensionKey[Sequence[JobKind] | None]("ropewalk.job_kinds", 
 
 RUNS_JOBS: Final = ExtensionKey[bool]("ropewalk.runs_jobs", default=True)
 """False if a service's nodes leave all jobs to workers in other processes."""
+
+DROPPED_QUEUES: Final = ExtensionKey[Collection[str]]("ropewalk.dropped_queues", default=())
+"""The queues that a service no longer has, and whose waiting jobs are to be cancelled."""
 
 _LOOK_S: Final = 1.0
 """How often the scheduler looks again while a due time waits for an earlier run, or for the log's clock."""
@@ -115,6 +120,26 @@ async def _work(node: Node, _: Node) -> None:
 async def _schedule(node: Node, own: Node) -> None:
     """Define the queues and schedules, and fire the schedules. This runs on the node that leads the queue."""
     await submit(node, definitions_of(node.service))
+    async with open_tasks() as tasks:
+        tasks.create_task(_cancel_dropped(node))
+        await _fire_schedules(node, own)
+
+
+async def _cancel_dropped(node: Node) -> None:
+    dropped = DROPPED_QUEUES.of(node.service)
+    for queue in await read(node, messages.ListQueues(), list[messages.QueueView]) if dropped else ():
+        query = messages.ListJobs(queue.name, messages.JobState.WAITING, limit=JOBS_AT_ONCE_MAX // 5)
+        while queue.name in dropped and queue.waiting + queue.delayed:
+            page = await read(node, query, messages.JobPage)
+            if page.items:
+                await submit(node, messages.CancelJobs([each.id for each in page.items], "a deploy", "it is dropped"))
+            if page.next is None:
+                break
+            query = replace(query, before=page.next)
+            await asyncio.sleep(0)
+
+
+async def _fire_schedules(node: Node, own: Node) -> None:
     schedules = {each.settings.name: each for each in SCHEDULES.of(node.service)}
     now_ns = own.replicas[0].clock_ns
     while schedules:

@@ -86,6 +86,11 @@ def timer_ns(key: bytes) -> int:
     return int.from_bytes(key[1:9])
 
 
+def delayed_job_number(key: bytes) -> int:
+    """Return the number of the job whose delay the timer with this key ends, or 0 for another kind of timer."""
+    return int.from_bytes(key[10:18]) if key[9:10] == _DUE else 0
+
+
 def pause_ns(settings: QueueSettings, job: Job) -> int:
     """Return the pause after a job's latest failure. It doubles each time, and has jitter that a replay repeats."""
     doubled: int = min(settings.pause_ns << min(job.failures - 1, 62), settings.pause_max_ns)

@@ -12,7 +12,21 @@ from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import limits, messages
 from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, JobView, QueueView
-from ropewalk.coordination.jobs.state import FAILED, JOB_ROWS, JOBS, Catalog, Job, job_numbered, job_with_id
+from ropewalk.coordination.jobs.state import (
+    FAILED,
+    JOB_ROWS,
+    JOBS,
+    LANE_ROWS,
+    LANES,
+    LANES_END,
+    TIMERS,
+    Catalog,
+    Job,
+    Queue,
+    job_numbered,
+    job_with_id,
+)
+from ropewalk.coordination.jobs.transitions import delayed_job_number, timer_ns
 from ropewalk.core.ordered_store import OrderedStore
 
 
@@ -36,6 +50,22 @@ def answer(store: OrderedStore, catalog: Catalog, query: messages.Query) -> obje
                 )
                 for _, each in sorted(catalog.schedules.items())
             ]
+
+
+def unended_arguments(store: OrderedStore, catalog: Catalog, name: str) -> Iterator[bytes]:
+    """Yield the arguments of a queue's running, waiting and delayed jobs, and empty bytes for other rows passed."""
+    queue = catalog.queues.get(name) or Queue.named(name)
+    for lease in catalog.leases.values() if queue.running else ():
+        job = cast(Job, job_numbered(store, lease.number))
+        yield job.arguments if job.queue == name else b""
+    for _, row in store.items(LANES, LANES_END) if queue.arrivals.count else ():
+        yield b""
+        for fifo in lane.waiting.values() if (lane := LANE_ROWS.decode(row)).queue == name else ():
+            for _, number in store.items(fifo.prefix + fifo.head.to_bytes(8), fifo.prefix + fifo.tail.to_bytes(8)):
+                yield cast(Job, job_numbered(store, int.from_bytes(number))).arguments
+    for key, _ in store.items(catalog.next_timer, TIMERS + b"\xff") if queue.delayed else ():
+        due = job_numbered(store, number_due) if (number_due := delayed_job_number(key)) else None
+        yield due.arguments if due and (due.queue, due.due_ns) == (name, timer_ns(key)) else b""
 
 
 def _page(store: OrderedStore, catalog: Catalog, query: messages.ListJobs) -> JobPage:

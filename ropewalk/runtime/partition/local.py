@@ -202,6 +202,11 @@ class LocalPartition(PartitionLifecycle):
         """Return the number of the last message from `sender` that has taken effect, or 0."""
         return self.partition.mailbox.taken_in(sender)
 
+    async def last_sent(self, receiver: str) -> int:
+        """Return the number of the last message that was sent to the log `receiver`, or 0, by a Strong read."""
+        await self.read_snapshot(lambda *_: None, level=STRONG)
+        return self.partition.mailbox.sent(receiver)
+
     async def read_events(self, after: int | None, *, limit: int = EVENTS_READ_MAX, wait_s: float = 0.0) -> FeedPage:
         """Return the events after `after`, or after the newest if None. Wait up to `wait_s` for the first."""
         if self._lacks is not None:

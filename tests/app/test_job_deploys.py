@@ -1,0 +1,75 @@
+"""A deploy that can't run the waiting jobs is refused before it changes anything."""
+
+import asyncio
+from dataclasses import dataclass
+from datetime import timedelta
+
+import pytest
+
+from ropewalk import App
+from ropewalk.app.job_deploys import job_problems
+from ropewalk.coordination.jobs import client
+from ropewalk.errors import Rejected
+
+
+@dataclass
+class Address:
+    id: str
+
+
+def version(*functions, dropped=(), has_table=True):
+    app = App("mail", dropped=dropped)
+    if has_table:
+        addresses = app.table(Address)
+
+        @app.command
+        def add() -> int:
+            addresses.put(Address(str(len(addresses))))
+            return len(addresses)
+
+    return app, *(app.job(name=name)(function) for name, function in zip(["send", "other"], functions, strict=False))
+
+
+def first(to: str) -> None: ...
+def renamed(address: str) -> None: ...
+def retyped(to: int) -> None: ...
+def extended(to: str, copies: int = 1) -> None: ...
+def widened(to: str | None) -> None: ...
+
+
+@pytest.mark.parametrize("options", [{}, {"after": timedelta(days=9)}], ids=["waiting", "delayed"])
+def test_a_start_is_refused_while_jobs_wait_that_the_code_cannot_run(tmp_path, options):
+    engine = f"sqlite:{tmp_path}"
+    app, _, other = version(first, first)
+    with app.open(engine, work=False):
+        app.code.commands["add"].call_sync()
+        run = other.using(**options).start_sync("ada")
+    for (app, *_), cause in [
+        (version(dropped=["Address"], has_table=False), r"Jobs of other wait \(1\), but .* dropped=\['other'\]"),
+        (version(first, renamed), r"test_job_deploys\.py, line \d+: Jobs of other .* `to` is unknown"),
+    ]:
+        with pytest.raises(Rejected, match=cause), app.open(engine):
+            pass
+    app, *_ = version(renamed, widened)
+    with app.open(engine, work=False):
+        assert app.code.commands["add"].call_sync() == 2
+
+    async def dropped():
+        async with version(renamed, dropped=["other"])[0].open(engine) as node:
+            return await client.await_end(node, run.id, wait_s=120)
+
+    assert asyncio.run(dropped()).state == "cancelled"
+
+
+def test_a_test_deploys_as_a_node_does_and_too_many_jobs_to_check_are_refused():
+    app, send = version(first)
+    with app.test(work=False) as test:
+        for to in "ada", "ben", "cy":
+            send.start_sync(to)
+        with pytest.raises(Rejected, match="`to` is invalid"):
+            test.restart(version(retyped)[0])
+        *partitions, queue = test._partitions
+        assert job_problems(version(extended)[0].code, partitions, queue.machine, checked_max=2) == []
+        assert "too many" in job_problems(version(widened)[0].code, partitions, queue.machine, checked_max=2)[0]
+        test.restart(version(dropped=["send"])[0])
+        test.restart(version(retyped)[0])
