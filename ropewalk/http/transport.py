@@ -36,6 +36,7 @@ from ropewalk.http.httpx_clients import (
     tls_mismatch,
     tls_needed,
 )
+from ropewalk.http.plain_transport import PlainTransport, is_plain
 from ropewalk.http.problems import INTERNAL_ERROR, MEDIA_TYPE, REFUSAL, Problem
 from ropewalk.http.typed_routes import members
 from ropewalk.net.resilience.client import Client
@@ -249,9 +250,13 @@ async def service_at(
     check_url(url)
     trusted = trusted or credentials.tls_context(url)
     timeout = httpx.Timeout(None, connect=_CONNECT_S)
-    service = HttpTarget(
-        url, lambda: async_http_client(url, timeout=timeout, trusted=trusted, credentials=credentials)
-    )
+    plain = is_plain(url)
+
+    def connect() -> httpx.AsyncClient:
+        transport = PlainTransport() if plain else None
+        return async_http_client(url, timeout=timeout, trusted=trusted, credentials=credentials, transport=transport)
+
+    service = HttpTarget(url, connect)
     try:
         yield service
     finally:

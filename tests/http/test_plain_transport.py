@@ -1,0 +1,64 @@
+"""The transport for plain HTTP behaves as httpx's own does."""
+
+import asyncio
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+
+from ropewalk.http.plain_transport import PlainTransport, is_plain
+
+OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
+LAST = b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n"
+
+
+@asynccontextmanager
+async def scripted(*connections):
+    """Yield a client of a server that gives each connection its list of responses, and then closes it."""
+    scripts = iter(connections)
+
+    async def serve(reader, writer):
+        for response in next(scripts):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(response)
+        writer.close()
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        async with httpx.AsyncClient(base_url=url, transport=PlainTransport(), timeout=600) as http:
+            yield http
+
+
+def test_a_connection_that_the_server_ends_is_replaced():
+    async def texts():
+        async with scripted([LAST], [OK]) as http:
+            return [(await http.get("/")).text for _ in range(2)]
+
+    assert asyncio.run(texts()) == ["ok", "ok"]
+
+
+@pytest.mark.parametrize("response", [b"", OK[:-1], OK[:20], b"no HTTP\r\n\r\n"])
+def test_an_incomplete_response_is_an_error_and_the_next_request_works(response):
+    async def text():
+        async with scripted([response], [OK]) as http:
+            with pytest.raises(httpx.RemoteProtocolError):
+                await http.get("/")
+            return (await http.get("/")).text
+
+    assert asyncio.run(text()) == "ok"
+
+
+@pytest.mark.parametrize("headers", [{"a": "b\r\nc: d"}, {"a: b\r\nc": "d"}])
+def test_a_header_with_a_line_break_is_not_sent(headers):
+    async def send():
+        async with scripted() as http:
+            await http.get("/", headers=headers)
+
+    with pytest.raises(httpx.LocalProtocolError):
+        asyncio.run(send())
+
+
+def test_tls_and_proxies_are_left_to_httpx(monkeypatch):
+    monkeypatch.setenv("http_proxy", "http://proxy.invalid:3128")
+    urls = "http://127.0.0.1:1", "http://[::1]:1", "https://127.0.0.1:1", "http://shop.invalid"
+    assert list(map(is_plain, urls)) == [True, True, False, False]
