@@ -1,6 +1,7 @@
 """An app's jobs on the job queue: their handlers, and the routes that start one and await its result.
 
     POST /job-runs/send           {"to": "ada"}                       {"answer": "send:…", "token": ""}
+    POST /job-runs/send/batch     [{"key": "a", "arguments": {…}}]    {"answer": ["send:a"], "token": ""}
     POST /job-runs/send/result    {"id": "send:…", "wait_s": 5}       {"answer": {"state": "done", "result": …}, …}
 
 Not given:  stopping a plain function. After a timeout or a lost lease its thread goes on, and its result is dropped.
@@ -18,6 +19,7 @@ from functools import partial
 from typing import Annotated, Any, cast
 
 import msgspec
+from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import Response
 
@@ -25,8 +27,8 @@ from ropewalk.app.codecs import to_json
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.functions import Command, Options
-from ropewalk.app.jobs import AwaitResult, Job, ResultCall, RunOutcome, encode_refusal
-from ropewalk.app.messages import value_in
+from ropewalk.app.jobs import STARTS_MAX, AwaitResult, Job, KeyedStart, ResultCall, RunOutcome, encode_refusal
+from ropewalk.app.messages import RESULT, value_in
 from ropewalk.app.queue import EPOCH
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.routes import path_of, problem_of, response_of, summary_of
@@ -41,16 +43,23 @@ from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, key_of, query_of
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import JSON, WRITE_PARAMETERS, Operation, Parameter
+from ropewalk.runtime.operations import DEADLINE_PARAMETER, JSON, WRITE_PARAMETERS, Operation, Parameter
 from ropewalk.runtime.service import Service
 
 _Microseconds = Annotated[int, msgspec.Meta(ge=0, le=2**63 // 1_000)]
+_Starts = Annotated[list[KeyedStart], msgspec.Meta(min_length=1, max_length=STARTS_MAX)]
 
 
 class JobStarted(msgspec.Struct, frozen=True):
     """The response to a start: `answer` is the job's id."""
 
     answer: str
+
+
+class JobsStarted(msgspec.Struct, frozen=True):
+    """The response to a batch of starts: `answer` has the jobs' ids, in order."""
+
+    answer: list[str]
 
 
 class JobAwaited(msgspec.Struct, frozen=True):
@@ -89,7 +98,7 @@ async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | N
     """Run one attempt in the current task, and return its result as JSON."""
     STEP.set(Step(leased.id, cast(ServiceHandle, node), leased.id))
     work = partial(job.function, **job.arguments_of_run(leased.arguments))
-    result = work() if inspect.iscoroutinefunction(job.function) else await _in_thread(job.name, work)
+    result = work() if job.is_async else await _in_thread(job.name, work)
     # A decorator may have hidden that the function is async.
     return job.encoded_result(await result if inspect.isawaitable(result) else result)
 
@@ -130,21 +139,38 @@ async def _in_thread(name: str, work: Callable[[], object]) -> object:
     return result
 
 
+def _start_options(http: Request) -> Options:
+    query = query_of(http, _StartQuery)
+    if query.after_us is not None and query.at_us is not None:
+        raise bad_request("Pass either after_us or at_us.")
+    return Options(
+        key=key_of(http),
+        after=None if query.after_us is None else timedelta(microseconds=query.after_us),
+        at=None if query.at_us is None else EPOCH + timedelta(microseconds=query.at_us),
+        caller=verified_caller(http),
+        job_priority=query.priority,
+    )
+
+
 def _operations(job: Job[Any, Any]) -> list[Operation]:
     async def start(node: ServiceHandle, http: Request) -> Response:
-        query = query_of(http, _StartQuery)
-        if query.after_us is not None and query.at_us is not None:
-            raise bad_request("Pass either after_us or at_us.")
-        options = Options(
-            key=key_of(http),
-            after=None if query.after_us is None else timedelta(microseconds=query.after_us),
-            at=None if query.at_us is None else EPOCH + timedelta(microseconds=query.at_us),
-            caller=verified_caller(http),
-            job_priority=query.priority,
-        )
+        options = _start_options(http)
         try:
             call = job.call_from(await body_of(http) or b"{}")
             return response_of(job, await job.send(node, call, options, deadline_s=deadline_s_of(http)), "")
+        except Refuse as refusal:
+            raise problem_of(refusal) from None
+
+    async def start_all(node: ServiceHandle, http: Request) -> Response:
+        options = _start_options(http)
+        try:
+            given = msgspec.json.decode(await body_of(http), type=_Starts)
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            raise bad_request(f'Send a list of 1 to {STARTS_MAX} {{"key": …, "arguments": …}}: {error}') from error
+        try:
+            starts = [(job.call_from(bytes(each.arguments)), replace(options, key=each.key)) for each in given]
+            replies = await job.send_all(node, starts, deadline_s=deadline_s_of(http))
+            return response_of(job, RESULT + b"[%b]" % b",".join(map(value_in, replies)), "")
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
@@ -172,6 +198,17 @@ def _operations(job: Job[Any, Any]) -> list[Operation]:
             body={JSON: JsonSchema(partial(request_schema, job))},
             answer={JSON: JobStarted},
             parameters=(*WRITE_PARAMETERS, *options),
+            group="jobs",
+            needs=job.needs,
+        ),
+        Operation(
+            method="POST",
+            path=f"{path_of(job)}/batch",
+            summary=f"Start several runs of {job.name}",
+            handler=start_all,
+            body={JSON: _Starts},
+            answer={JSON: JobsStarted},
+            parameters=(DEADLINE_PARAMETER, *options),
             group="jobs",
             needs=job.needs,
         ),

@@ -10,6 +10,7 @@ Checked by: tests/app/test_jobs.py
 """
 
 import asyncio
+import inspect
 import math
 import os
 import re
@@ -46,6 +47,9 @@ R = TypeVar("R")
 RESULT_WAIT_S: Final = 5.0
 """The length of one long poll for a job's result."""
 
+STARTS_MAX: Final = 256
+"""The most starts in one batch. Other calls wait while their arguments are validated."""
+
 _DELIVERY_POLL_S: Final = 0.005
 
 _TEXT_CHARS_MAX: Final = 255
@@ -66,6 +70,13 @@ class AwaitResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     id: Annotated[str, msgspec.Meta(min_length=1, max_length=JOB_ID_CHARS_MAX)]
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=RESULT_WAIT_S)] = 0.0
+
+
+class KeyedStart(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=False):
+    """One start of a batch: its idempotency key, and its arguments as a JSON object."""
+
+    key: Annotated[str, msgspec.Meta(pattern=r"^[ -~]+$(?!\n)")]
+    arguments: msgspec.Raw
 
 
 class RunOutcome(msgspec.Struct, frozen=True):
@@ -120,6 +131,7 @@ class Job(Function[P, R]):
         starts, period_s = (int(parsed[1]), int(parsed[2] or 1) * _SECONDS[parsed[3]]) if parsed else (0, 0)
         self.settings = QueueSettings(name, tries, at_once or 0, starts, period_s * 10**9)
         self.timeout_s, self.per, self.priority = timeout_s, per, priority
+        self.is_async = inspect.iscoroutinefunction(function)
 
     def __call__(self, *_: object, **__: object) -> NoReturn:
         """Raise AppUsageError: a direct call would bypass the queue and its limits."""
@@ -243,6 +255,16 @@ class Job(Function[P, R]):
             return self.outcome_reply(view)
         command = self.enqueue_command(call, options, now_ns=now_ns())
         return start_reply(command, await client.submit(node, command, deadline_s=deadline_s))
+
+    async def send_all(
+        self, node: ServiceHandle, starts: Sequence[tuple[Call, Options]], *, deadline_s: float
+    ) -> list[bytes]:
+        """Make one attempt to start several runs in one write, and return the encoded replies."""
+        from ropewalk.coordination.jobs import client
+
+        time_ns = now_ns()
+        commands = [self.enqueue_command(call, options, now_ns=time_ns) for call, options in starts]
+        return list(map(start_reply, commands, await client.submit_all(node, commands, deadline_s=deadline_s)))
 
     def outcome_reply(self, view: JobView | None) -> bytes:
         """Encode a job's state as the reply to a `ResultCall`."""

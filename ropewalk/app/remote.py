@@ -1,6 +1,7 @@
 """An app that runs elsewhere: its calls over HTTP, from any thread, event loop or forked process.
 
 Requests run in a background thread, which starts with the first call, on the client of `ropewalk.http.transport`.
+Concurrent starts of one job share a request.
 
 Promise:    all attempts of a call have one idempotency key, whichever URL they go to; results, refusals and errors
             are those of an embedded app.
@@ -9,18 +10,23 @@ Checked by: tests/app/test_running.py
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
-from typing import Any, Self
+from contextlib import asynccontextmanager
+from functools import partial
+from itertools import chain
+from typing import Any, Final, NamedTuple, Self
 
 import httpx
 import msgspec
+from msgspec.structs import replace
+from opentelemetry import trace
 
 from ropewalk.app import messages
 from ropewalk.app.embedded import no_node, retrying
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.functions import Command, Function, Options, key_text
-from ropewalk.app.jobs import RESULT_WAIT_S, Job, ResultCall
+from ropewalk.app.jobs import RESULT_WAIT_S, STARTS_MAX, Job, KeyedStart, ResultCall
 from ropewalk.app.messages import Call
 from ropewalk.app.queue import EPOCH, nanoseconds
 from ropewalk.app.routes import path_of
@@ -29,11 +35,38 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, sentence
 from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http.httpx_clients import FROM_ENVIRONMENT, ClientCredentials
 from ropewalk.http.problems import REFUSAL, Problem
+from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
 from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, check_url, open_client, seeing
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Idempotency
 from ropewalk.runtime.operations import PRIORITY, TOKEN
+
+_ROW_BYTES: Final = 2_048
+"""A start counts once more for each so many bytes, which keeps a batch below the size limit of a request."""
+
+_Answer = tuple[bytes, str]
+
+
+class _Clients(NamedTuple):
+    http: Client[HttpRequest, httpx.Response]
+    starts: RequestCoalescer
+
+
+class _Start(NamedTuple):
+    """A job's start as a request of its own, and as a member of a batch."""
+
+    request: HttpRequest
+    member: KeyedStart
+
+
+_STARTS: Final = CoalescingRule[list[_Start], list[_Answer]](
+    kind=lambda _: "",
+    count=lambda starts: 1 + (len(starts[0].member.key) + len(starts[0].member.arguments)) // _ROW_BYTES,
+    join=lambda bodies: list(chain(*bodies)),
+    split=lambda answers, _: [[each] for each in answers],
+    rows_max=STARTS_MAX,
+)
 
 
 class Connection:
@@ -52,9 +85,7 @@ class Connection:
         for url in urls:
             check_url(url)
         self._headers, self._on_close = dict(headers), on_close
-        self._thread = BackgroundLoop(
-            lambda: open_client(name, urls, credentials=credentials), name="ropewalk client"
-        )
+        self._thread = BackgroundLoop(partial(_open_clients, name, urls, credentials), name="ropewalk client")
 
     def __enter__(self) -> Self:
         return self
@@ -117,15 +148,51 @@ class Connection:
             headers = {**self._headers, PRIORITY: options.priority.name.lower()}
             query = _start_query(options) if isinstance(function, Job) else {}
             request = HttpRequest("POST", path_of(function), query, call.arguments, quoted, headers)
+            # A traced start keeps its own request, which carries its trace into the job.
+            if isinstance(function, Job) and not trace.get_current_span().get_span_context().is_valid:
+                start = _Start(request, KeyedStart(key, msgspec.Raw(call.arguments)))
+                return self._thread.submit(partial(_start_with_others, function, start, options.deadline_s))
         else:
             params, headers = seeing(options.level)
             headers = {**self._headers, **headers}
             request = HttpRequest("POST", path_of(function), params, call.arguments, headers=headers, changes=False)
-        return self._thread.submit(
-            lambda client: retrying(
-                lambda left_s: _attempt(client, function, request, left_s), deadline_s=options.deadline_s
-            )
-        )
+        return self._thread.submit(lambda clients: _send(clients, function, request, options.deadline_s))
+
+
+@asynccontextmanager
+async def _open_clients(name: str, urls: Sequence[str], credentials: ClientCredentials) -> AsyncIterator[_Clients]:
+    async with open_client(name, urls, credentials=credentials) as client:
+        starts = RequestCoalescer()
+        try:
+            yield _Clients(client, starts)
+        finally:
+            await starts.close()
+
+
+async def _send(clients: _Clients, function: Function[Any, Any], request: HttpRequest, deadline_s: float) -> _Answer:
+    return await retrying(partial(_attempt, clients.http, function, request), deadline_s=deadline_s)
+
+
+async def _start_with_others(job: Job[Any, Any], start: _Start, deadline_s: float, clients: _Clients) -> _Answer:
+    kind, send = (job.name, deadline_s, *start.request.params.items()), partial(_start_all, clients, job)
+    return (await clients.starts.ask(kind, _STARTS, [start], send, deadline_s=deadline_s))[0]
+
+
+async def _start_all(clients: _Clients, job: Job[Any, Any], starts: list[_Start], left_s: float) -> list[_Answer]:
+    """Send starts in one request. After Rejected, the coalescer sends them in halves, down to single ones.
+
+    So only the start at fault is refused, and a server without batches works. Their keys make the repeats safe.
+    """
+    first = starts[0].request
+    if len(starts) == 1:
+        return [await _send(clients, job, first, left_s)]
+    batch = replace(first, path=f"{first.path}/batch", body=msgspec.json.encode([each.member for each in starts]))
+    try:
+        reply, token = await _send(clients, job, batch, left_s)
+    except ForeignAnswer as error:
+        raise Rejected(str(error)) from error
+    ids = msgspec.json.decode(messages.value_in(reply), type=list[msgspec.Raw])
+    return [(messages.RESULT + bytes(each), token) for each in ids]
 
 
 def _start_query(options: Options) -> dict[str, int]:

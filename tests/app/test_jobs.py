@@ -18,6 +18,7 @@ from ropewalk.http.application import Edge
 from ropewalk.http.server import serving_application
 from ropewalk.testing.simulation.user_app import run_app
 from ropewalk.testing.verdict import Passed
+from tests import patient_httpx as httpx
 from tests.app.mail import mail
 from tests.cli.running import ROOT
 
@@ -230,3 +231,29 @@ def test_a_worker_runs_the_jobs_of_a_node_without_work_and_ends_at_sigterm():
                 assert worker.wait(120) == 0
             finally:
                 worker.kill()
+
+
+def test_concurrent_starts_over_http_each_get_their_own_run_or_refusal():
+    m = mail()
+
+    async def start_all():
+        starts = [m.send.using(key=f'"{number}').start(f"to {number}") for number in range(20)]
+        return await asyncio.gather(*starts, return_exceptions=True)
+
+    with served() as url, m.app.connect(url):
+        m.send.using(key='"7').start_sync("another")
+        runs = asyncio.run(start_all())
+        assert runs.pop(7).code == "key_reused"
+        assert [run.id for run in runs] == [f'send:"{number}' for number in range(20) if number != 7]
+        assert runs[-1].result_sync() == m.key_of.call_sync("to 19")
+
+
+def test_a_batch_starts_its_jobs_unless_one_is_invalid():
+    ada, ben = ({"key": to, "arguments": {"to": to}} for to in ("ada", "ben"))
+    with served(work=False) as url, httpx.Client(base_url=url) as http:
+        for batch in [], [ada] * 257, [ada, {**ben, "key": "a\n"}], [ada, {**ben, "arguments": {"to": 1}}]:
+            assert http.post("/job-runs/send/batch", json=batch).status_code in (400, 422)
+        assert http.get("/jobs").json()["items"] == []
+        started = http.post("/job-runs/send/batch?priority=3", json=[ada, ben, ada])
+        assert started.json()["answer"] == ["send:ada", "send:ben", "send:ada"]
+        assert [each["priority"] for each in http.get("/jobs").json()["items"]] == [3, 3]

@@ -7,6 +7,7 @@ Checked by: tests/coordination/jobs/test_worker.py
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Annotated, Any, Final, cast
 
@@ -67,6 +68,15 @@ async def submit(
     request = Request(request_id, encode_message(command))
     answers = await queue_of(node).submit([request], deadline_s=deadline_s, priority=priority)
     return _REPLIES.decode(answers.replies[0] or b"")
+
+
+async def submit_all(
+    node: ServiceHandle, commands: Sequence[messages.Command], *, deadline_s: float = DEADLINE_DEFAULT_S
+) -> list[messages.Reply]:
+    """Apply commands to the queue in one record, and return their replies."""
+    requests = [Request(NO_ID, encode_message(each)) for each in commands]
+    answers = await queue_of(node).submit(requests, deadline_s=deadline_s)
+    return [_REPLIES.decode(each or b"") for each in answers.replies]
 
 
 async def read(

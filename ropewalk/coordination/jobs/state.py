@@ -12,6 +12,7 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/coordination/jobs/test_machine.py
 """
 
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -173,6 +174,7 @@ JOB_ROWS: Final = msgspec.msgpack.Decoder(Job)
 LANE_ROWS: Final = msgspec.msgpack.Decoder(Lane)
 
 
+@lru_cache(maxsize=1_024)
 def lane_key(queue: str, per: str) -> bytes:
     """Return the key of a lane."""
     return LANES + checksum(f"{len(queue)}:{queue}{per}".encode())

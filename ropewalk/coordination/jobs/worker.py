@@ -15,7 +15,7 @@ import os
 import socket
 import traceback
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from secrets import token_hex
 from typing import Final, NamedTuple
@@ -140,9 +140,11 @@ class Worker:
         while True:
             self._has_news.clear()
             await retries.run(self._poll)
-            if self._free:
-                self._has_room.set()
+            # Short jobs end in their first step. Then the next poll follows at once, and no long poll is needed.
+            await asyncio.sleep(0)
             if not self._results:
+                if self._free:
+                    self._has_room.set()
                 quiet_s = self._lease_s / _HEARTBEATS if self._running else WORKER_LISTED_S / 3
                 await is_set_within(self._has_news, min(quiet_s, WORKER_LISTED_S / 3))
 
@@ -244,17 +246,20 @@ class Worker:
 
     async def _run(self, job: LeasedJob) -> None:
         kind, held = self._kinds[job.queue], (job.id, job.attempt)
-        timeout = asyncio.timeout(kind.timeout_s)
+        timeout = None if kind.timeout_s is None else asyncio.timeout(kind.timeout_s)
         try:
-            async with timeout:
-                with continued(f"job {job.queue}", job.trace, job=job.id):
-                    result = await kind.handler(self._context, job)
+            if timeout is None and not job.trace:
+                result = await kind.handler(self._context, job)
+            else:
+                async with timeout or nullcontext():
+                    with continued(f"job {job.queue}", job.trace, job=job.id):
+                        result = await kind.handler(self._context, job)
             report = AttemptResult(*held, AttemptOutcome.DONE, check_result_size(result))
         except BaseException as error:
             # The supervisor: whatever a job raises, even SystemExit, costs only its own attempt.
             if isinstance(error, KeyboardInterrupt | GeneratorExit):
                 raise
-            report = self._failure(job, error, timeout_s=kind.timeout_s if timeout.expired() else None)
+            report = self._failure(job, error, timeout_s=kind.timeout_s if timeout and timeout.expired() else None)
         del self._running[held]
         self._results.append(report)
 
