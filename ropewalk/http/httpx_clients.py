@@ -92,20 +92,14 @@ def async_http_client(
     timeout: float | httpx.Timeout,
     trusted: ssl.SSLContext | None = None,
     credentials: ClientCredentials = FROM_ENVIRONMENT,
-    transport: httpx.AsyncBaseTransport | None = None,
 ) -> httpx.AsyncClient:
     """Return an async httpx client for the service at `url`. Without a URL it is for any, and has no credential.
 
-    `trusted` replaces the certificates of `credentials`. A `transport` replaces httpx's own, and so all proxies.
+    `trusted` replaces the certificates of `credentials`.
     """
     verify = trusted or (credentials.tls_context(url) if url else True)
     return httpx.AsyncClient(
-        base_url=url,
-        timeout=timeout,
-        mounts=NO_PROXY_MOUNTS,
-        verify=verify,
-        auth=credentials.auth(url),
-        transport=transport,
+        base_url=url, timeout=timeout, mounts=NO_PROXY_MOUNTS, verify=verify, auth=credentials.auth(url)
     )
 
 

@@ -36,7 +36,7 @@ from ropewalk.http.httpx_clients import (
     tls_mismatch,
     tls_needed,
 )
-from ropewalk.http.plain_transport import PlainTransport, is_plain
+from ropewalk.http.plain_client import PlainClient, is_plain
 from ropewalk.http.problems import INTERNAL_ERROR, MEDIA_TYPE, REFUSAL, Problem
 from ropewalk.http.typed_routes import members
 from ropewalk.net.resilience.client import Client
@@ -51,6 +51,8 @@ from ropewalk.runtime.resilience_metrics import RESILIENCE
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 R = TypeVar("R")
+
+_Http = httpx.AsyncClient | PlainClient
 
 _CONNECT_S: Final = 5.0
 
@@ -122,7 +124,7 @@ class HttpTarget:
     a second, a retryable request is also sent on a new one.
     """
 
-    def __init__(self, url: str, connect: Callable[[], httpx.AsyncClient]) -> None:
+    def __init__(self, url: str, connect: Callable[[], _Http]) -> None:
         self.name = url
         self._connections = ConnectionPool(connect)
         self._now_s = asyncio.get_running_loop().time
@@ -252,9 +254,10 @@ async def service_at(
     timeout = httpx.Timeout(None, connect=_CONNECT_S)
     plain = is_plain(url)
 
-    def connect() -> httpx.AsyncClient:
-        transport = PlainTransport() if plain else None
-        return async_http_client(url, timeout=timeout, trusted=trusted, credentials=credentials, transport=transport)
+    def connect() -> _Http:
+        if plain:
+            return PlainClient(url, connect_s=_CONNECT_S, auth=credentials.auth(url))
+        return async_http_client(url, timeout=timeout, trusted=trusted, credentials=credentials)
 
     service = HttpTarget(url, connect)
     try:
@@ -421,7 +424,7 @@ _SILENT_LEAST_S: Final = 0.1
 
 
 class _Idle(NamedTuple):
-    http: httpx.AsyncClient
+    http: _Http
     answered_at_s: float
 
 
@@ -433,29 +436,29 @@ class ConnectionPool:
     lost sessions.
     """
 
-    def __init__(self, connect: Callable[[], httpx.AsyncClient]) -> None:
+    def __init__(self, connect: Callable[[], _Http]) -> None:
         self._connect = connect
         self._idle: list[_Idle] = []
         self._now_s = asyncio.get_running_loop().time
 
-    def take(self, *, may_repeat: bool) -> httpx.AsyncClient:
+    def take(self, *, may_repeat: bool) -> _Http:
         """Return the most recently used connection, or a new one if none can be trusted with this request."""
         if self._idle and (may_repeat or self._now_s() - self._idle[-1].answered_at_s <= _TRUSTED_S):
             return self._idle.pop().http
         return self.open()
 
-    def open(self) -> httpx.AsyncClient:
+    def open(self) -> _Http:
         """Return a new connection."""
         return self._connect()
 
-    async def put_back(self, http: httpx.AsyncClient) -> None:
+    async def put_back(self, http: _Http) -> None:
         """Put a connection back in the pool after it has delivered a response."""
         if len(self._idle) < _KEPT_MAX:
             self._idle.append(_Idle(http, self._now_s()))
         else:
             await http.aclose()
 
-    async def give_up(self, http: httpx.AsyncClient, *, asked_at_s: float, wait_s: float = 0.0) -> None:
+    async def give_up(self, http: _Http, *, asked_at_s: float, wait_s: float = 0.0) -> None:
         """Close a connection that did not respond, and the idle ones that may be dead too.
 
         `wait_s` is the request's long-poll time, during which silence is expected.

@@ -1,19 +1,19 @@
-"""The transport for plain HTTP behaves as httpx's own does."""
+"""The client for plain HTTP behaves as httpx does."""
 
 import asyncio
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import httpx
 import pytest
 
-from ropewalk.http.plain_transport import PlainTransport, is_plain
+from ropewalk.http.plain_client import PlainClient, is_plain
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 LAST = b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n"
 
 
 @asynccontextmanager
-async def scripted(*connections):
+async def scripted(*connections, prefix=""):
     """Yield a client of a server that gives each connection its list of responses, and then closes it."""
     scripts = iter(connections)
 
@@ -25,14 +25,30 @@ async def scripted(*connections):
 
     async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
         url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-        async with httpx.AsyncClient(base_url=url, transport=PlainTransport(), timeout=600) as http:
+        async with aclosing(PlainClient(url + prefix, connect_s=600, auth=None)) as http:
             yield http
+
+
+async def get(http, path="/", params=None, headers=None):
+    return await http.request("GET", path, params=params, content=None, headers=headers)
+
+
+@pytest.mark.parametrize("prefix", ["", "/", "/a b/", "/shop"])
+def test_a_request_goes_to_the_url_that_httpx_would_use(prefix):
+    path, params = "/state/é%2F x", {"after": "a&b", "all": True}
+
+    async def url():
+        async with scripted([OK], prefix=prefix) as http:
+            return (await get(http, path, params)).url
+
+    with httpx.Client(base_url=f"http://127.0.0.1{prefix}", verify=False) as own:
+        assert asyncio.run(url()).raw_path == own.build_request("GET", path, params=params).url.raw_path
 
 
 def test_a_connection_that_the_server_ends_is_replaced():
     async def texts():
         async with scripted([LAST], [OK]) as http:
-            return [(await http.get("/")).text for _ in range(2)]
+            return [(await get(http)).text for _ in range(2)]
 
     assert asyncio.run(texts()) == ["ok", "ok"]
 
@@ -42,8 +58,8 @@ def test_an_incomplete_response_is_an_error_and_the_next_request_works(response)
     async def text():
         async with scripted([response], [OK]) as http:
             with pytest.raises(httpx.RemoteProtocolError):
-                await http.get("/")
-            return (await http.get("/")).text
+                await get(http)
+            return (await get(http)).text
 
     assert asyncio.run(text()) == "ok"
 
@@ -52,7 +68,7 @@ def test_an_incomplete_response_is_an_error_and_the_next_request_works(response)
 def test_a_header_with_a_line_break_is_not_sent(headers):
     async def send():
         async with scripted() as http:
-            await http.get("/", headers=headers)
+            await get(http, headers=headers)
 
     with pytest.raises(httpx.LocalProtocolError):
         asyncio.run(send())
@@ -60,5 +76,11 @@ def test_a_header_with_a_line_break_is_not_sent(headers):
 
 def test_tls_and_proxies_are_left_to_httpx(monkeypatch):
     monkeypatch.setenv("http_proxy", "http://proxy.invalid:3128")
-    urls = "http://127.0.0.1:1", "http://[::1]:1", "https://127.0.0.1:1", "http://shop.invalid"
-    assert list(map(is_plain, urls)) == [True, True, False, False]
+    urls = (
+        "http://127.0.0.1:1",
+        "http://[::1]:1",
+        "https://127.0.0.1:1",
+        "http://shop.invalid",
+        "http://a:b@127.0.0.1:1",
+    )
+    assert list(map(is_plain, urls)) == [True, True, False, False, False]
