@@ -157,7 +157,10 @@ def _operations(job: Job[Any, Any]) -> list[Operation]:
         options = _start_options(http)
         try:
             call = job.call_from(await body_of(http) or b"{}")
-            return response_of(job, await job.send(node, call, options, deadline_s=deadline_s_of(http)), "")
+            reply = await job.send(node, call, options, deadline_s=deadline_s_of(http))
+            # Idle workers are answered first: they need another exchange before the job starts.
+            await asyncio.sleep(0)
+            return response_of(job, reply, "")
         except Refuse as refusal:
             raise problem_of(refusal) from None
 

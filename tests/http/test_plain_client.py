@@ -41,7 +41,7 @@ def test_a_request_goes_to_the_url_that_httpx_would_use(prefix):
         async with scripted([OK], prefix=prefix) as http:
             return (await get(http, path, params)).url
 
-    with httpx.Client(base_url=f"http://127.0.0.1{prefix}", verify=False) as own:
+    with httpx.Client(base_url=f"http://127.0.0.1{prefix}", verify=False, timeout=None) as own:
         assert asyncio.run(url()).raw_path == own.build_request("GET", path, params=params).url.raw_path
 
 
