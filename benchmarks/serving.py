@@ -39,6 +39,11 @@ class Served(NamedTuple):
         with urllib.request.urlopen(request) as response:
             return msgspec.json.decode(response.read())
 
+    def get(self, path: str) -> Any:
+        """Return a path's JSON."""
+        with urllib.request.urlopen(self.url + path) as response:
+            return msgspec.json.decode(response.read())
+
     def peak_mb(self) -> float:
         """Return the most memory that the process has had."""
         status = Path(f"/proc/{self.process.pid}/status").read_text()

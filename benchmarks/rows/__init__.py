@@ -76,6 +76,9 @@ ROWS: Final = {
     "ach": Row("ach", 150),
     "catalogue": Row("catalogue", 120),
     "workflows": Row("workflows", 600),
+    "workflows-start": Row("workflows", 600, function="run_start"),
+    "jobs": Row("jobs", 600),
+    "jobs-backlog": Row("jobs", 600, function="run_backlog"),
     "advice": Row("advice", 300),
     "console": Row("console", 240),
 }

@@ -7,9 +7,7 @@ protocol. PostgreSQL's settings are those of the row `postgresql`.
 import csv
 import re
 import subprocess
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -18,6 +16,7 @@ import psycopg
 
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.peers import synced_redis
 from benchmarks.rows.postgresql import PROGRAMS, address, server
 
 COUNT: Final = "PostgreSQL 15: reservations of one SKU, UPDATE of its count"
@@ -26,7 +25,6 @@ REDIS: Final = "Redis 7: reservations of one SKU, a script, appendfsync always"
 
 _CLIENTS: Final = 64
 _SCHEMA: Final = Path(__file__).parents[1] / "stock.sql"
-_READY_S: Final = 30.0
 
 _TAKE_FROM_COUNT: Final = """
 WITH taken AS (
@@ -59,7 +57,8 @@ def run(setting: Setting) -> Result:
             connection.execute("VACUUM ANALYZE")
         ways = {COUNT: _TAKE_FROM_COUNT, UNITS: _TAKE_UNIT}
         rates = {name: _postgresql(setting, programs, script) for name, script in ways.items()}
-    with _redis(redis, setting.folder) as socket:
+    with synced_redis(redis, setting.folder) as socket:
+        subprocess.run(["redis-cli", "-s", socket, "SET", "ROSES", "100000000"], check=True, capture_output=True)
         rates[REDIS] = _rounds(setting, lambda: _redis_rate(setting, socket))
     return Result([Measure(name, "reservations/s", rate) for name, rate in rates.items()])
 
@@ -85,24 +84,6 @@ def _postgresql(setting: Setting, programs: Path, statement: str) -> float:
         return float(found[1])
 
     return _rounds(setting, rate)
-
-
-@contextmanager
-def _redis(redis: Path, folder: Path) -> Iterator[Path]:
-    """A server of our own, reached through a socket and through no network; yields the socket."""
-    socket = folder / "redis.socket"
-    command = [redis, "--port", "0", "--unixsocket", socket, "--dir", folder, "--save", "", "--appendonly", "yes"]
-    with subprocess.Popen([*command, "--appendfsync", "always"], stdout=subprocess.DEVNULL) as server:
-        try:
-            until = time.monotonic() + _READY_S
-            while not socket.exists():
-                if server.poll() is not None or time.monotonic() > until:
-                    raise RuntimeError("Redis did not start")
-                time.sleep(0.05)
-            subprocess.run(["redis-cli", "-s", socket, "SET", "ROSES", "100000000"], check=True, capture_output=True)
-            yield socket
-        finally:
-            server.terminate()
 
 
 def _redis_rate(setting: Setting, socket: Path) -> float:

@@ -5,6 +5,9 @@ SQLite does unless it is told otherwise (`synchronous=FULL`).
 """
 
 import asyncio
+import os
+import shutil
+import signal
 import sqlite3
 import subprocess
 import sys
@@ -20,18 +23,21 @@ from benchmarks.bank import BANK
 from benchmarks.debian import program
 from benchmarks.environment import resident_mb
 from benchmarks.measures import Measure, Result, Setting
+from benchmarks.peers import DBOS, install
 from benchmarks.rows.postgresql import PROGRAMS, server
+from benchmarks.serving import ROOT, served
+from benchmarks.waiting_runs import number, wait
 from ropewalk import Flow, open_engine, open_node, with_workflows
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.coordination.workflows.client import start, wait_workflow
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.node import Node
 
-_VERSION: Final = "3.9.0"
 _CLIENT: Final = Path(__file__).parents[1] / "dbos_client.py"
 _WAITING: Final = 5_000
 _WAITING_MAX_KIB: Final = 20
 _DEADLINE_S: Final = 120.0
+_WAITING_AT_START: Final = 100_000
 
 
 class Load(NamedTuple):
@@ -50,20 +56,9 @@ class Load(NamedTuple):
 _LOADS: Final = (Load(1, 300, 1.5), Load(64, 30, 10.0))
 
 
-async def number(given: int) -> int:
-    """Do a step."""
-    return given
-
-
 async def add(flow: Flow, steps: int) -> int:
     """Do some steps, one after the other."""
     return sum([await flow.do(number, each, key=str(each)) for each in range(steps)])
-
-
-async def wait(flow: Flow, _: None) -> object:
-    """Do a step, and wait for an answer that never comes."""
-    await flow.do(number, 1)
-    return await flow.wait("answer", timeout_s=86_400)
 
 
 def run(setting: Setting) -> Result:
@@ -135,13 +130,7 @@ def _theirs(client: "subprocess.Popen[str]", load: Load) -> float:
 def _others(setting: Setting, stack: ExitStack) -> Iterator[tuple[str, "subprocess.Popen[str]"]]:
     """Install DBOS, and start it on both databases."""
     setting.tell("installing DBOS")
-    environment = setting.folder / "dbos"
-    python = environment / "bin" / "python"
-    for command in (
-        [sys.executable, "-m", "venv", str(environment)],
-        [str(python), "-m", "pip", "install", "--quiet", "--disable-pip-version-check", f"dbos=={_VERSION}"],
-    ):
-        subprocess.run(command, check=True, capture_output=True)
+    python = install(setting.folder / "dbos", DBOS)
     with sqlite3.connect(setting.folder / "dbos.sqlite") as database:
         database.execute("PRAGMA journal_mode=WAL")
     yield "DBOS on SQLite", stack.enter_context(_client(python, f"sqlite:///{setting.folder}/dbos.sqlite"))
@@ -171,3 +160,38 @@ async def _memory_kib(setting: Setting) -> float:
         for number_ in range(runs):
             await start(node, "wait", None, id_=f"r{number_}")
         return (resident_mb()["anonymous_mb"] - before) * 1e6 / 1024 / runs
+
+
+def run_start(setting: Setting) -> Result:
+    """Measure `ropewalk serve` after `kill -9`, from its launch until a waiting run has got its answer and ended.
+
+    The other folder has only that run. The process that has started the runs was killed, so its last checkpoint is
+    wherever it fell. Each round takes a copy of its folder, since a start may write a checkpoint.
+    """
+    counts = setting.scale.count(_WAITING_AT_START), 1
+    for runs in counts:
+        setting.tell(f"starting {runs:,} runs")
+        command = [sys.executable, "-m", "benchmarks.waiting_runs", str(setting.folder / str(runs)), str(runs)]
+        if subprocess.run(command, check=False, cwd=ROOT).returncode != -signal.SIGKILL:
+            raise RuntimeError("The runs could not be started.")
+    took_s: dict[int, list[float]] = {runs: [] for runs in counts}
+    for round_ in range(setting.scale.rounds):
+        for runs in counts:
+            folder = shutil.copytree(setting.folder / str(runs), setting.folder / f"{runs}-{round_}")
+            took_s[runs].append(_start_s(folder))
+    full_s, empty_s = (median(took_s[runs]) for runs in counts)
+    name = f"workflows: start after kill -9 with {counts[0]:,} waiting runs, against none"
+    details = {"s": full_s, "s with none": empty_s}
+    return Result([Measure(name, "times as long", full_s / empty_s, False, must=2, aim=1.2, details=details)])
+
+
+def _start_s(folder: Path) -> float:
+    os.sync()
+    began = time.perf_counter()
+    with served(["ropewalk", "serve", "benchmarks.waiting_runs:SERVICE", "--engine", f"sqlite:{folder}"]) as node:
+        node.post("/workflows/r0/answer", {"name": "answer", "value": 1})
+        while node.get("/workflows/r0")["summary"]["state"] != "completed":
+            time.sleep(0.005)
+        took_s = time.perf_counter() - began
+        node.process.kill()
+    return took_s

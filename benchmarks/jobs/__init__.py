@@ -1,0 +1,1 @@
+"""The programs that `benchmarks.rows.jobs` measures: the same two jobs on Ropewalk, Celery and DBOS."""
