@@ -81,7 +81,7 @@ SUPERVISORS = {
     "ropewalk/systems/clinical/search_index.py::Finder._index_or_wait",
     "ropewalk/systems/clinical/bulk_routes.py::_Job._run",
     "ropewalk/replication/sites/machine.py::SiteMachine._merged_of",
-    "ropewalk/coordination/workflows/runner.py::_Run._tried",
+    "ropewalk/coordination/workflows/activation.py::_Run._tried",
     "ropewalk/coordination/workflows/event_loop.py::WorkflowEventLoop.run",
     "ropewalk/coordination/workflows/step_executor.py::_apart",
     "ropewalk/coordination/sagas/transitions.py::called",

@@ -85,7 +85,8 @@ def test_a_workflow_sleeps_for_the_time_that_it_had_left() -> None:
         began_ns = nodes.true_ns()
         await start(node, "nap", 10, id_="a")
         await passed(2)
-        assert [each.partition for each in await rewind(node.cluster)] == ["reminders/0", "reminders-workflows/0"]
+        rewound = {each.partition for each in await rewind(node.cluster)}
+        assert rewound == {"reminders/0", "reminders-workflows/0", "reminders-jobs/0"}
         await wait_workflow(node, "a", deadline_s=60)
         assert 10 <= (nodes.true_ns() - began_ns) / S < 12
 

@@ -74,6 +74,7 @@ class JobKind(msgspec.Struct, frozen=True):
 
     Without `has_grace`, a stopping worker hands its jobs back at once. With `needs_node`, nodes run it even if they
     leave other jobs to workers. `encode_refusal` returns the JSON that is stored as a rejected job's result.
+    `weight` is how much a running job counts against the worker's concurrency.
     """
 
     settings: QueueSettings
@@ -82,6 +83,7 @@ class JobKind(msgspec.Struct, frozen=True):
     has_grace: bool = True
     needs_node: bool = False
     encode_refusal: Callable[[Rejected], bytes] = lambda _: b""
+    weight: float = 1.0
 
 
 @asynccontextmanager
@@ -192,7 +194,8 @@ class Worker:
             return 0
         listed_bytes = sum(len(id_.encode()) + _HELD_OVERHEAD_BYTES for id_, _ in self._running)
         listable = (_HOLDING_BYTES - listed_bytes) // (JOB_ID_CHARS_MAX + _HELD_OVERHEAD_BYTES)
-        return max(0, min(self._concurrency - len(self._running), listable))
+        load = sum([self._kinds[job.queue].weight for job, _ in self._running.values()])
+        return max(0, min(int(self._concurrency - load), listable))
 
     async def _poll(self, *, is_leaving: bool = False) -> None:
         results, sent_s = _first(self._results), self._loop.time()

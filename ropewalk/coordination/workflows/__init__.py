@@ -16,7 +16,8 @@ if TYPE_CHECKING:
         wait_workflow,
     )
     from ropewalk.coordination.workflows.flow import Flow, WorkflowUsageError, this_step
-    from ropewalk.coordination.workflows.service import with_workflows
+    from ropewalk.coordination.workflows.schedules import workflow_schedule
+    from ropewalk.coordination.workflows.service import job_step, with_workflows
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
 
@@ -26,6 +27,7 @@ __all__ = [
     "abandon",
     "answer",
     "cancel",
+    "job_step",
     "pause",
     "resume",
     "retry",
@@ -33,4 +35,5 @@ __all__ = [
     "this_step",
     "wait_workflow",
     "with_workflows",
+    "workflow_schedule",
 ]

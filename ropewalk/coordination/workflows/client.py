@@ -8,7 +8,8 @@ Promise:    the same id starts one run; a run that was started goes on whatever 
 Checked by: tests/coordination/workflows/test_client.py
 """
 
-from typing import Final
+from operator import attrgetter
+from typing import Final, Literal
 
 from ropewalk.coordination.run_client import RunClient
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
@@ -20,6 +21,7 @@ from ropewalk.coordination.workflows.messages import (
     GetSummary,
     JournalPage,
     Listed,
+    ListNewest,
     ListRuns,
     Operate,
     Refused,
@@ -29,7 +31,8 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
-from ropewalk.http.companions import ANYBODY, ask_as, list_by_id, not_refused
+from ropewalk.errors import invalid
+from ropewalk.http.companions import ANYBODY, ask_as, list_all, list_by_id, not_refused
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.runtime.arguments import check_deadline
 from ropewalk.runtime.handles import ServiceHandle
@@ -81,9 +84,22 @@ async def journal_page(node: ServiceHandle, id_: str, *, before: str = "") -> Jo
 
 
 async def workflows(
-    node: ServiceHandle, *, state: State | None = None, after: str = "", limit: int = 100
+    node: ServiceHandle,
+    *,
+    state: State | None = None,
+    after: str = "",
+    limit: int = 100,
+    order: Literal["id", "newest"] = "id",
 ) -> list[Listed]:
-    """List runs without their results, in id order after `after`, optionally only those in one state."""
+    """List runs without their results, optionally only those in one state.
+
+    `after` is the id of the previous page's last run, or its `cursor` if the order is newest first.
+    """
+    if order == "newest":
+        rows = await list_all(_RUNS.companion(node), ListNewest(state, after, min(limit, RUNS_PAGE_MAX)), Listed)
+        return sorted(rows, key=attrgetter("cursor"))[:limit]
+    if order != "id":
+        raise invalid("order", order, '"id" or "newest"')
     query = ListRuns(state, after, min(limit, RUNS_PAGE_MAX))
     return await list_by_id(_RUNS.companion(node), query, Listed, limit=limit)
 
@@ -121,7 +137,7 @@ async def retry(node: ServiceHandle, id_: str, *, who: str, why: str = "", calle
 async def abandon(
     node: ServiceHandle, id_: str, *, who: str, why: str = "", caller: CallOptions = ANYBODY
 ) -> Summary:
-    """End a stuck run as it is. Nothing more is called, and nothing is undone."""
+    """End a stuck or paused run as it is. Nothing more is called, and nothing is undone."""
     return await _RUNS.call(node, Operate(id_, What.ABANDONED, who, why), caller)
 
 

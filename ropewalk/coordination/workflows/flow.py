@@ -15,18 +15,20 @@ Checked by: tests/coordination/workflows/
 """
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import ContextVar
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import Enqueue
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
 from ropewalk.runtime.handles import ServiceHandle
 
 R = TypeVar("R")
+R_co = TypeVar("R_co", covariant=True)
 
 Function = Callable[..., Awaitable[Any]]
 
@@ -37,14 +39,42 @@ class WorkflowUsageError(Exception):
     """A workflow function misused `flow`. The run gets stuck, and nothing is undone."""
 
 
-class Do(msgspec.Struct, frozen=True):
-    """A request to run a step: call `function` with `args`."""
+class Child(msgspec.Struct, frozen=True):
+    """A run of `workflow` to start as a step. Its `input` is plain data."""
 
-    function: Function
+    workflow: str
+    input: object
+
+
+class Call(msgspec.Struct, Generic[R_co], frozen=True):
+    """A step that is not a plain function: a job, a child run, or a function that returns its result as JSON.
+
+    `arguments` are only hashed, to notice changed code. `decode` turns the JSON of the result into the step's value.
+    """
+
+    name: str
+    arguments: bytes
+    target: Enqueue | Child | Callable[[], Awaitable[bytes]]
+    decode: Callable[[bytes], R_co]
+
+
+class StepTarget(Protocol[R_co]):
+    """An object that `Flow.do` takes in place of a function, such as an app's job."""
+
+    def as_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call[R_co]:
+        """Return the step for these arguments. This is part of the workflow function, so it does no I/O."""
+        ...
+
+
+class Do(msgspec.Struct, frozen=True):
+    """A request to run a step: call `function` with `args` and `kwargs`."""
+
+    function: Function | Call[Any]
     args: tuple[Any, ...]
-    undo: Function | None
+    undo: Function | Call[Any] | None
     tries: int
     pause_s: float
+    kwargs: Mapping[str, Any] = {}
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -73,12 +103,13 @@ class Flow:
 
     async def do(
         self,
-        function: Callable[..., Awaitable[R]],
+        function: StepTarget[R] | Callable[..., Awaitable[R]],
         *args: Any,
         key: str = "",
-        undo: Function | None = None,
+        undo: Function | StepTarget[Any] | None = None,
         tries: int = 10,
         pause_s: float = 1,
+        **kwargs: Any,
     ) -> R:
         """Run an async function as a step, with retries, and return its result.
 
@@ -87,12 +118,17 @@ class Flow:
         this raises Rejected too. After any other exception it is retried, up to `tries` calls: first after `pause_s`
         seconds, then after pauses that double up to a minute. If the run is undone, `undo` is called with the same
         arguments.
+
+        A job runs in its own queue, with that queue's tries and limits. A workflow runs as a child.
         """
         if tries < 1 or not 0 <= pause_s < math.inf:
             raise WorkflowUsageError(
                 f"Can't try {tries} times with pauses of {pause_s} s. Use at least one try, and no negative time."
             )
-        return await self._asks.ask(_name_of(function, key), Do(function, args, undo, tries, pause_s))  # type: ignore[no-any-return]
+        step = _step_of(function, args, kwargs)
+        undoing = None if undo is None else _step_of(undo, args, kwargs)
+        result: R = await self._asks.ask(_name_of(step, key), Do(step, args, undoing, tries, pause_s, kwargs))
+        return result
 
     async def sleep(self, seconds: float, *, key: str = "") -> None:
         """Sleep for `seconds`. The timer survives restarts, and downtime counts."""
@@ -131,8 +167,13 @@ def this_step() -> Step:
     return step
 
 
-def _name_of(function: Function, key: str) -> str:
-    name = getattr(function, "__name__", "")
+def _step_of(function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Function | Call[Any]:
+    step: Function | Call[Any] = function.as_call(args, kwargs) if hasattr(function, "as_call") else function
+    return step
+
+
+def _name_of(function: Function | Call[Any], key: str) -> str:
+    name = function.name if isinstance(function, Call) else getattr(function, "__name__", "")
     if not name:
         raise WorkflowUsageError(f"{function!r} has no name. Call it in an async function, and do that.")
     return _with(name, key)

@@ -9,13 +9,19 @@ from typing import Final
 from ropewalk.errors import invariant
 
 UNENDED_MAX: Final = 10_000
-"""Maximum number of unfinished runs in one partition. Each uses up to 20 KiB of memory."""
+"""Maximum number of unfinished runs in one partition in release 0.2.0. It applies only when its logs are replayed."""
 
 REMEMBERED_MAX: Final = 100_000
-"""Maximum number of runs in one partition, including recently ended ones. Further runs are refused."""
+"""Maximum number of all runs in one partition in release 0.2.0. It applies only when its logs are replayed."""
+
+ACTIVATION_TRIES: Final = 6
+"""How often a run may lose its worker without making progress. Then it is stuck: its code may be what kills them."""
+
+FAILURES_MAX: Final = 5_000
+"""Maximum number of failed attempts in one run's journal. Further ones are counted only in the worker's memory."""
 
 STEPS_MAX: Final = 10_000
-"""Maximum number of steps, waits and sleeps in one run. All are replayed after a restart."""
+"""Maximum number of steps, waits and sleeps in one run. All are replayed when it wakes."""
 
 ENTRIES_MAX: Final = 4 * STEPS_MAX
 """Maximum number of entries in a run's journal. A step uses up to three.
@@ -54,4 +60,4 @@ WAIT_MAX_S: Final = 10 * 366 * 86_400
 """The longest sleep, and the longest wait for an answer: ten years."""
 
 invariant(UNENDED_MAX <= REMEMBERED_MAX, "runs that have not ended are remembered")
-invariant(3 * STEPS_MAX < ENTRIES_MAX, "a journal has room for every step that a run may have")
+invariant(3 * STEPS_MAX + FAILURES_MAX < ENTRIES_MAX, "a journal has room for every step that a run may have")

@@ -4,8 +4,10 @@
                      │ the function raised Rejected ──► notes of undos ──► compensated
                      └ the code doesn't match the journal, or failed ──► stuck, until retried or abandoned
 
-The machine knows nothing about the functions: one node runs them and records the results here. A node that takes over
-begins a new term, and late notes from the old term are refused.
+The machine knows nothing about the functions: workers run them, one activation of a run at a time, and record the
+results here. Late notes of an earlier activation are refused. `dispatch` has what follows from each change.
+
+Version 1 (release 0.2.0) had no activations: one node ran all functions, fenced by the partition's term.
 
 Pure:       no I/O, clock or randomness.
 Promise:    a once-only entry is recorded once, with one number; a wait's first answer or timeout counts.
@@ -13,13 +15,16 @@ Not given:  that a step runs once. A step that was in progress during a crash ru
 Checked by: tests/coordination/workflows/test_machine.py, tests/coordination/workflows/
 """
 
-from collections.abc import Iterable, Iterator, Mapping
-from itertools import chain
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, cast
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import JobEnded, JobState
+from ropewalk.coordination.workflows import dispatch
+from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
+    ACTIVATION_TRIES,
     DATA_BYTES_MAX,
     EARLY_MAX,
     ENTRIES_MAX,
@@ -35,61 +40,85 @@ from ropewalk.coordination.workflows.limits import (
 )
 from ropewalk.coordination.workflows.messages import (
     ENTRY,
+    Adopt,
     Answer,
+    ChildEnded,
     Command,
     Forget,
     GetJournal,
+    GetJournals,
     GetRun,
     GetSummary,
     Happened,
     JournalPage,
     Lead,
     Listed,
+    ListNewest,
     ListRuns,
     ListUnended,
+    Message,
     Note,
     Operate,
     Query,
     Reason,
     Refused,
     Start,
+    StartChild,
     Summary,
     TimeOver,
     Timer,
     View,
+    Wake,
 )
 from ropewalk.coordination.workflows.state import (
+    JSON,
     PARTITION,
+    Adoption,
     Entry,
+    Listing,
+    Parent,
     Partition,
     Past,
+    QueuedRun,
     Run,
     State,
     Value,
     What,
     entry_key,
     home_of,
-    state_of,
+    index_keys,
+    index_prefix,
+    journal_from,
+    newest_cursor,
+    plain,
 )
 from ropewalk.core import keyed
 from ropewalk.core.codec import encode_value
-from ropewalk.core.effects import At, Effect, Publish
+from ropewalk.core.effects import At, Effect, Publish, Send
 from ropewalk.core.keyed import Applied
-from ropewalk.core.state import keys_in
-from ropewalk.errors import invariant
+from ropewalk.core.state import keys_after
+from ropewalk.errors import Rejected, invariant
 
 Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
+VERSION: Final = 2
+"""The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit."""
+
 _S: Final = 10**9
-_ENTRIES: Final = msgspec.msgpack.Decoder(list[Entry])
+_SUPERSEDED: Final = Refused("superseded", "Another worker runs this workflow now.")
+_ADOPTED_KEYS_MAX: Final = 2_000
+_JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
+_DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
 
 _SLOTS: Final = {
     What.STARTED: "start",
     What.BEGUN: "begin",
     What.SLEEPING: "begin",
     What.WAITING: "begin",
+    What.ENQUEUED: "begin",
+    What.CHILD_STARTED: "begin",
     What.DONE: "end",
     What.REFUSED: "end",
     What.GAVE_UP: "end",
@@ -105,18 +134,51 @@ _SLOTS: Final = {
 """Deduplication slots of entries that occur at most once per step or run. Others are keyed by number."""
 
 
-def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer]) -> Applied[Value]:
-    """Apply one command or timer to a partition's workflow runs."""
+def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message]) -> Applied[Value]:
+    """Apply one command, timer or message to a partition's workflow runs."""
+    if entry.version < VERSION:
+        return _changed(state, entry, None)
+    command, settings = entry.command, dispatch.settings_in(entry.settings)
+    match command:
+        case Lead():
+            return Applied(_SUPERSEDED)
+        case Adopt():
+            return _adopt(state, settings, entry.time_ns)
+        case JobEnded():
+            id_, applied = _job_ended(state, command, entry, settings)
+        case _:
+            id_, applied = command.id, _changed(state, entry, settings)
+    if isinstance(command, Start) and entry.sender and not entry.tag and isinstance(applied.reply, Refused):
+        # Nobody gets the reply, so the message becomes a dead letter.
+        raise Rejected(applied.reply.detail)
+    return dispatch.dispatched(state, id_, applied, settings, entry.time_ns)
+
+
+def _changed(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], settings: WorkflowSettings | None
+) -> Applied[Value]:
+    """Return a command's change of one run and its journal. Version 1 has no `settings`."""
     now_ns = entry.time_ns
     match entry.command:
         case Note() as command:
-            return _note(state, command, now_ns)
-        case Start() as command:
-            return _start(state, command, now_ns)
+            return _note(state, command, now_ns, settings)
+        case Start(id_, workflow, input_):
+            return _start(
+                state, id_, Run(workflow, now_ns, now_ns), encode_value(input_), has_limits=settings is None
+            )
+        case StartChild() as command:
+            return _start_child(state, command, now_ns)
+        case ChildEnded(id_, began_ns, step, what, value, why):
+            return _step_ended(state, id_, began_ns, Entry(0, what, step, now_ns, value, why=why))
+        case Wake(id_, began_ns, activation):
+            run = _run(state, id_)
+            if not isinstance(run, QueuedRun) or (run.began_ns, run.activation) != (began_ns, activation):
+                return Applied(None)
+            return Applied(None, {id_: msgspec.structs.replace(run, seen=0)})
         case Answer() as command:
             return _answer(state, command, now_ns)
         case Operate() as command:
-            return _operate(state, command, now_ns, entry.settings)
+            return _operate(state, command, now_ns, settings or entry.settings)
         case Lead():
             return _lead(state)
         case TimeOver(id_, began_ns, step, what):
@@ -133,12 +195,14 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer]) -> Ap
                 return Applied(None)
             partition = _partition(state)
             counted = msgspec.structs.replace(partition, remembered=partition.remembered - 1)
-            keys = [key for key, _ in _journal(state, run.last)]
+            keys = [key for key, _ in journal_from(state, run.last)]
             return Applied(None, {**dict.fromkeys(keys), id_: None, PARTITION: counted})
+        case _:
+            return _refused("bad_input", "Version 1 of the workflows has no such command.")
 
 
 def settings_of(kept_s: int) -> bytes:
-    """Encode the retention time as machine settings. The default is empty, as in older releases' logs."""
+    """Encode the retention time as the settings of version 1. The default is empty, as in older releases' logs."""
     return b"" if kept_s == WORKFLOWS_KEPT_S else encode_value({"kept_s": kept_s})
 
 
@@ -151,13 +215,13 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
         case GetSummary(id_):
             run = _run(state, id_)
             return None if run is None else summary_of(id_, run, with_result=True)
-        case GetJournal(id_, before):
-            run = _run(state, id_)
-            if run is None or (before and not _is_entry(state, id_, before)):
-                return None
-            return _page(state, run, before or run.last)
-        case ListRuns(chosen, after, limit):
-            ids = _listed(state, State if chosen is None else [chosen], after, max(0, min(limit, RUNS_PAGE_MAX)))
+        case GetJournal():
+            return _page(state, query)
+        case GetJournals(asked):
+            return _pages(state, asked)
+        case ListRuns(chosen, after, limit) | ListNewest(chosen, after, limit):
+            states, limit = State if chosen is None else [chosen], max(0, min(limit, RUNS_PAGE_MAX))
+            ids = _listed(state, list(states), after, limit, is_by_time=isinstance(query, ListNewest))
             return [_in_list(state, id_, run) for id_ in ids if (run := _run(state, id_)) is not None]
         case ListUnended():
             return _listed(state, [State.RUNNING, State.PAUSED, State.COMPENSATING], "", UNENDED_MAX)
@@ -165,18 +229,23 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
 
 def check(state: Mapping[str, Value]) -> None:
     """Check the invariants of all runs and their journals."""
-    runs = dict(_runs(state))
-    partition = _partition(state)
+    values = dict(state.items())
+    state, runs, partition = values, dict(_runs(values)), values.get(PARTITION)
     unended = len([run for run in runs.values() if run.ended_ns is None])
     invariant(
-        (partition.remembered, partition.unended) == (len(runs), unended),
+        not isinstance(partition, Partition) or (partition.remembered, partition.unended) == (len(runs), unended),
         "a partition knows how many runs it has",
         partition=partition,
         runs=len(runs),
         unended=unended,
     )
+    indexed = {key for id_, run in runs.items() if isinstance(run, QueuedRun) for key in index_keys(id_, run)}
+    listed = {key for key, value in values.items() if isinstance(value, Listing)}
+    invariant(indexed == listed, "the indexes list the runs", wrong=sorted(indexed ^ listed))
     for id_, run in runs.items():
-        entries = [entry for _, entry in _journal(state, run.last)]
+        if isinstance(run, QueuedRun) and run.state in (State.RUNNING, State.COMPENSATING):
+            invariant(run.is_active or run.seen == run.entries, "a parked run has seen its journal", id=id_, run=run)
+        entries = [entry for _, entry in journal_from(state, run.last)]
         numbers = [entry.number for entry in entries]
         invariant(numbers == list(range(run.entries, 0, -1)), "a journal has no gap", id=id_, numbers=numbers)
         waits = {entry.step for entry in entries if entry.what is What.WAITING}
@@ -191,27 +260,25 @@ def check(state: Mapping[str, Value]) -> None:
 
 def summary_of(id_: str, run: Run, *, with_result: bool = False) -> Summary:
     """Return the summary of a run."""
-    result = msgspec.msgpack.decode(run.result) if with_result and run.result else None
+    result = plain(run.result) if with_result else None
     return Summary(id_, run.workflow, run.state, run.why, run.stuck, run.began_ns, run.changed_ns, result)
 
 
 def _in_list(state: Mapping[str, Value], id_: str, run: Run) -> Listed:
     """Return a run's list item: its summary, and since when it is stuck."""
     is_stuck = run.state is State.STUCK
-    journal = _journal(state, run.last) if is_stuck else ()
+    journal = journal_from(state, run.last) if is_stuck else ()
     stuck_ns = next((entry.time_ns for _, entry in journal if entry.what is What.STUCK), None)
     return Listed(**msgspec.structs.asdict(summary_of(id_, run)), stuck_ns=stuck_ns)
 
 
-def _start(state: Mapping[str, Value], command: Start, now_ns: int) -> Applied[Value]:
-    id_ = command.id
+def _start(state: Mapping[str, Value], id_: str, new: Run, value: bytes, *, has_limits: bool) -> Applied[Value]:
     if not 1 <= len(id_) <= RUN_ID_CHARS_MAX or "/" in id_ or not id_.isprintable():
         return _refused("bad_id", f"Invalid id. Use 1 to {RUN_ID_CHARS_MAX} printable characters without /.")
-    value = encode_value(command.input)
     run = _run(state, id_)
     if run is not None:
         started = _noted(state, id_, run, What.STARTED)
-        if run.workflow == command.workflow and started is not None and started.value == value:
+        if run.workflow == new.workflow and started is not None and started.value == value:
             return Applied(summary_of(id_, run, with_result=True))
         return _refused("id_used", f"The id {id_!r} was already used with another workflow or input. Use a new one.")
     if len(value) > DATA_BYTES_MAX:
@@ -220,17 +287,101 @@ def _start(state: Mapping[str, Value], command: Start, now_ns: int) -> Applied[V
         )
         return _refused("too_large", detail)
     partition = _partition(state)
-    if partition.unended >= UNENDED_MAX:
+    if has_limits and partition.unended >= UNENDED_MAX:
         return _refused("full", f"{partition.unended} runs have not ended. Start this one when some have.")
-    if partition.remembered >= REMEMBERED_MAX:
+    if has_limits and partition.remembered >= REMEMBERED_MAX:
         detail = (
             f"{partition.remembered} runs are remembered. Try again later, or remember them for less than `kept_s`."
         )
         return _refused("full", detail)
     counted = msgspec.structs.replace(partition, unended=partition.unended + 1, remembered=partition.remembered + 1)
-    run = Run(command.workflow, began_ns=now_ns, changed_ns=now_ns)
-    added = _added(id_, run, What.STARTED, now_ns, value=value, why=command.workflow)
+    added = _added(id_, new, What.STARTED, new.began_ns, value=value, why=new.workflow)
     return Applied(added.reply, {**added.writes, PARTITION: counted}, added.effects)
+
+
+def _start_child(state: Mapping[str, Value], command: StartChild, now_ns: int) -> Applied[Value]:
+    parent = Parent(command.parent, command.parent_began_ns, command.step)
+    if _run(state, command.id) is not None:
+        why = f"Another run has the id {command.id!r}."
+    else:
+        run = QueuedRun(command.workflow, now_ns, now_ns, parent=parent)
+        started = _start(state, command.id, run, command.input, has_limits=False)
+        if not isinstance(started.reply, Refused):
+            return started
+        why = started.reply.detail
+    refused = ChildEnded(parent.id, parent.began_ns, parent.step, What.REFUSED, b"", why)
+    return Applied(None, {}, [Send(parent.id, refused)])
+
+
+def _adopt(state: Mapping[str, Value], settings: WorkflowSettings, now_ns: int) -> Applied[Value]:
+    """Convert the next runs of version 1: index them, and activate those that can make progress."""
+    progress = state.get(PARTITION)
+    if progress is None:
+        return Applied(0)
+    keys = keys_after(state, progress.after if isinstance(progress, Adoption) else "", limit=_ADOPTED_KEYS_MAX)
+    has_more = len(keys) == _ADOPTED_KEYS_MAX
+    writes: dict[str, Value | None] = {PARTITION: Adoption(keys[-1]) if has_more else None}
+    effects: list[Effect] = []
+    for key in keys:
+        if home_of(key) == key and type(run := state[key]) is Run:
+            adopted = dispatch.dispatched(state, key, Applied(None, {key: run}), settings, now_ns)
+            writes |= adopted.writes
+            effects += adopted.effects
+    return Applied(int(has_more), writes, effects)
+
+
+def _job_ended(
+    state: Mapping[str, Value],
+    ended: JobEnded,
+    entry: keyed.Entry[Command | Timer | Message],
+    settings: WorkflowSettings,
+) -> tuple[str, Applied[Value]]:
+    """Return the run that a job belongs to, and its change by the end of that activation, step or undo."""
+    _, id_, began, role, *name = ended.id.split("/", 4)
+    run, now_ns = _run(state, id_), entry.time_ns
+    if run is None and settings.own.partitions > 1 and entry.sender == settings.queue.log_name:
+        # A split may have moved the run since it enqueued the job.
+        return id_, Applied(None, {}, [Send(id_, ended)])
+    if not isinstance(run, QueuedRun) or str(run.began_ns) != began or run.ended_ns is not None:
+        return id_, Applied(None)
+    error = ended.error.partition("\n")[0]
+    if name:
+        what = _JOB_ENDS.get(ended.state, What.GAVE_UP)
+        value = JSON + ended.result if ended.result else b""
+        if ended.state is JobState.FAILED:
+            error = f"Failed {ended.failures} times: {error}"
+        elif ended.state is JobState.REJECTED:
+            error = error.partition(": ")[2] or error
+        if role != "step":
+            what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
+        why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
+        return id_, _step_ended(state, id_, run.began_ns, Entry(0, what, name[0], now_ns, value, why=why))
+    if not run.is_active or role != str(run.activation):
+        return id_, Applied(None)
+    after, effects = dispatch.parked(id_, run, ended, now_ns)
+    if ended.state is not JobState.FAILED or run.entries > run.seen or run.stuck:
+        return id_, Applied(None, {id_: after}, effects)
+    why = f"{ACTIVATION_TRIES} workers in a row failed on this run, which may be what kills them: {error}"
+    why = why[:WORDS_CHARS_MAX]
+    writes, told = _told(
+        state, id_, _written(id_, after, What.STUCK, now_ns, why=why, changes={"stuck": why}), kept_s=0
+    )
+    return id_, Applied(None, writes, told)
+
+
+def _step_ended(state: Mapping[str, Value], id_: str, began_ns: int, end: Entry) -> Applied[Value]:
+    """Add the entry that a step's job or child has ended with."""
+    run = _run(state, id_)
+    if not isinstance(run, QueuedRun) or run.began_ns != began_ns or run.ended_ns is not None:
+        return Applied(None)
+    begun = _noted(state, id_, run, What.BEGUN, end.step) or _noted(state, id_, run, What.DONE, end.step)
+    if begun is None or (end.what in _SLOTS and _noted(state, id_, run, end.what, end.step) is not None):
+        return Applied(None)
+    changes = {} if end.what in (What.UNDONE, What.UNDO_FAILED) else {"delegated": run.delegated - 1}
+    return _added(
+        id_, run, end.what, end.time_ns, step=end.step, value=end.value, digest=begun.digest, why=end.why,
+        changes=changes,
+    )  # fmt: skip
 
 
 def _lead(state: Mapping[str, Value]) -> Applied[Value]:
@@ -241,19 +392,30 @@ def _lead(state: Mapping[str, Value]) -> Applied[Value]:
     return Applied(term, {PARTITION: Partition(term, unended, len(runs))})
 
 
-def _note(state: Mapping[str, Value], command: Note, now_ns: int) -> Applied[Value]:
+def _note(
+    state: Mapping[str, Value], command: Note, now_ns: int, settings: WorkflowSettings | None
+) -> Applied[Value]:
     id_, what, step = command.id, command.what, command.step
-    if _partition(state).term != command.term:
+    if settings is None and _partition(state).term != command.term:
         return _refused("superseded", "Another node runs these workflows now.")
     run = _run(state, id_)
     if run is None:
         return Applied(UNKNOWN)
+    if settings is not None:
+        token = command.began_ns, command.term
+        if not isinstance(run, QueuedRun) or not run.is_active or token != (run.began_ns, run.activation):
+            return Applied(_SUPERSEDED)
+        if what is What.STARTED and command.attempt > run.attempt:
+            return Applied(1, {id_: msgspec.structs.replace(run, attempt=command.attempt)})
+        if command.attempt != run.attempt:
+            return Applied(_SUPERSEDED)
+    slot = f"{what}{command.serial}" if command.serial else ""
     if what is What.STUCK:
         if run.stuck:
             return Applied(run.entries)
     else:
-        first = _noted(state, id_, run, what, step)
-        if first is not None:
+        first = state.get(entry_key(id_, slot, step)) if slot else _noted(state, id_, run, what, step)
+        if isinstance(first, Entry):
             return Applied(first.number)
     if run.ended_ns is not None:
         return _refused("ended", f"The run is {run.state}.")
@@ -271,15 +433,19 @@ def _note(state: Mapping[str, Value], command: Note, now_ns: int) -> Applied[Val
         case _:
             changes, is_told = {}, False
     effects: list[Effect] = []
-    if command.wait_ns:
+    other = ""
+    if what in _DELEGATING and settings is not None and isinstance(run, QueuedRun):
+        other, effects = dispatch.delegated(id_, run, command, settings)
+        changes = {"delegated": run.delegated + (what is not What.UNDO_ENQUEUED)}
+    elif command.wait_ns:
         over = What.SLEPT if what is What.SLEEPING else What.TIMED_OUT
         effects = [At(now_ns + command.wait_ns, TimeOver(id_, run.began_ns, step, over))]
     writes = _written(
-        id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why,
-        changes=changes,
+        id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
+        slot=slot, changes=changes,
     )  # fmt: skip
     if is_told:
-        writes, told = _told(state, id_, writes, kept_s=command.kept_s)
+        writes, told = _told(state, id_, writes, kept_s=command.kept_s if settings is None else settings.kept_s)
         effects += told
     return Applied(run.entries + 1, writes, effects)
 
@@ -316,7 +482,9 @@ def _answer(state: Mapping[str, Value], command: Answer, now_ns: int) -> Applied
     return _added(id_, run, What.ANSWERED, now_ns, step=name, value=value, who=command.who, changes=changes)
 
 
-def _operate(state: Mapping[str, Value], command: Operate, now_ns: int, settings: bytes) -> Applied[Value]:
+def _operate(
+    state: Mapping[str, Value], command: Operate, now_ns: int, settings: WorkflowSettings | bytes
+) -> Applied[Value]:
     run = _run(state, command.id)
     if run is None:
         return Applied(UNKNOWN)
@@ -348,13 +516,17 @@ def _operate(state: Mapping[str, Value], command: Operate, now_ns: int, settings
                 return _refused("not_stuck", f"The run is {run.state}. Only a stuck run can be retried.")
             changes = {"stuck": ""}
         case What.ABANDONED:
-            if not run.stuck:
+            if not run.stuck and isinstance(settings, bytes):
                 return _refused("not_stuck", f"The run is {run.state}. Only a stuck run can be abandoned.")
-            changes = {"ended_ns": now_ns}
+            if not (run.stuck or run.is_paused):
+                return _refused("not_stuck", f"The run is {run.state}. Only a stuck or paused run can be abandoned.")
+            changes = {"ended_ns": now_ns, "stuck": run.stuck or f"Abandoned by {command.who}"}
         case _:
             return _refused("bad_input", f"An operator can't say that a run is {command.what}.")
     if command.what is not What.ABANDONED:
         return _added(command.id, run, command.what, now_ns, why=command.why, who=command.who, changes=changes)
+    if isinstance(settings, WorkflowSettings):
+        settings = settings_of(settings.kept_s)
     # The journal has the settings because replicas compare their writes, but not their timers: a replica of 0.2.0,
     # which ignores the settings, stops at this record and does not save a state with another timer.
     added = _added(
@@ -373,12 +545,15 @@ def _added(
     *,
     step: str = "",
     value: bytes = b"",
+    digest: bytes = b"",
     why: str = "",
     who: str = "",
     changes: Mapping[str, object] = {},
 ) -> Applied[Value]:
-    """Add a journal entry from outside the workflow runner, such as an answer, and publish it to the runner."""
-    writes = _written(id_, run, what, now_ns, step=step, value=value, why=why, who=who, changes=changes)
+    """Add a journal entry from outside the run's activation, such as an answer, and publish it to the workers."""
+    writes = _written(
+        id_, run, what, now_ns, step=step, value=value, digest=digest, why=why, who=who, changes=changes
+    )
     entry, after = writes.values()
     return Applied(summary_of(id_, cast(Run, after)), writes, [Publish(ENTRY, id_, entry)])
 
@@ -394,11 +569,12 @@ def _written(
     digest: bytes = b"",
     why: str = "",
     who: str = "",
+    slot: str = "",
     changes: Mapping[str, object] = {},
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
     number = run.entries + 1
-    key = entry_key(id_, _SLOTS.get(what) or str(number), step)
+    key = entry_key(id_, slot or _SLOTS.get(what) or str(number), step)
     entry = Entry(number, what, step, now_ns, value, digest, why, who, run.last)
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 
@@ -420,7 +596,7 @@ def _folded(state: Mapping[str, Value], id_: str, run: Run, writes: Writes) -> W
     last = writes[run.last]
     if not isinstance(last, Entry) or run.entries > JOURNAL_PAGE_MAX:
         return writes
-    before = dict(_journal(state, last.before))
+    before = dict(journal_from(state, last.before))
     entries = [msgspec.structs.replace(entry, before="") for entry in (last, *before.values())]
     if sum([len(entry.value) for entry in entries]) >= JOURNAL_PAGE_BYTES:
         return writes
@@ -432,9 +608,9 @@ def _noted(state: Mapping[str, Value], id_: str, run: Run, what: What, step: str
     """Return a step's existing journal entry of the kind `what`, or of a kind that excludes it; else None."""
     slot = _SLOTS[what]
     found = state.get(entry_key(id_, slot, step))
-    if isinstance(found, Entry) or not isinstance(state.get(run.last), Past):
+    if isinstance(found, Entry) or run.ended_ns is None or not isinstance(state.get(run.last), Past):
         return found if isinstance(found, Entry) else None
-    said = (entry for _, entry in _journal(state, run.last))
+    said = (entry for _, entry in journal_from(state, run.last))
     return next((entry for entry in said if (_SLOTS.get(entry.what), entry.step) == (slot, step)), None)
 
 
@@ -452,28 +628,26 @@ def _runs(state: Mapping[str, Value]) -> Iterator[tuple[str, Run]]:
     return ((key, value) for key, value in state.items() if isinstance(value, Run))
 
 
-def _listed(state: Mapping[str, Value], chosen: Iterable[State], after: str, limit: int) -> list[str]:
-    """Return the first `limit` ids after `after` of runs in the `chosen` states, in order."""
-    ids = chain.from_iterable(keys_in(state, each, of=state_of, after=after, limit=limit) for each in chosen)
-    return sorted(ids)[:limit]
+def _listed(
+    state: Mapping[str, Value], chosen: Sequence[State], after: str, limit: int, *, is_by_time: bool = False
+) -> list[str]:
+    """Return the ids of the first `limit` runs in the `chosen` states, after the id or the cursor `after`."""
+    if PARTITION in state:
+        # Runs of version 1 are in no index.
+        runs = [(id_, run) for id_, run in _runs(state) if run.state in chosen]
+        cursors = [newest_cursor(id_, run.began_ns) if is_by_time else id_ for id_, run in runs]
+    else:
+        cursors = [
+            key.removeprefix(prefix)
+            for prefix in [index_prefix(each, is_by_time=is_by_time) for each in chosen]
+            for key in keys_after(state, prefix + after, limit=limit)
+            if key.startswith(prefix)
+        ]
+    return [each.rpartition("/")[2] for each in sorted(cursors) if each > after][:limit]
 
 
 def _is_entry(state: Mapping[str, Value], id_: str, key: str) -> bool:
     return home_of(key) == id_ and isinstance(state.get(key), Entry | Past)
-
-
-def _journal(state: Mapping[str, Value], key: str) -> Iterator[tuple[str, Entry]]:
-    """Yield a journal's keys and entries, from the entry at `key` back to the oldest."""
-    while key:
-        match state[key]:
-            case Entry() as entry:
-                yield key, entry
-                key = entry.before
-            case Past(entries):
-                yield from [(key, entry) for entry in _ENTRIES.decode(entries)]
-                return
-            case _:
-                return
 
 
 def _view(state: Mapping[str, Value], id_: str, run: Run) -> View:
@@ -481,10 +655,10 @@ def _view(state: Mapping[str, Value], id_: str, run: Run) -> View:
     waits: list[str] = []
     waits_count = run.waits if run.ended_ns is None and not run.is_turned_back else 0
     size = 0
-    for _, entry in _journal(state, run.last):
+    for _, entry in journal_from(state, run.last):
         size += len(entry.value)
         if len(shown) < JOURNAL_PAGE_MAX and size <= JOURNAL_PAGE_BYTES:
-            value = None if entry.what is What.STARTED else _plain(entry.value)
+            value = None if entry.what is What.STARTED else plain(entry.value)
             shown.append(Happened(entry.time_ns, entry.step, entry.what, value, entry.why, entry.who))
         elif len(waits) >= waits_count:
             break
@@ -493,26 +667,41 @@ def _view(state: Mapping[str, Value], id_: str, run: Run) -> View:
     started = _noted(state, id_, run, What.STARTED)
     return View(
         summary_of(id_, run, with_result=True),
-        _plain(started.value) if started is not None else None,
+        plain(started.value) if started is not None else None,
         waits[::-1] if waits_count else [],
         shown[::-1],
         run.entries - len(shown),
+        run.parent.id if isinstance(run, QueuedRun) and run.parent else "",
     )
 
 
-def _plain(value: bytes) -> object:
-    return msgspec.msgpack.decode(value) if value else None
-
-
-def _page(state: Mapping[str, Value], run: Run, key: str) -> JournalPage:
+def _page(state: Mapping[str, Value], asked: GetJournal) -> JournalPage | None:
+    run = _run(state, asked.id)
+    if run is None or (asked.before and not _is_entry(state, asked.id, asked.before)):
+        return None
     entries: list[Entry] = []
-    size = 0
-    for _, entry in _journal(state, key):
+    size, following = 0, ""
+    for _, entry in journal_from(state, asked.before or run.last):
+        if entry.number <= asked.after:
+            break
         entries.append(entry)
         size += len(entry.value)
         if len(entries) == JOURNAL_PAGE_MAX or size >= JOURNAL_PAGE_BYTES:
+            following = entry.before
             break
-    return JournalPage(run.workflow, run.state, run.began_ns, entries, entries[-1].before if entries else "")
+    return JournalPage(run.workflow, run.state, run.began_ns, entries, following)
+
+
+def _pages(state: Mapping[str, Value], asked: Iterable[GetJournal]) -> list[JournalPage | None]:
+    pages: list[JournalPage | None] = []
+    count = size = 0
+    for each in asked:
+        pages.append(page := _page(state, each))
+        count += 1 if page is None else max(1, len(page.entries))
+        size += 0 if page is None else sum([len(entry.value) for entry in page.entries])
+        if count >= JOURNAL_PAGE_MAX or size >= JOURNAL_PAGE_BYTES:
+            break
+    return pages
 
 
 def _refused(reason: Reason, detail: str) -> Applied[Value]:

@@ -1,22 +1,43 @@
-"""Workflow commands, queries and replies, for callers, operators and the node that runs the functions.
+"""Workflow commands, queries and replies, for callers, operators and the workers that run the functions.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/coordination/workflows/test_machine.py
 """
 
 from collections.abc import Sequence
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
 import msgspec
 
-from ropewalk.coordination.workflows.state import Entry, State, What
+from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
+from ropewalk.coordination.jobs.messages import Enqueue, JobEnded
+from ropewalk.coordination.workflows.limits import WAIT_MAX_S
+from ropewalk.coordination.workflows.state import Entry, State, What, newest_cursor
 from ropewalk.core.refusals import Refused as Refused
 
 ENTRY: Final = "workflow_entry"
-"""The event kind for a journal `Entry` that the running node did not add itself.
+"""The event kind for a journal `Entry` that the run's activation did not add itself.
 
 The entry is its data. A run's other events are named after its states, and carry a `Summary`.
 """
+
+JOB_PREFIX: Final = "workflow/"
+"""The prefix of the queues of activations, and of the ids of all jobs that runs enqueue."""
+
+
+def queue_name(workflow: str) -> str:
+    """Return the name of the queue with a workflow's activations."""
+    return f"{JOB_PREFIX}{workflow}"[:QUEUE_NAME_CHARS_MAX]
+
+
+def job_id(id_: str, began_ns: int, role: str) -> str:
+    """Return the id of a run's job. `role` is an activation's number, or `step/NAME` or `undoN/NAME`."""
+    return f"{JOB_PREFIX}{id_}/{began_ns}/{role}"
+
+
+def run_of_job(job: str) -> str | None:
+    """Return the id of the run that has enqueued a job, or None."""
+    return job.split("/", 2)[1] if job.startswith(JOB_PREFIX) else None
 
 
 class Start(msgspec.Struct, frozen=True, tag="workflow_start", gc=False):
@@ -46,16 +67,20 @@ class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
 
 
 class Lead(msgspec.Struct, frozen=True, tag="workflow_lead", gc=False):
-    """Take over running a partition's workflows.
-
-    The reply is the new term; notes of older terms are refused.
-    """
+    """Take over running a partition's workflows, in release 0.2.0. The reply is the new term."""
 
 
-class Note(msgspec.Struct, frozen=True, tag="workflow_note", gc=False):
-    """Add a journal entry from the running node. A duplicate returns the number of the original entry.
+class Adopt(msgspec.Struct, frozen=True, tag="workflow_adopt", gc=False):
+    """Move some of a partition's runs of release 0.2.0 onto the job queue. The reply is 1 if more remain, else 0."""
 
-    `wait_ns` is the length of a sleep or wait. `kept_s` is how long an ended run is retained.
+
+class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True, gc=False):
+    """Add a journal entry from a run's activation. A duplicate returns the number of the original entry.
+
+    `began_ns`, `term` (the activation's number) and `attempt` are the fencing token. A note of `STARTED` adds
+    nothing, but fences earlier attempts. `wait_ns` is the length of a sleep or wait. `serial` tells apart the entries
+    that a step can have several of. `job` is a step's job, and `child` the workflow of its child run, whose input is
+    `value`. In release 0.2.0, `kept_s` was how long an ended run is retained.
     """
 
     id: str
@@ -67,6 +92,59 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", gc=False):
     why: str = ""
     wait_ns: int = 0
     kept_s: int = 0
+    began_ns: int = 0
+    attempt: int = 0
+    serial: int = 0
+    job: Enqueue | None = None
+    child: str = ""
+
+
+class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The arguments of the job that runs a workflow function until it only waits. `time_ns` is the log's time."""
+
+    run: str
+    began_ns: int
+    number: int
+    time_ns: int
+    trace: dict[str, str] | None = None
+
+
+class Parked(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """An activation's result: how many entries its function has seen, and when a failed step is due again."""
+
+    seen: int = 0
+    wake_in_ns: Annotated[int, msgspec.Meta(ge=0, le=WAIT_MAX_S * 10**9)] = 0
+    trace: dict[str, str] | None = None
+
+
+class StartChild(msgspec.Struct, frozen=True, tag="workflow_start_child", gc=False):
+    """The message that starts a child run with an encoded input."""
+
+    id: str
+    workflow: str
+    input: bytes
+    parent: str
+    parent_began_ns: int
+    step: str
+
+
+class ChildEnded(msgspec.Struct, frozen=True, tag="workflow_child_ended", gc=False):
+    """The message from a child run to its parent `id`, with the entry that ends the parent's step."""
+
+    id: str
+    began_ns: int
+    step: str
+    what: What
+    value: bytes
+    why: str
+
+
+class Wake(msgspec.Struct, frozen=True, tag="workflow_wake", gc=False):
+    """Timer that ends the pause after a failed attempt, unless the run was activated since `activation`."""
+
+    id: str
+    began_ns: int
+    activation: int
 
 
 class TimeOver(msgspec.Struct, frozen=True, tag="workflow_time_over", gc=False):
@@ -98,10 +176,28 @@ class GetSummary(msgspec.Struct, frozen=True, tag="workflow_summary", gc=False):
 
 
 class GetJournal(msgspec.Struct, frozen=True, tag="workflow_journal", gc=False):
-    """Get a page of a run's journal, newest first. `before` is the previous page's `next`, or empty."""
+    """Get a page of a run's journal, newest first. `before` is the previous page's `next`, or empty.
+
+    The journal is taken to end with the entry after number `after`.
+    """
 
     id: str
     before: str = ""
+    after: int = 0
+
+
+class GetJournals(msgspec.Struct, frozen=True, tag="workflow_journals", gc=False):
+    """Get a `JournalPage`, or None, for as many of the first `pages` as fit one response."""
+
+    pages: Sequence[GetJournal]
+
+
+class ListNewest(msgspec.Struct, frozen=True, tag="workflow_newest", gc=False):
+    """List one partition's runs, newest first. `after` is the `cursor` of the previous page's last run."""
+
+    state: State | None = None
+    after: str = ""
+    limit: int = 100
 
 
 class ListRuns(msgspec.Struct, frozen=True, tag="workflow_list", gc=False):
@@ -113,7 +209,7 @@ class ListRuns(msgspec.Struct, frozen=True, tag="workflow_list", gc=False):
 
 
 class ListUnended(msgspec.Struct, frozen=True, tag="workflow_unended", gc=False):
-    """List the ids of one partition's runs that have not ended and are not stuck."""
+    """List the ids of one partition's runs that have not ended and are not stuck, for release 0.2.0."""
 
 
 class Summary(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -145,6 +241,11 @@ class Listed(Summary, frozen=True, tag="Summary", gc=False):
         """Return when the run got stuck or, if it is not stuck, when it last changed."""
         return self.changed_ns if self.stuck_ns is None else self.stuck_ns
 
+    @property
+    def cursor(self) -> str:
+        """Return the run's place in a list of the newest first."""
+        return newest_cursor(self.id, self.began_ns)
+
 
 class Happened(msgspec.Struct, frozen=True, gc=False):
     """A journal entry, decoded for display."""
@@ -160,7 +261,8 @@ class Happened(msgspec.Struct, frozen=True, gc=False):
 class View(msgspec.Struct, frozen=True, gc=False):
     """A run with its input and its journal, oldest entry first.
 
-    `earlier` counts the older entries that are omitted. `waits_for` names the unanswered waits.
+    `earlier` counts the older entries that are omitted. `waits_for` names the unanswered waits. `parent` is the id of
+    the run that this one is a child of.
     """
 
     summary: Summary
@@ -168,6 +270,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
     waits_for: Sequence[str]
     journal: Sequence[Happened]
     earlier: int = 0
+    parent: str = ""
 
 
 class JournalPage(msgspec.Struct, frozen=True, gc=False):
@@ -188,8 +291,9 @@ Reason = Literal[
     "not_stuck", "not_paused", "not_running", "superseded",
 ]  # fmt: skip
 
-Command = Start | Answer | Operate | Lead | Note
-Timer = TimeOver | Forget
-Query = GetRun | GetSummary | GetJournal | ListRuns | ListUnended
+Command = Start | Answer | Operate | Lead | Note | Adopt
+Timer = TimeOver | Forget | Wake
+Message = JobEnded | StartChild | ChildEnded
+Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended
 Reply = Summary | Refused | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

@@ -14,18 +14,18 @@ Checked by: tests/coordination/workflows/test_branches.py, test_changes.py, test
 
 import asyncio
 import inspect
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import lru_cache
-from typing import Any, Final, get_type_hints
+from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 import msgspec
 
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
-from ropewalk.coordination.workflows.flow import Do, Flow, Function, Wait, WorkflowUsageError
+from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, Wait, WorkflowUsageError
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
-from ropewalk.coordination.workflows.state import Entry, What
+from ropewalk.coordination.workflows.state import JSON, Entry, What, as_json
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.errors import Rejected, described, sentence
 
@@ -41,15 +41,39 @@ _DIGEST_BYTES: Final = 8
 
 
 class Workflow(msgspec.Struct, frozen=True):
-    """A workflow definition: its name, its async function, and its input type."""
+    """A workflow definition: its name, its async function, and its input type.
+
+    `encode_refusal` returns JSON that is stored with a refusal, or empty bytes. `decode_refusal` restores the error.
+    """
 
     name: str
     function: Function
     input: Any
+    encode_refusal: Callable[[Rejected], bytes] = lambda _: b""
+    decode_refusal: Callable[[bytes], Rejected] | None = None
+
+    @property
+    def __name__(self) -> str:
+        return self.name
+
+    def stored_refusal(self, error: Rejected) -> bytes:
+        """Return the value of the journal entry for a refusal."""
+        encoded = self.encode_refusal(error)
+        return JSON + encoded if encoded else b""
 
 
-def workflow_of(function: Function) -> Workflow:
+class Failures(NamedTuple):
+    """How many attempts of a step, or of its undo, have failed, and the last one's error and time."""
+
+    attempts: int = 0
+    why: str = ""
+    time_ns: int = 0
+
+
+def workflow_of(function: Function | Workflow) -> Workflow:
     """Build a `Workflow` from a function. Raises Rejected if the function is unsuitable."""
+    if isinstance(function, Workflow):
+        return function
     name = getattr(function, "__name__", repr(function))
     if not (inspect.iscoroutinefunction(function) and hasattr(function, "__name__")):
         raise Rejected(f"{name} can't be a workflow. Define it with `async def`.")
@@ -68,10 +92,10 @@ class StepRequest:
     """A step that the function has requested, and its progress in the journal.
 
     `args` is a copy, so every attempt and the undo get the original arguments. `begun` is the number of the step's
-    first entry, or 0. `ended` is how it ended, or None.
+    first entry, or 0. `ended` is how it ended, or None. `is_delegated` says that its job or child was sent.
     """
 
-    __slots__ = ("args", "begun", "digest", "ended", "future", "is_undone", "name", "what")
+    __slots__ = ("args", "begun", "digest", "ended", "future", "is_delegated", "is_undone", "name", "what")
 
     def __init__(
         self, name: str, what: Do | Wait, args: tuple[Any, ...], digest: bytes, future: "asyncio.Future[Any]"
@@ -84,6 +108,7 @@ class StepRequest:
         self.begun = 0
         self.ended: What | None = None
         self.is_undone = False
+        self.is_delegated = False
 
 
 class Replay:
@@ -92,6 +117,9 @@ class Replay:
     `new` lists requested steps that are not in the journal yet. Once `is_over` is true, `result` is the encoded
     result, or `refusal` says why the run must be undone, or `misfit` why it can't continue. `cancelled` says who
     cancelled the run, and why.
+
+    `failures` has the failed attempts, by step and whether it was its undo. `undoing` names the steps whose undo is a
+    job that has not failed. `serial` counts the entries of both kinds.
     """
 
     def __init__(self, id_: str, workflow: Workflow) -> None:
@@ -99,6 +127,10 @@ class Replay:
         self.new: list[StepRequest] = []
         self.result: bytes | None = None
         self.refusal: str | None = None
+        self.stored_refusal = b""
+        self.failures: dict[tuple[str, bool], Failures] = {}
+        self.undoing: set[str] = set()
+        self.serial = 0
         self.misfit = ""
         self.is_over = False
         self.cancelled = ""
@@ -123,6 +155,23 @@ class Replay:
                     # An answer may come early. It is none to a step, or a sleep, that has the same name.
                     if entry.what is What.WAITING and (early := self._early.get(entry.step)):
                         self._resolve(ask, early)
+            case What.ENQUEUED | What.CHILD_STARTED:
+                if ask := self._found(entry):
+                    ask.begun, ask.is_delegated = entry.number, True
+            case What.ATTEMPT_FAILED | What.UNDO_FAILED:
+                # Not matched with a request: changed code may leave out a step that has only failed.
+                key = entry.step, entry.what is What.UNDO_FAILED
+                self.failures[key] = Failures(
+                    self.failures.get(key, Failures()).attempts + 1, entry.why, entry.time_ns
+                )
+                self.undoing.discard(entry.step)
+                self.serial += 1
+            case What.UNDO_ENQUEUED:
+                self.undoing.add(entry.step)
+                self.serial += 1
+            case What.STUCK:
+                # After a retry, steps have all their tries again.
+                self.failures.clear()
             case What.DONE | What.REFUSED | What.GAVE_UP | What.SLEPT:
                 if ask := self._found(entry):
                     ask.ended = entry.what
@@ -186,6 +235,8 @@ class Replay:
             raise
         if self.cancelled:
             raise Rejected(self.cancelled)
+        if isinstance(what, Do) and what.kwargs:
+            what = msgspec.structs.replace(what, kwargs=deepcopy(what.kwargs))
         ask = StepRequest(name, what, args, digest, self._turns.create_future())
         self.asked[name] = ask
         self.new.append(ask)
@@ -211,16 +262,21 @@ class Replay:
         if isinstance(what, Wait):
             return (), b""
         for function in (what.function, what.undo):
-            if function is not None and not _is_async(function):
+            if function is not None and not isinstance(function, Call) and not _is_async(function):
                 raise WorkflowUsageError(
                     f"{name} calls {function!r}, which is not async. Define it with `async def`."
                 )
+        if isinstance(what.undo, Call) and isinstance(what.undo.target, Child):
+            raise WorkflowUsageError(f"The undo of {name} is a workflow. Use a function, a job or a command.")
+        if isinstance(what.function, Call):
+            return copy_of(what.args), checksum(what.function.arguments)[:_DIGEST_BYTES]
         try:
             reader_of(what.function)
         except Rejected as error:
             raise WorkflowUsageError(str(error)) from error
         try:
-            return copy_of(what.args), checksum(encode_value(what.args))[:_DIGEST_BYTES]
+            arguments = (what.args, what.kwargs) if what.kwargs else what.args
+            return copy_of(what.args), checksum(encode_value(arguments))[:_DIGEST_BYTES]
         except _UNWRITABLE as error:
             raise WorkflowUsageError(
                 f"The arguments of {name} can't be encoded ({error}). Pass plain data."
@@ -244,14 +300,15 @@ class Replay:
         if self.is_over or ask.future.done():
             return
         match entry.what:
+            case What.REFUSED if entry.value and self._workflow.decode_refusal is not None:
+                ask.future.set_exception(self._workflow.decode_refusal(as_json(entry.value)))
             case What.REFUSED | What.GAVE_UP:
                 ask.future.set_exception(Rejected(f"{ask.name}: {entry.why}"))
             case What.SLEPT | What.TIMED_OUT:
                 ask.future.set_result(None)
             case _:
-                reader = reader_of(ask.what.function) if isinstance(ask.what, Do) else _ANYTHING
                 try:
-                    ask.future.set_result(reader.decode(entry.value))
+                    ask.future.set_result(_result_of(ask.what, entry.value))
                 except _UNWRITABLE as error:
                     self._fail(f"The result of {ask.name} can't be read any more: {error}")
 
@@ -290,6 +347,7 @@ class Replay:
         leaves = list(_leaves(error))
         if all(isinstance(each, Rejected) for each in leaves):
             self.refusal = "; ".join(dict.fromkeys(map(text_of, leaves)))[:WORDS_CHARS_MAX]
+            self.stored_refusal = self._workflow.stored_refusal(cast(Rejected, leaves[0]))
             self.is_over = True
         else:
             mistake = next(each for each in leaves if not isinstance(each, Rejected))
@@ -367,6 +425,14 @@ def _hints(function: Function) -> Mapping[str, Any]:
 @lru_cache(4_096)
 def _is_async(function: Function) -> bool:
     return inspect.iscoroutinefunction(inspect.unwrap(function))
+
+
+def _result_of(what: Do | Wait, value: bytes) -> object:
+    if isinstance(what, Wait):
+        return _ANYTHING.decode(value)
+    if isinstance(what.function, Call):
+        return what.function.decode(as_json(value))
+    return reader_of(what.function).decode(value)
 
 
 async def _awaited(function: Function, flow: Flow, given: object) -> object:

@@ -9,7 +9,7 @@ Checked by: tests/coordination/workflows/test_routes.py
 """
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -70,6 +70,7 @@ class Choice(Paged, frozen=True):
     """Filter and paging for the list of runs."""
 
     state: State | None = None
+    order: Literal["id", "newest"] = "id"
 
 
 class JournalChoice(msgspec.Struct, frozen=True):
@@ -86,8 +87,8 @@ async def _start(node: ServiceHandle, given: NewRun, terms: CallOptions) -> Summ
 
 async def _list(node: ServiceHandle, asked: Choice, _: CallOptions) -> Page[Listed]:
     check_limit(asked.limit, most=RUNS_PAGE_MAX)
-    items = await workflows(node, state=asked.state, after=asked.after or "", limit=asked.limit)
-    return page_of(items, asked, cursor="id")
+    items = await workflows(node, state=asked.state, after=asked.after or "", limit=asked.limit, order=asked.order)
+    return page_of(items, asked, cursor="id" if asked.order == "id" else "cursor")
 
 
 async def _show(node: ServiceHandle, asked: ById, _: CallOptions) -> View:
@@ -104,14 +105,17 @@ async def _answer(node: ServiceHandle, given: Answering, terms: CallOptions) -> 
 
 _MEANINGS: Final = {
     "state": f"List only runs in this state: {', '.join(State)}.",
-    "after": "List only ids after this one.",
+    "after": "List only runs after this one: the `next` of the last page.",
+    "order": "List by `id`, or the `newest` first.",
     "limit": f"How many to list, up to {RUNS_PAGE_MAX}.",
     "before": "Return the part before this one: the `next` of the last page.",
 }
 _ROUTER: Final = admin_router(_MEANINGS)
 
 START: Final = _ROUTER.endpoint("/workflows", "Start a run of a workflow", handler=_start, method="POST")
-LIST: Final = _ROUTER.endpoint("/workflows", "List runs by id", answer=page_type(Listed, "RunPage"), handler=_list)
+LIST: Final = _ROUTER.endpoint(
+    "/workflows", "List runs by id, or newest first", answer=page_type(Listed, "RunPage"), handler=_list
+)
 SHOW: Final = _ROUTER.endpoint("/workflows/{id}", "Show a run with its journal", handler=_show)
 JOURNAL: Final = _ROUTER.endpoint(
     "/workflows/{id}/journal",
@@ -129,7 +133,9 @@ CANCEL: Final = operated(
 RETRY: Final = operated(
     "/workflows/{id}/retry", "Let a stuck run go on with the code that is there now", retry, Summary
 )
-ABANDON: Final = operated("/workflows/{id}/abandon", "End a stuck run as it is, and undo nothing", abandon, Summary)
+ABANDON: Final = operated(
+    "/workflows/{id}/abandon", "End a stuck or paused run as it is, and undo nothing", abandon, Summary
+)
 
 
 def workflow_operations(known: Mapping[str, Workflow]) -> list[Operation]:

@@ -3,51 +3,75 @@
     shop = with_workflows(shop, order)
     POST /workflows {"id": "o1", "workflow": "order", "input": {…}}
 
-The journals of the runs are in logs of their own, `shop-workflows`, on the same engine.
+The journals of the runs are in logs of their own, `shop-workflows`, on the same engine. The functions run as jobs
+of the service's queue, `shop-jobs`.
 
 Checked by: tests/coordination/workflows/
 """
 
-from collections.abc import Mapping, Sequence
+import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from ropewalk.coordination.admin_routes import restricted
+from ropewalk.coordination.jobs import client as jobs
+from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
+from ropewalk.coordination.jobs.schedules import Schedule
+from ropewalk.coordination.jobs.service import with_jobs
+from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext, running_jobs
+from ropewalk.coordination.workflows.activation import Workflows, activate
 from ropewalk.coordination.workflows.client import SUFFIX
-from ropewalk.coordination.workflows.flow import Function
-from ropewalk.coordination.workflows.limits import WORKFLOWS_KEPT_S
-from ropewalk.coordination.workflows.machine import answer, apply, check, settings_of
-from ropewalk.coordination.workflows.messages import Command, Query, Reply, Start, Timer
+from ropewalk.coordination.workflows.dispatch import WorkflowSettings, queue_settings
+from ropewalk.coordination.workflows.flow import Call, Function, StepTarget, WorkflowUsageError
+from ropewalk.coordination.workflows.journal_client import WORKER_ENDPOINTS, JournalClients
+from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, WORKFLOWS_KEPT_S
+from ropewalk.coordination.workflows.machine import VERSION, answer, apply, check
+from ropewalk.coordination.workflows.messages import Adopt, Command, Message, Query, Reply, Start, Timer
 from ropewalk.coordination.workflows.replay import Workflow, workflow_of
 from ropewalk.coordination.workflows.routes import workflow_operations
-from ropewalk.coordination.workflows.runner import run_workflows
-from ropewalk.coordination.workflows.state import Value, home_of, state_of
+from ropewalk.coordination.workflows.schedules import START_KIND
+from ropewalk.coordination.workflows.state import PARTITION, Value, home_of
 from ropewalk.core.callers import Permission
-from ropewalk.errors import Rejected
-from ropewalk.http.companions import with_companions
+from ropewalk.core.codec import encode_value
+from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.partitioning import PartitionId
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.host.retry_loops import retry
+from ropewalk.host.tasks import open_tasks
+from ropewalk.http.companions import at_each_site, with_companions
+from ropewalk.http.endpoints import operations_of
 from ropewalk.runtime.extensions import ExtensionKey, extend
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.service import Companion, Service
 
-WORKFLOWS: Final = ExtensionKey[Sequence[Function]]("workflows", default=())
+WORKFLOWS: Final = ExtensionKey[Sequence[Function | Workflow]]("workflows", default=())
 """The workflow functions of a service."""
 
 _KEPT_MAX_S: Final = 10 * 366 * 86_400
 
+_WEIGHT: Final = 0.1
+"""An activation's share of a worker's slot. It mostly waits, and must leave room for the jobs that it waits for."""
 
+
+@at_each_site
 def with_workflows(
     service: Service,
-    *functions: Function,
+    *functions: Function | Workflow,
     kept_s: int = WORKFLOWS_KEPT_S,
     partitions: int | None = None,
     needs: Permission | None = None,
+    schedules: Sequence[Schedule] = (),
+    wrap: Callable[[Handler], Handler] = lambda handler: handler,
 ) -> Service:
     """Return the service with workflows, and routes under /workflows.
 
     Each function becomes a workflow of the same name. An ended run is retained for `kept_s` seconds, and until then
     its id can't start another. `partitions` is the workflows' partition count, by default the service's. After
-    splitting the service, pass the original count.
+    splitting the service, pass the original count. `schedules` start runs: see `workflow_schedule`. `wrap` decorates
+    the handler of the workflows' jobs, for example to set context variables for the steps.
 
     Under access control, `needs` is the permission to start a run. It defaults to `write`, or to the
     service's `needs` if that closes all its commands to clients.
@@ -63,10 +87,25 @@ def with_workflows(
         workflow = workflow_of(function)
         if workflows.setdefault(workflow.name, workflow) is not workflow:
             raise Rejected(f"Two workflows are named {workflow.name!r}. Rename one of the functions.")
-    own = Service.keyed(
-        f"{service.name}{SUFFIX}",
+    own = journal_service(service.name, workflows, kept_s=kept_s, partitions=partitions or service.partitions)
+    kinds = [*workflow_kinds(workflows.values(), wrap=wrap), *([START_KIND] if schedules else [])]
+    service = with_companions(service, Companion(own, _adopt_old_runs))
+    return extend(
+        with_jobs(service, *kinds, schedules=schedules, is_recoverable=True),
+        WORKFLOWS.to(functions),
+        operations=[*restricted(workflow_operations(workflows), [service], needs), *operations_of(WORKER_ENDPOINTS)],
+    )
+
+
+def journal_service(
+    name: str, workflows: Workflows, *, kept_s: int = WORKFLOWS_KEPT_S, partitions: int = 1
+) -> Service:
+    """Return the companion that stores the runs of the service `name`."""
+    own = PartitionId(f"{name}{SUFFIX}", partitions=partitions)
+    return Service.keyed(
+        own.service,
         commands=Command,
-        messages=Timer,
+        messages=Timer | Message,
         value=Value,
         reply=Reply,
         queries=Query,
@@ -75,20 +114,69 @@ def with_workflows(
         check=check,
         key=_id,
         partition_key=home_of,
-        group=state_of,
+        version=VERSION,
+        on_disk=True,
         exact=True,
-        settings=settings_of(kept_s),
+        settings=encode_value(WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"))),
         # Its deadlines are timers. The times in its values are history.
         rewound=lambda value, _: value,
-        partitions=partitions or service.partitions,
+        partitions=partitions,
         vet=partial(_vet, workflows),
     )
-    run = partial(run_workflows, workflows=workflows, kept_s=kept_s)
-    return extend(
-        with_companions(service, Companion(own, run)),
-        WORKFLOWS.to(functions),
-        operations=restricted(workflow_operations(workflows), [service], needs),
-    )
+
+
+def workflow_kinds(
+    workflows: Iterable[Workflow], *, wrap: Callable[[Handler], Handler] = lambda handler: handler
+) -> list[JobKind]:
+    """Return the kinds of jobs with which a worker runs these workflows."""
+    named, clients = {each.name: each for each in workflows}, JournalClients()
+
+    async def handle(context: WorkerContext, job: LeasedJob) -> bytes:
+        node = None if isinstance(context.at, str | Sequence) else context.at
+        async with clients.shared(context.client) as journal:
+            return await activate(job, named, journal, node=node)
+
+    return [JobKind(queue_settings(name), wrap(handle), has_grace=False, weight=_WEIGHT) for name in named]
+
+
+async def run_workflows(
+    node: ServiceHandle, own: ServiceHandle, *, workflows: Workflows, kept_s: int = WORKFLOWS_KEPT_S
+) -> None:
+    """Run workflows in an additional worker, until cancelled. Since `own` sets the retention, `kept_s` is unused."""
+    del kept_s
+    async with running_jobs(node, workflow_kinds(workflows.values())):
+        await _adopt_old_runs(node, own)
+        await asyncio.Event().wait()
+
+
+def job_step(kind: JobKind) -> StepTarget[Any]:
+    """Return a kind of job of `with_jobs` as a step for `flow.do`. Its one argument and its result are JSON data."""
+    return _JobStep(kind)
+
+
+class _JobStep(msgspec.Struct, frozen=True):
+    kind: JobKind
+
+    def as_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call[Any]:
+        settings = self.kind.settings
+        if len(args) != 1 or kwargs or len(arguments := msgspec.json.encode(args[0])) > DATA_BYTES_MAX:
+            raise WorkflowUsageError(f"Give the job {settings.name} one argument of up to {DATA_BYTES_MAX} bytes.")
+        job = Enqueue(settings.name, settings.name, arguments, settings=settings)
+        return Call(settings.name, arguments, job, msgspec.json.decode)
+
+
+async def _adopt_old_runs(_: ServiceHandle, own: ServiceHandle) -> None:
+    """Move the runs that release 0.2.0 has stored onto the job queue."""
+
+    async def adopt(partition: PartitionHandle) -> None:
+        while (await partition.read(encode_value(PARTITION))).answer != encode_value(None):
+            await partition.submit([Request(NO_ID, encode_value(Adopt()))])
+
+    async with open_tasks() as tasks:
+        for each in own.partitions:
+            # A partition that a node of 0.2.0 still leads rejects the command.
+            errors = NotAccepted, OutcomeUnknown, Rejected
+            tasks.create_task(retry(partial(adopt, each), pause_s=1.0, on=errors))
 
 
 def _vet(workflows: Mapping[str, Workflow], command: Command) -> None:

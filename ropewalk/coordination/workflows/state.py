@@ -1,12 +1,13 @@
 """The stored state of a run: a small head, and a journal linked from the newest entry to the oldest.
 
 Each entry is a value of its own, so that a run with thousands of steps writes as little for each step as a short one.
-When a run ends, its journal becomes one value, unless that would be large.
+When a run ends, its journal becomes one value, unless that would be large. Two indexes list the runs of each state.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/coordination/workflows/test_machine.py
 """
 
+from collections.abc import Iterator, Mapping
 from enum import StrEnum
 from typing import Final
 
@@ -48,13 +49,19 @@ class What(StrEnum):
     COMPLETED = "completed"
     COMPENSATED = "compensated"
     ABANDONED = "abandoned"
+    ATTEMPT_FAILED = "attempt_failed"
+    ENQUEUED = "enqueued"
+    CHILD_STARTED = "child_started"
+    UNDO_ENQUEUED = "undo_enqueued"
+    UNDO_FAILED = "undo_failed"
 
 
 class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """An entry in a workflow run's journal. `number` is its position, starting at 1.
 
     `value` is an encoded input, result or answer. `digest` is a hash of a step's arguments. `why` is the reason for a
-    step's refusal or an operator's action. `before` is the key of the previous entry.
+    step's refusal or an operator's action. `who` is an operator, or the id of a step's job or child. `before` is the
+    key of the previous entry.
     """
 
     number: int
@@ -111,20 +118,61 @@ class Run(msgspec.Struct, frozen=True, tag="run", gc=False):
         return State.COMPENSATING if self.is_turned_back else State.RUNNING
 
 
+class Parent(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The run and the step that wait for a child run."""
+
+    id: str
+    began_ns: int
+    step: str
+
+
+class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False):
+    """A run since machine version 2: it is in the indexes, and its function runs in activations, which are jobs.
+
+    `activation` numbers the newest, and only its `attempt` may add entries. While the run is active, `seen` is the
+    number of entries when that was enqueued; while it is parked, the number that its function has received.
+    `delegated` counts the steps whose job or child has not ended. `trace` continues the trace of its start.
+    """
+
+    activation: int = 0
+    attempt: int = 0
+    is_active: bool = False
+    seen: int = 0
+    delegated: int = 0
+    parent: Parent | None = None
+    trace: dict[str, str] | None = None
+
+
+class Listing(msgspec.Struct, frozen=True, tag="listing", gc=False):
+    """The value of an index key."""
+
+
 class Partition(msgspec.Struct, frozen=True, tag="partition", gc=False):
-    """Per-partition state: the term of the node that runs the functions, and the counts of runs."""
+    """A partition in machine version 1: the term of the node that ran the functions, and the counts of runs."""
 
     term: int = 0
     unended: int = 0
     remembered: int = 0
 
 
-Value = Run | Entry | Past | Partition
+class Adoption(msgspec.Struct, frozen=True, tag="adoption", gc=False):
+    """The successor of `Partition` while runs of version 1 remain. Those up to the key `after` are converted."""
+
+    after: str = ""
+
+
+Value = Run | QueuedRun | Entry | Past | Listing | Partition | Adoption
 
 PARTITION: Final = ""
-"""The state key of the `Partition` value. It is empty, which no run id can be."""
+"""The state key of the `Partition` or `Adoption` value. It is empty, which no run id can be."""
+
+JSON: Final = b"\xc1"
+"""The prefix of an entry's value that is JSON, as a job's result is. No MessagePack value begins with it."""
 
 _SEPARATOR: Final = "\n"
+_INDEX: Final = "\t"
+_TIME_MAX_NS: Final = 2**63 - 1
+_ENTRIES: Final = msgspec.msgpack.Decoder(list[Entry])
 
 
 def state_of(value: Value) -> State | None:
@@ -139,4 +187,55 @@ def entry_key(id_: str, slot: str, step: str) -> str:
 
 def home_of(key: str) -> str | None:
     """Return the run id that a state key belongs to, or None for the `Partition` key, which all partitions have."""
+    if key.startswith(_INDEX):
+        return key.rpartition("/")[2]
     return key.split(_SEPARATOR, 1)[0] or None
+
+
+def index_prefix(state: State, *, is_by_time: bool) -> str:
+    """Return the prefix of an index's keys. A run's id follows, or its `newest_cursor`."""
+    return f"{_INDEX}{'t' if is_by_time else 'i'}{state}/"
+
+
+def newest_cursor(id_: str, began_ns: int) -> str:
+    """Return a text by which runs sort newest first."""
+    return f"{_TIME_MAX_NS - began_ns:016x}/{id_}"
+
+
+def index_keys(id_: str, run: Run) -> tuple[str, str]:
+    """Return a run's keys in the indexes by id and by time."""
+    return (
+        index_prefix(run.state, is_by_time=False) + id_,
+        index_prefix(run.state, is_by_time=True) + newest_cursor(id_, run.began_ns),
+    )
+
+
+def journal_from(state: Mapping[str, Value], key: str) -> Iterator[tuple[str, Entry]]:
+    """Yield a journal's keys and entries, from the entry at `key` back to the oldest."""
+    while key:
+        match state[key]:
+            case Entry() as entry:
+                yield key, entry
+                key = entry.before
+            case Past(entries):
+                yield from [(key, entry) for entry in _ENTRIES.decode(entries)]
+                return
+            case _:
+                return
+
+
+def plain(value: bytes) -> object:
+    """Decode an entry's value for display. JSON that MessagePack can't hold, such as a huge number, stays text."""
+    if not value.startswith(JSON):
+        return msgspec.msgpack.decode(value) if value else None
+    try:
+        decoded = msgspec.json.decode(value[1:])
+        msgspec.msgpack.encode(decoded)
+    except (ValueError, OverflowError, RecursionError):
+        return value[1:].decode(errors="backslashreplace")
+    return decoded
+
+
+def as_json(value: bytes) -> bytes:
+    """Return an entry's value as JSON."""
+    return value[1:] if value.startswith(JSON) else msgspec.json.encode(plain(value))

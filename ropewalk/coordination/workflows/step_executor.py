@@ -10,6 +10,7 @@ Checked by: tests/coordination/workflows/test_step_executor.py
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator
+from contextlib import suppress
 from contextvars import copy_context
 from types import coroutine
 from typing import Any, Final, TypeVar, cast
@@ -32,16 +33,23 @@ class StepExecutor:
         self._waiting: deque[Callable[[], Step]] = deque()
         self._number = 0
         self._is_due = False
+        self._is_closed = False
 
     def start(self, running: Step) -> bool:
         """Run a coroutine in its own task. Drop it and return False if the group is shutting down."""
-        try:
-            self._tasks.create_task(running)
-        except RuntimeError:
+        if not self._is_closed:
             # A group that shuts down takes no more.
-            running.close()
-            return False
-        return True
+            with suppress(RuntimeError):
+                self._tasks.create_task(running)
+                return True
+        running.close()
+        return False
+
+    def close(self) -> None:
+        """Cancel the running steps, and start no more."""
+        self._is_closed = True
+        for task in self._tasks.running:
+            task.cancel()
 
     def add(self, begin: Callable[[], Step]) -> None:
         """Queue a step. `begin` creates its coroutine when its turn comes."""

@@ -10,7 +10,7 @@ import pytest
 from ropewalk import Flow
 from ropewalk.coordination.workflows.client import answer, retry, start, wait_workflow
 from ropewalk.coordination.workflows.state import State, What
-from ropewalk.errors import Rejected
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import Outside, noted, shop
@@ -99,6 +99,7 @@ def test_a_run_that_does_not_fit_is_stuck_with_nothing_called_until_the_old_code
         await begin(engine)
         before = [*OUTSIDE.calls]
         async with shop(changed(function), engine=engine) as node:
+            await answer(node, "b", "go on", True)
             summary = await wait_workflow(node, "b")
             assert (summary.state, summary.stuck) == (State.STUCK, why)
             assert (await retry(node, "b", who="ada")).state is State.RUNNING
@@ -107,7 +108,6 @@ def test_a_run_that_does_not_fit_is_stuck_with_nothing_called_until_the_old_code
         async with shop(book, engine=engine) as node:
             assert (await wait_workflow(node, "b")).state is State.STUCK
             await retry(node, "b", who="ada")
-            await answer(node, "b", "go on", True)
             assert (await wait_workflow(node, "b")).result == "seat 7"
             assert before == OUTSIDE.calls
 
@@ -170,15 +170,15 @@ def test_an_undo_that_was_added_later_is_called_for_steps_that_had_ended() -> No
     run_virtual(main())
 
 
-def test_a_run_whose_function_is_missing_is_stuck_until_it_is_back() -> None:
+def test_a_run_whose_function_is_missing_waits_until_it_is_back() -> None:
     async def main() -> None:
         engine = MemoryEngine()
         await begin(engine)
         async with shop(engine=engine) as node:
-            assert "no workflow 'book' in this program" in (await wait_workflow(node, "b")).stuck
-        async with shop(book, engine=engine) as node:
-            await retry(node, "b", who="ada")
             await answer(node, "b", "go on", True)
+            with pytest.raises(NotAccepted, match="has not ended"):
+                await wait_workflow(node, "b")
+        async with shop(book, engine=engine) as node:
             assert (await wait_workflow(node, "b")).result == "seat 7"
 
     run_virtual(main())

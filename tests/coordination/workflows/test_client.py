@@ -550,4 +550,5 @@ def test_runs_are_listed_by_state_and_forgotten_after_a_day() -> None:
 def test_a_service_has_its_workflows_in_a_companion() -> None:
     service = with_workflows(SHOP, order, partitions=3)
     assert isinstance(service, Service)
-    assert [(each.service.name, each.service.partitions) for each in service.followers] == [("shop-workflows", 3)]
+    companions = [(each.service.name, each.service.partitions) for each in service.followers]
+    assert companions == [("shop-workflows", 3), ("shop-jobs", 1)]

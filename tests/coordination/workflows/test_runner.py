@@ -10,7 +10,7 @@ import pytest
 from ropewalk import Flow, open_node, with_workflows
 from ropewalk.coordination.workflows.client import start, wait_workflow, workflow
 from ropewalk.coordination.workflows.replay import workflow_of
-from ropewalk.coordination.workflows.runner import run_workflows
+from ropewalk.coordination.workflows.service import run_workflows
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.host.tasks import open_tasks

@@ -1,0 +1,585 @@
+"""An activation: one job that runs a workflow function until it has ended or only waits.
+
+    journal ──entries──► replay ──new steps──► called here ──► notes ──► journal
+
+It reads the run's journal and replays the function. It calls plain steps itself, and journals each result before the
+function sees it. The function receives all entries in number order, also those that others add meanwhile. When
+nothing is in progress here, the run is parked: the job ends, and the next entry enqueues another.
+
+Promise:    a step whose result is in the journal is not run again; nothing new starts until the function has
+            requested every step in its journal; a step has its tries once, however often the run moves.
+Not given:  that a step is called once: one that was in progress when its worker died is called again, with the same
+            key.
+Checked by: tests/coordination/workflows/
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import copy_context
+from copy import deepcopy
+from functools import partial
+from itertools import count
+from typing import Any, Final, Protocol, cast
+
+import msgspec
+
+from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
+from ropewalk.coordination.workflows.flow import STEP, Call, Child, Do, Function, Step, WorkflowUsageError
+from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, FAILURES_MAX, WORDS_CHARS_MAX
+from ropewalk.coordination.workflows.messages import (
+    Activation,
+    GetJournal,
+    JournalPage,
+    Note,
+    Parked,
+    Refused,
+    queue_name,
+)
+from ropewalk.coordination.workflows.replay import (
+    Failures,
+    Replay,
+    StepRequest,
+    Workflow,
+    copy_of,
+    encoded_result,
+    readable,
+    reader_of,
+    text_of,
+)
+from ropewalk.coordination.workflows.state import JSON, Entry, State, What
+from ropewalk.coordination.workflows.step_executor import StepExecutor
+from ropewalk.core.codec import decode_value, encode_value
+from ropewalk.errors import Rejected, described
+from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
+from ropewalk.observability.traces import continued
+from ropewalk.runtime.handles import ServiceHandle
+
+Workflows = Mapping[str, Workflow]
+
+_PAUSE_MAX_S: Final = 60.0
+"""The longest pause between two tries of a step."""
+
+_LINGER_S_AN_ENTRY: Final = 0.002
+"""How long a waiting run stays in memory for each entry of its journal: about 50 times the cost of replaying it.
+
+So replays take a small share of a run's time, however often it waits.
+"""
+
+_LINGER_ENTRIES_MIN: Final = 32
+_LINGER_MAX_S: Final = 30.0
+
+_End = tuple[What, bytes, str]
+"""A step's outcome, its encoded result, and the reason if it did not succeed."""
+
+_UNDER_WAY: Final = (State.RUNNING, State.PAUSED, State.COMPENSATING)
+
+
+class Journal(Protocol):
+    """An activation's access to the journals. `name` is the name of the service that stores them."""
+
+    name: str
+
+    async def read(self, query: GetJournal) -> JournalPage | None:
+        """Return a page of a journal, which includes all entries that were written before this call."""
+        ...
+
+    def add(self, note: Note, then: Callable[[int], None]) -> None:
+        """Write a note after all earlier ones. `then` gets its entry number, or 0 if it is refused."""
+        ...
+
+    def watching(self, id_: str, notify: Callable[[], None]) -> AbstractContextManager[object]:
+        """Call `notify` when others may have added an entry to a run's journal since it was read."""
+        ...
+
+
+class DirectJournal:
+    """A `Journal` for tests, on functions that apply an encoded command or query to a run's partition at once."""
+
+    def __init__(
+        self, write: Callable[[str, bytes], bytes], read: Callable[[str, bytes], bytes], name: str = "workflows"
+    ) -> None:
+        self._write, self._read, self.name = write, read, name
+
+    async def read(self, query: GetJournal) -> JournalPage | None:
+        """Return a page of a journal."""
+        return cast(JournalPage | None, decode_value(self._read(query.id, encode_value(query)), JournalPage | None))
+
+    def add(self, note: Note, then: Callable[[int], None]) -> None:
+        """Write a note, and pass its entry number to `then`."""
+        reply = decode_value(self._write(note.id, encode_value(note)), int | Refused)
+        then(reply if isinstance(reply, int) else 0)
+
+    def watching(self, id_: str, notify: Callable[[], None]) -> AbstractContextManager[object]:
+        """Watch nothing: the entries of others are found with the next note, or by the next activation."""
+        del id_, notify
+        return nullcontext()
+
+
+async def activate(
+    job: LeasedJob, workflows: Workflows, journal: Journal, *, node: ServiceHandle | None = None, lingers: bool = True
+) -> bytes:
+    """Run an activation, and return its job's result. Without `lingers`, the run is parked as soon as it waits."""
+    activation = msgspec.json.decode(job.arguments, type=Activation)
+    workflow = next(each for name, each in workflows.items() if queue_name(name) == job.queue)
+    with continued(f"workflow {workflow.name}", activation.trace or {}, run=activation.run):
+        async with open_tasks() as tasks:
+            run = _Run(activation, job.attempt, workflow, workflows, journal, tasks, node=node, lingers=lingers)
+            with journal.watching(activation.run, run.notify):
+                parked = await run.until_parked()
+    return msgspec.json.encode(msgspec.structs.replace(parked, trace=activation.trace or job.trace or None))
+
+
+class _Run:
+    """A workflow run whose function is loaded in memory.
+
+    The function only runs in event loop callbacks, because its own tasks can't run inside another task.
+    """
+
+    def __init__(
+        self,
+        activation: Activation,
+        attempt: int,
+        workflow: Workflow,
+        workflows: Workflows,
+        journal: Journal,
+        tasks: Tasks,
+        *,
+        node: ServiceHandle | None,
+        lingers: bool,
+    ) -> None:
+        self._activation, self._attempt, self._id = activation, attempt, activation.run
+        self._workflow, self._workflows, self._journal = workflow, workflows, journal
+        self._node, self._lingers = node, lingers
+        self._workers = StepExecutor(tasks)
+        self._loop, self._context = asyncio.get_running_loop(), copy_context()
+        self._replay = Replay(self._id, workflow)
+        self._entries: dict[int, Entry] = {}
+        self._next = 1
+        self._received = 0
+        """The number up to which all entries have arrived."""
+        self._serial = 0
+        self._pause_number = 0
+        self._is_paused = False
+        self._is_ending = False
+        self._is_turned_back = False
+        self._under_way = 0
+        self._notes = 0
+        self._pauses_end_s: dict[str, float] = {}
+        """When each failed step, or undo, that waits for its next attempt is due."""
+        self._held = 0
+        """The number of steps that wait for the run to be resumed."""
+        self._awaited: Callable[[], bool] | None = None
+        """The condition that `_end` waits for."""
+        self._misfit = ""
+        self._is_due = False
+        self._is_stale = True
+        self._is_gone = False
+        self._changed = asyncio.Event()
+        self._needs_care = asyncio.Event()
+        self._over = asyncio.Event()
+        """Set when no step may be retried.
+
+        Separate from `_changed`, since thousands of steps may be backing off.
+        """
+
+    async def until_parked(self) -> Parked:
+        """Drive the run until it has ended, is stuck, belongs to another worker, or only waits."""
+        try:
+            if self._attempt > 1:
+                await self._noted(What.STARTED)
+            while not self._is_gone:
+                self._needs_care.clear()
+                if self._is_stale:
+                    await self._catch_up()
+                elif not self._only_waits():
+                    await self._needs_care.wait()
+                elif await self._is_still_waiting():
+                    return Parked(self._next - 1, self._wake_in_ns())
+            return Parked()
+        finally:
+            self._is_gone = True
+            self._workers.close()
+            self._loop.call_soon(self._replay.close)
+
+    def notify(self) -> None:
+        """Have the journal read again, since it may have new entries."""
+        self._is_stale = True
+        self._needs_care.set()
+
+    async def _catch_up(self) -> None:
+        """Read the entries that have not arrived yet."""
+        self._is_stale = False
+        entries: list[Entry] = []
+        query = GetJournal(self._id, after=self._received)
+        while True:
+            page = await self._journal.read(query)
+            if page is None or page.began_ns != self._activation.began_ns:
+                return self._stop()
+            if page.state not in _UNDER_WAY and not self._is_ending:
+                return self._stop()
+            entries += page.entries
+            if not page.next:
+                break
+            query = msgspec.structs.replace(query, before=page.next)
+        for entry in reversed(entries):
+            self.take(entry)
+        return None
+
+    def _only_waits(self) -> bool:
+        """Return True if nothing is in progress here, so that only an entry or the end of a pause moves the run."""
+        if self._is_due or self._is_stale or self._notes:
+            return False
+        waiting = len(self._pauses_end_s) + (self._held if self._is_paused else 0)
+        is_end_waiting = self._awaited is not None and not self._awaited()
+        if self._pauses_end_s and self._over.is_set() and self._under_way:
+            return False
+        return waiting + is_end_waiting == self._under_way + self._is_ending
+
+    async def _is_still_waiting(self) -> bool:
+        """Linger if the journal is long, and return True if nothing has happened meanwhile."""
+        if not self._lingers or self._next <= _LINGER_ENTRIES_MIN:
+            return True
+        linger_s = min(self._next * _LINGER_S_AN_ENTRY, _LINGER_MAX_S)
+        return not await is_set_within(self._needs_care, linger_s) and self._only_waits()
+
+    def _wake_in_ns(self) -> int:
+        if not self._pauses_end_s:
+            return 0
+        # Rounded up, so that the next activation finds the pause over.
+        return max(1, math.ceil((min(self._pauses_end_s.values()) - self._loop.time()) * 1_000)) * 10**6
+
+    def _stop(self) -> None:
+        self._is_gone = True
+        self._needs_care.set()
+
+    def take(self, entry: Entry) -> None:
+        """Receive a journal entry. It is applied once all earlier entries have arrived."""
+        if entry.number <= self._received:
+            return
+        self._entries[entry.number] = entry
+        while self._received + 1 in self._entries:
+            self._received += 1
+        if entry.what in (What.PAUSED, What.RESUMED, What.CANCELLED) and entry.number > self._pause_number:
+            self._pause_number = entry.number
+            self._is_paused = entry.what is What.PAUSED
+        self._call()
+
+    def _call(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            self._loop.call_soon(self._go_on, context=self._context)
+
+    def _go_on(self) -> None:
+        """Feed the received entries to the function, and start the steps it requests."""
+        self._is_due = False
+        if self._is_gone:
+            return
+        if not self._is_paused or self._is_ending:
+            while (entry := self._entries.pop(self._next, None)) is not None:
+                self._next += 1
+                self._is_turned_back |= entry.what is What.COMPENSATING
+                self._replay.take(entry)
+            if self._misfit and not self._replay.is_over:
+                self._replay.fail(self._misfit)
+            self._begin()
+        self._changed.set()
+        self._check_waiting()
+
+    def _check_waiting(self) -> None:
+        if self._only_waits():
+            self._needs_care.set()
+
+    def _begin(self) -> None:
+        if not self._may_try():
+            self._over.set()
+        if self._replay.is_over:
+            if not self._is_ending:
+                self._is_ending = True
+                self._workers.start(self._end())
+            return
+        new, self._replay.new = self._replay.new, []
+        for ask in new:
+            if not isinstance(ask.what, Do):
+                if not ask.begun:
+                    what = What.SLEEPING if ask.what.is_sleep else What.WAITING
+                    self._note(what, ask.name, wait_ns=ask.what.wait_ns)
+            elif ask.ended is None and not ask.is_delegated:
+                self._under_way += 1
+                self._workers.add(partial(self._do, ask, ask.what))
+
+    def _note(
+        self,
+        what: What,
+        step: str = "",
+        *,
+        then: Callable[[], object] | None = None,
+        value: bytes = b"",
+        digest: bytes = b"",
+        why: str = "",
+        **others: Any,
+    ) -> None:
+        """Write a journal entry, feed it to the workflow function, and then call `then`."""
+
+        def noted(number: int) -> None:
+            self._notes -= 1
+            if not number:
+                self._stop()
+                if what is not What.STARTED:
+                    # `activate` cancels whatever waits for this note.
+                    return
+            elif what is not What.STARTED:
+                self.take(Entry(number, what, step, 0, value, digest, why))
+                if number > self._received:
+                    self.notify()
+            if then is not None:
+                then()
+
+        if not self._is_gone:
+            self._notes += 1
+            token = {"began_ns": self._activation.began_ns, "attempt": self._attempt, **others}
+            self._journal.add(Note(self._id, self._activation.number, what, step, value, digest, why, **token), noted)
+
+    async def _noted(self, what: What, step: str = "", **fields: Any) -> None:
+        """Add an entry as `_note` does, and wait until it is in the journal."""
+        noted = asyncio.Event()
+        self._note(what, step, then=noted.set, **fields)
+        await noted.wait()
+
+    async def _do(self, ask: StepRequest, what: Do) -> None:
+        """Run a step and journal its outcome, or have its job or child sent."""
+        try:
+            if (target := self._delegate_of(ask, what.function)) is not None:
+                self._delegate(ask, target)
+                return
+            is_new = what.undo is not None and not ask.begun
+            if is_new:
+                await self._noted(What.BEGUN, ask.name, digest=ask.digest)
+            end = await self._tried(what.function, ask, what, is_new=is_new)
+        except WorkflowUsageError as error:
+            self._misfit = str(error)
+            end = None
+        if end is None:
+            self._leave()
+        else:
+            ended, value, why = end
+            self._note(ended, ask.name, then=self._leave, value=value, digest=ask.digest, why=why)
+
+    def _delegate_of(self, ask: StepRequest, function: Function | Call[Any]) -> Enqueue | Child | None:
+        """Return the job or the child run that does a step, or None if it is called here."""
+        target: object = None
+        if isinstance(function, Call):
+            target = function.target
+        elif (child := self._workflows.get(function.__name__)) is not None and child.function is function:
+            if len(ask.args) != 1 or cast(Do, ask.what).kwargs:
+                raise WorkflowUsageError(f"{ask.name} is a workflow. Give it one argument: its input.")
+            target = Child(child.name, ask.args[0])
+        if not isinstance(target, Enqueue | Child):
+            return None
+        if ask.begun:
+            raise WorkflowUsageError(f"Step {ask.name} began as a plain function, but is a job or a child here.")
+        return target
+
+    def _delegate(self, ask: StepRequest, target: Enqueue | Child) -> None:
+        note = partial(self._note, step=ask.name, then=self._leave, digest=ask.digest)
+        if not self._may_try():
+            note(What.REFUSED, why=self._why_not_begun())
+        elif isinstance(target, Enqueue):
+            note(What.ENQUEUED, job=target)
+        else:
+            try:
+                note(What.CHILD_STARTED, value=encoded_result(target.input), child=target.workflow)
+            except WorkflowUsageError as error:
+                raise WorkflowUsageError(f"The input of {ask.name} {error}") from error
+
+    def _why_not_begun(self) -> str:
+        return (self._replay.cancelled or "The run was over before it began")[:WORDS_CHARS_MAX]
+
+    def _leave(self) -> None:
+        """Record that a step is no longer in progress."""
+        self._under_way -= 1
+        self._call()
+
+    def _may_try(self) -> bool:
+        """Return True unless the workflow function has ended or the run was cancelled."""
+        return not (self._replay.is_over or self._replay.cancelled)
+
+    async def _tried(
+        self,
+        function: Function | Call[Any],
+        ask: StepRequest,
+        what: Do,
+        *,
+        undoes: bool = False,
+        is_new: bool = False,
+    ) -> _End | None:
+        """Call a function with retries, and return its outcome, or None if the run ends first.
+
+        `is_new` means that it was never called before. Raises WorkflowUsageError if its result can't be stored.
+        """
+
+        def may_begin() -> bool:
+            return undoes or self._may_try()
+
+        key = f"{self._id}/{ask.name}"
+        call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
+        STEP.set(Step(key, cast(ServiceHandle, self._node), call))
+        before = self._replay.failures.get((ask.name, undoes), Failures())
+        failure = f"Failed {before.attempts} times: {before.why}" if before.attempts else ""
+        # The log's time may have been set back, or this activation was enqueued before the failure.
+        passed_s = (self._activation.time_ns - before.time_ns) / 1e9
+        if before.attempts and 0 <= passed_s < (pause_s := _pause_s(what, before.attempts)) and may_begin():
+            await self._pause(ask.name, pause_s - passed_s, undoes=undoes)
+        may_park = not is_new
+        for tried in count(before.attempts + 1):
+            if self._is_paused:
+                await self._until_resumed(may_begin, may_park=may_park)
+            if not may_begin():
+                if is_new and tried == 1:
+                    # The journal says that it has begun. It has not, so there is nothing to undo.
+                    return What.REFUSED, b"", self._why_not_begun()
+                if self._replay.is_over:
+                    return None
+                # An earlier try may have done it, also one before a restart. So it will be undone.
+                why = f"{self._replay.cancelled}. {failure}" if failure else self._replay.cancelled
+                return What.GAVE_UP, b"", why[:WORDS_CHARS_MAX]
+            try:
+                value = await self._workers.call(_bound(function, ask, what))
+            except Rejected as error:
+                return What.REFUSED, self._workflow.stored_refusal(error), text_of(error)[:WORDS_CHARS_MAX]
+            except BaseException as error:
+                # The supervisor: whatever a step raises, it may have been done. Some libraries raise no Exception.
+                if _is_cancelled() or isinstance(error, KeyboardInterrupt | GeneratorExit):
+                    raise
+                why = described(error)
+            else:
+                return What.DONE, b"" if undoes else _checked(value, function, ask.name), ""
+            failure = f"Failed {tried} times: {why}"
+            if tried >= what.tries:
+                return What.GAVE_UP, b"", failure[:WORDS_CHARS_MAX]
+            # Beyond the limit only this worker counts the attempts, so the run stays here.
+            if may_park := self._next_serial() <= FAILURES_MAX:
+                failed = What.UNDO_FAILED if undoes else What.ATTEMPT_FAILED
+                await self._noted(
+                    failed, ask.name, value=encode_value(tried), why=why[:WORDS_CHARS_MAX], serial=self._serial
+                )
+            await self._pause(ask.name, _pause_s(what, tried), undoes=undoes, may_park=may_park)
+        raise AssertionError("a count never ends")
+
+    def _next_serial(self) -> int:
+        self._serial = max(self._serial, self._replay.serial) + 1
+        return self._serial
+
+    async def _pause(self, name: str, pause_s: float, *, undoes: bool, may_park: bool = True) -> None:
+        """Wait before a step's next attempt. The run may be parked meanwhile."""
+        if may_park and pause_s:
+            self._pauses_end_s[name] = self._loop.time() + pause_s
+            self._check_waiting()
+        await is_set_within(asyncio.Event() if undoes else self._over, pause_s)
+        self._pauses_end_s.pop(name, None)
+
+    async def _until_resumed(self, may_begin: Callable[[], bool], *, may_park: bool) -> None:
+        self._held += may_park
+        while self._is_paused and may_begin():
+            self._check_waiting()
+            self._changed.clear()
+            await self._changed.wait()
+        self._held -= may_park
+
+    async def _end(self) -> None:
+        """Journal how the function ended, and undo its steps if it raised Rejected."""
+        replay = self._replay
+        if replay.misfit:
+            await self._be_stuck(replay.misfit)
+        elif replay.refusal is not None:
+            await self._undo(replay.refusal)
+        else:
+            await self._until(self._is_idle)
+            await self._noted(What.COMPLETED, value=replay.result or b"")
+        while self._under_way:
+            self._changed.clear()
+            await self._changed.wait()
+        self._stop()
+
+    async def _undo(self, why: str) -> None:
+        if not self._is_turned_back:
+            await self._noted(What.COMPENSATING, why=why)
+        await self._until(self._is_idle)
+        delegated = [ask for ask in self._replay.asked.values() if ask.is_delegated and ask.ended is None]
+        await self._until(lambda: self._is_idle() and all(ask.ended is not None for ask in delegated))
+        for ask in list(self._replay.to_undo()):
+            what = ask.what
+            if not isinstance(what, Do) or what.undo is None:
+                continue
+            if isinstance(what.undo, Call) and isinstance(what.undo.target, Enqueue):
+                failure = await self._undo_by_job(ask, what.undo.target)
+            else:
+                end = await self._tried(what.undo, ask, what, undoes=True)
+                failure = None if end is None or end[0] is What.DONE else end[2]
+                if failure is None:
+                    await self._noted(What.UNDONE, ask.name, digest=ask.digest)
+            if failure is not None:
+                await self._be_stuck(f"{ask.name} can't be undone: {failure}")
+                return
+        await self._noted(What.COMPENSATED, value=self._replay.stored_refusal)
+
+    async def _undo_by_job(self, ask: StepRequest, job: Enqueue) -> str | None:
+        """Have a job undo a step. Return its error, or None if it succeeded."""
+        failures, key = self._replay.failures, (ask.name, True)
+        await self._until(self._is_idle)
+        if key not in failures and ask.name not in self._replay.undoing:
+            await self._noted(What.UNDO_ENQUEUED, ask.name, job=job, serial=self._next_serial())
+        await self._until(lambda: ask.is_undone or key in failures)
+        return None if ask.is_undone else failures[key].why
+
+    async def _be_stuck(self, why: str) -> None:
+        await self._noted(What.STUCK, why=readable(why)[:WORDS_CHARS_MAX])
+
+    def _is_idle(self) -> bool:
+        """Return True if all steps have ended and the function has received their results."""
+        return not (self._under_way or self._entries or self._is_due or self._is_paused)
+
+    async def _until(self, holds: Callable[[], bool]) -> None:
+        """Wait in `_end` for a condition that entries bring about. The run may be parked meanwhile."""
+        self._awaited = holds
+        while not holds():
+            self._check_waiting()
+            self._changed.clear()
+            await self._changed.wait()
+        self._awaited = None
+
+
+def _pause_s(what: Do, failures: int) -> float:
+    return min(what.pause_s * 2.0 ** min(failures - 1, 64), _PAUSE_MAX_S)
+
+
+def _bound(function: Function | Call[Any], ask: StepRequest, what: Do) -> Function:
+    """Return a step's function with a fresh copy of its arguments."""
+    if isinstance(function, Call):
+        return cast(Function, function.target)
+    return partial(function, *copy_of(ask.args), **(deepcopy(what.kwargs) if what.kwargs else {}))
+
+
+def _checked(value: Any, function: Function | Call[Any], step: str) -> bytes:
+    """Encode a step's result. Raises WorkflowUsageError if it could not be decoded after a restart."""
+    if isinstance(function, Call):
+        if len(value) > DATA_BYTES_MAX:
+            raise WorkflowUsageError(f"The result of {step} has {len(value)} bytes. The limit is {DATA_BYTES_MAX}.")
+        return JSON + cast(bytes, value)
+    try:
+        encoded = encoded_result(value)
+        reader_of(function).decode(encoded)
+    except WorkflowUsageError as error:
+        raise WorkflowUsageError(f"The result of {step} {error}") from error
+    except (msgspec.ValidationError, TypeError) as error:
+        raise WorkflowUsageError(
+            f"The result of {step} is not what {function.__name__} is annotated with: {error}"
+        ) from error
+    return encoded
+
+
+def _is_cancelled() -> bool:
+    """Return True if the current task itself is being cancelled, not just something that it awaits."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0

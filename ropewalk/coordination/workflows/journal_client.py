@@ -1,0 +1,268 @@
+"""A worker's connection to the journals, shared by all its activations, and the three endpoints that it calls.
+
+    POST /workflow-notes           add entries
+    POST /workflow-journals        read journals
+    POST /workflow-entries/wait    a long poll for the runs that others have added entries to
+
+Each call is for one partition, and for many runs. The same code serves a node's own worker, without HTTP.
+
+Promise:    an activation is notified of every entry that others add after its first read.
+Checked by: tests/coordination/workflows/test_runner.py, test_delegation.py
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from contextvars import Context
+from functools import partial
+from typing import Annotated, Any, Final, NoReturn
+
+import msgspec
+
+from ropewalk.coordination.workflows.client import SUFFIX
+from ropewalk.coordination.workflows.journal_writer import AGAIN_S, TOGETHER_MAX, JournalWriter
+from ropewalk.coordination.workflows.messages import ENTRY, GetJournal, GetJournals, JournalPage, Note, Refused
+from ropewalk.coordination.workflows.state import What
+from ropewalk.core.codec import decode_value, encode_message
+from ropewalk.core.limits import DEADLINE_MAX_S
+from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.partitioning import partition_of
+from ropewalk.errors import Failed, NotAccepted, Rejected, described
+from ropewalk.host.retry_loops import retry
+from ropewalk.host.tasks import open_tasks
+from ropewalk.http.client import WAIT_S, ServiceClient
+from ropewalk.http.companions import companion_of
+from ropewalk.http.endpoints import CallOptions, Endpoint
+from ropewalk.http.problems import bad_request
+from ropewalk.http.router import Router
+from ropewalk.net.resilience.admission import Priority
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.operations import DEADLINE_PARAMETER
+
+_NUMBERS: Final = msgspec.msgpack.Decoder(int | Refused)
+_NOT_FROM_WORKERS: Final = frozenset({
+    What.SLEPT, What.ANSWERED, What.TIMED_OUT, What.PAUSED, What.RESUMED, What.CANCELLED, What.RETRIED,
+    What.ABANDONED,
+})  # fmt: skip
+_REPEATED: Final = frozenset({What.ATTEMPT_FAILED, What.UNDO_FAILED, What.UNDO_ENQUEUED})
+_PAUSES_S: Final = (AGAIN_S[0], 0.1, AGAIN_S[1])
+
+_Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+
+
+class AddNotes(msgspec.Struct, frozen=True):
+    """Notes for one partition's journals. The response has each one's entry number, or 0 if it is refused."""
+
+    partition: _Count
+    notes: Annotated[list[Note], msgspec.Meta(min_length=1, max_length=TOGETHER_MAX)]
+
+
+class ReadJournals(msgspec.Struct, frozen=True):
+    """Pages of one partition's journals. The response has as many of the first as fit."""
+
+    partition: _Count
+    pages: Annotated[list[GetJournal], msgspec.Meta(max_length=TOGETHER_MAX)]
+
+
+class AwaitEntries(msgspec.Struct, frozen=True):
+    """Wait up to `wait_s` seconds for a partition's events after number `after`. Without it, ask for the last."""
+
+    partition: _Count
+    after: _Count | None = None
+    wait_s: Annotated[float, msgspec.Meta(ge=0, le=DEADLINE_MAX_S)] = 0.0
+
+
+class ChangedRuns(msgspec.Struct, frozen=True):
+    """The runs with new entries up to the event `last`, or None if any run may have some.
+
+    `name` and `partitions` describe the service that stores the journals.
+    """
+
+    runs: list[str] | None
+    last: int
+    name: str
+    partitions: int
+
+
+def _partition(node: ServiceHandle, number: int) -> PartitionHandle:
+    partitions = companion_of(node, SUFFIX, made_by="with_workflows").partitions
+    if number >= len(partitions):
+        raise bad_request(f"There is no partition {number}. The workflows have {len(partitions)}.")
+    return partitions[number]
+
+
+async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list[int]:
+    for note in asked.notes:
+        if note.what in _NOT_FROM_WORKERS or (note.what in _REPEATED) != (note.serial > 0):
+            raise bad_request(f"A worker can't add the entry {note.what} with the serial number {note.serial}.")
+    requests = [Request(NO_ID, encode_message(note)) for note in asked.notes]
+    partition = _partition(node, asked.partition)
+    answers = await partition.submit(requests, deadline_s=terms.left_s, priority=Priority.CRITICAL)
+    try:
+        replies = [_NUMBERS.decode(reply or b"") for reply in answers.replies]
+    except (msgspec.DecodeError, TypeError) as error:
+        raise Failed("A note can't be applied to its journal. The service's log has the error.") from error
+    return [reply if isinstance(reply, int) else 0 for reply in replies]
+
+
+async def _read(node: ServiceHandle, asked: ReadJournals, terms: CallOptions) -> list[JournalPage | None]:
+    query = encode_message(GetJournals(asked.pages))
+    read = await _partition(node, asked.partition).read(query, deadline_s=terms.left_s)
+    pages: list[JournalPage | None] = decode_value(read.answer, list[JournalPage | None])
+    return pages
+
+
+async def _await_entries(node: ServiceHandle, asked: AwaitEntries, _: CallOptions) -> ChangedRuns:
+    partition, own = _partition(node, asked.partition), companion_of(node, SUFFIX, made_by="with_workflows")
+    if asked.after is not None:
+        try:
+            events = (await partition.read_events(asked.after, wait_s=asked.wait_s)).events
+        except Rejected:
+            # Some are no longer kept, but all that they said is in the journals.
+            events = None
+        if events is not None:
+            runs = [each.event.subject for each in events if each.event.kind == ENTRY]
+            return ChangedRuns(runs, events[-1].number if events else asked.after, own.name, len(own.partitions))
+    return ChangedRuns(None, (await partition.read_events(None)).last, own.name, len(own.partitions))
+
+
+_ROUTER: Final = Router(group="jobs", write_terms=(DEADLINE_PARAMETER,), read_needs="work", write_needs="work")
+_ADD: Final = _ROUTER.endpoint("/workflow-notes", "For workers: add journal entries", handler=_add, method="POST")
+_READ: Final = _ROUTER.endpoint(
+    "/workflow-journals", "For workers: read journals", handler=_read, method="POST", changes=False
+)
+_AWAIT: Final = _ROUTER.endpoint(
+    "/workflow-entries/wait",
+    "For workers: wait until runs have new entries",
+    handler=_await_entries,
+    method="POST",
+    changes=False,
+    waits=True,
+)
+WORKER_ENDPOINTS: Final[Sequence[Endpoint[Any, Any]]] = (_ADD, _READ, _AWAIT)
+
+
+class JournalClient:
+    """The `Journal` of a worker's activations. `serve` does its calls."""
+
+    def __init__(self, client: ServiceClient) -> None:
+        self.name = ""
+        self.is_connected = asyncio.Event()
+        self._client = client
+        self._writers: list[JournalWriter] = []
+        self._reads: list[asyncio.Queue[tuple[GetJournal, asyncio.Future[JournalPage | None]]]] = []
+        self._watchers: dict[str, list[Callable[[], None]]] = {}
+
+    async def serve(self) -> None:
+        """Write, read and watch the journals until cancelled. Raises Rejected if the service refuses this worker."""
+        first = await self._ask(_AWAIT, AwaitEntries(0))
+        self.name = first.name
+        async with open_tasks() as tasks:
+            for number in range(first.partitions):
+                # Before any read, so that no entry falls between a read and the events.
+                after = (await self._ask(_AWAIT, AwaitEntries(number)) if number else first).last
+                self._writers.append(JournalWriter(partial(self._send, number)))
+                self._reads.append(asyncio.Queue())
+                for task in (self._writers[-1].write(), self._read_for_ever(number), self._watch(number, after)):
+                    tasks.create_task(task)
+            self.is_connected.set()
+
+    async def read(self, query: GetJournal) -> JournalPage | None:
+        """Return a page of a journal."""
+        page: asyncio.Future[JournalPage | None] = asyncio.get_running_loop().create_future()
+        self._reads[partition_of(query.id, len(self._reads))].put_nowait((query, page))
+        return await page
+
+    def add(self, note: Note, then: Callable[[int], None]) -> None:
+        """Queue a note. `then` gets its entry number, or 0 if it is refused."""
+        self._writers[partition_of(note.id, len(self._writers))].add(note, then)
+
+    @contextmanager
+    def watching(self, id_: str, notify: Callable[[], None]) -> Iterator[None]:
+        """Call `notify` for each entry that others add to a run's journal, until the block ends."""
+        watchers = self._watchers.setdefault(id_, [])
+        watchers.append(notify)
+        try:
+            yield
+        finally:
+            watchers.remove(notify)
+            if not watchers:
+                del self._watchers[id_]
+
+    async def _send(self, number: int, notes: list[Note]) -> list[int]:
+        return await self._client.ask(_ADD, AddNotes(number, notes))
+
+    async def _read_for_ever(self, number: int) -> NoReturn:
+        queue = self._reads[number]
+        waiting: list[tuple[GetJournal, asyncio.Future[JournalPage | None]]] = []
+        while True:
+            waiting = waiting or [await queue.get()]
+            while len(waiting) < TOGETHER_MAX and not queue.empty():
+                waiting.append(queue.get_nowait())
+            pages = await self._ask(_READ, ReadJournals(number, [query for query, _ in waiting]))
+            for (_, future), page in zip(waiting, pages, strict=False):
+                if not future.done():
+                    future.set_result(page)
+            del waiting[: len(pages)]
+
+    async def _watch(self, number: int, after: int) -> NoReturn:
+        now_s = asyncio.get_running_loop().time
+        while True:
+            asked_s = now_s()
+            changed = await self._ask(_AWAIT, AwaitEntries(number, after, WAIT_S))
+            for id_ in self._watchers if changed.runs is None else changed.runs:
+                for notify in self._watchers.get(id_, ()):
+                    notify()
+            if changed.last == after:
+                # A node that is stopping answers at once.
+                await asyncio.sleep(asked_s + _PAUSES_S[1] - now_s())
+            after = changed.last
+
+    async def _ask(self, endpoint: Endpoint[Any, Any], body: msgspec.Struct) -> Any:
+        return await retry(lambda: self._client.ask(endpoint, body), pause_s=_PAUSES_S)
+
+
+class _Connection(msgspec.Struct):
+    journal: JournalClient
+    serving: asyncio.Task[None]
+    users: set[asyncio.Timeout]
+
+
+class JournalClients:
+    """The journal client of each worker that has activations in progress."""
+
+    def __init__(self) -> None:
+        self._connections: dict[ServiceClient, _Connection] = {}
+
+    @asynccontextmanager
+    async def shared(self, client: ServiceClient) -> AsyncIterator[JournalClient]:
+        """Yield a worker's journal client. If that fails, the block is interrupted with NotAccepted."""
+        connection = self._connections.get(client)
+        if connection is None or connection.serving.done():
+            journal = JournalClient(client)
+            # In a context of its own, since it serves the traces of many runs.
+            serving = asyncio.get_running_loop().create_task(journal.serve(), context=Context())
+            connection = self._connections[client] = _Connection(journal, serving, set())
+            serving.add_done_callback(partial(_interrupt, connection.users))
+        try:
+            async with asyncio.timeout(None) as scope:
+                connection.users.add(scope)
+                await connection.journal.is_connected.wait()
+                yield connection.journal
+        except TimeoutError:
+            if not scope.expired():
+                raise
+            error = None if connection.serving.cancelled() else connection.serving.exception()
+            raise NotAccepted(f"The journal can't be used: {described(error) if error else 'closed'}") from error
+        finally:
+            connection.users.discard(scope)
+            if not connection.users:
+                if self._connections.get(client) is connection:
+                    del self._connections[client]
+                connection.serving.cancel()
+                await asyncio.wait([connection.serving])
+
+
+def _interrupt(users: set[asyncio.Timeout], _: object) -> None:
+    for scope in users:
+        scope.reschedule(0)
