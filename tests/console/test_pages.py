@@ -57,7 +57,7 @@ def test_the_first_page_says_that_all_is_well_until_a_saga_is_stuck() -> None:
         assert "Saga t1 is stuck" in page
         assert "Saga t1 got stuck" in page
         assert [each["link"] for each in data["needs"]] == ["/console/sagas/t1?service=flights"]
-        assert [each["name"] for each in data["services"]] == ["flights", "flights-sagas", "hotels"]
+        assert [each["name"] for each in data["services"]] == ["flights", "flights-jobs", "flights-sagas", "hotels"]
 
 
 def test_every_page_has_the_same_frame_and_may_load_its_own_files_only() -> None:

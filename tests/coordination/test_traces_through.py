@@ -116,7 +116,7 @@ def test_a_trace_goes_on_when_the_node_was_killed_between_two_steps(tmp_path: Pa
     async def until_killed(receiver: Receiver) -> None:
         async with opened(SqliteEngine(tmp_path)) as (node, url):
             await begin(url, receiver)
-            await take(node, ["charge"], wait_s=20)
+            await take(node, ["charge"], lease_s=0.001, wait_s=20)
             raise Killed
 
     async def main() -> None:

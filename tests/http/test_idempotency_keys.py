@@ -59,7 +59,15 @@ NAMED_OTHERWISE = {
     "/cluster/drain": "it says whether the node is to lead anything: a repeat says the same",
     "/cluster/move": "it says which node is to lead: a repeat says the same",
     "/cluster/rewind": "it sets back only what is ahead: a repeat finds nothing",
-    "/saga-tasks/take": "who has a task is in no log: one whose answer was lost is given again later",
+    "/job-cancellations": "the jobs are named, or chosen by their state: a repeat finds them cancelled",
+    "/job-leases": "a worker numbers its polls: a repeat leases nothing more",
+    "/job-leases/wait": "it changes nothing",
+    "/job-queues/pause": "it says whether the queue is paused: a repeat changes nothing",
+    "/job-queues/resume": "it says whether the queue is paused: a repeat changes nothing",
+    "/job-retries": "only jobs that have ended are retried: a repeat finds them waiting",
+    "/schedules/pause": "it says whether the schedule is paused: a repeat changes nothing",
+    "/schedules/resume": "it says whether the schedule is paused: a repeat changes nothing",
+    "/saga-tasks/take": "a task whose response was lost is handed out again when its lease ends",
     "/saga-tasks/extend": "the tasks are named, and are had for so long from the last time that it is said",
 }
 

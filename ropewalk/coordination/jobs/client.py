@@ -27,8 +27,8 @@ from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.traces import told_headers, traces_all
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import DEADLINE_PARAMETER
+from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 SUFFIX: Final = "-jobs"
@@ -112,10 +112,8 @@ async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:
 
 async def _with_traces(node: ServiceHandle, polled: Polled) -> Polled:
     """Add to each leased job the trace of its cause, which the partition keeps under the job's number."""
-    own = companion_of(node, SUFFIX, made_by="with_jobs")
-    if not isinstance(own, Node):
+    if not isinstance(local := queue_of(node), LocalPartition):
         return polled
-    local = own.replicas[0]
     if traces_all() and not local.leads:
         # A follower may not have applied the newest jobs yet.
         with suppress(TimeoutError, NotAccepted):

@@ -6,7 +6,7 @@ Checked by: tests/coordination/jobs/test_worker.py, test_schedules.py
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from typing import Final
 
 import msgspec
@@ -40,6 +40,14 @@ RUNS_JOBS: Final = ExtensionKey[bool]("ropewalk.runs_jobs", default=True)
 DROPPED_QUEUES: Final = ExtensionKey[Collection[str]]("ropewalk.dropped_queues", default=())
 """The queues that a service no longer has, and whose waiting jobs are to be cancelled."""
 
+QUEUE_SETTINGS: Final = ExtensionKey[Sequence[messages.QueueSettings]]("ropewalk.queue_settings", default=())
+"""The settings of further queues, whose handlers only other programs have."""
+
+QUEUE_FEEDERS: Final = ExtensionKey[Sequence[Callable[[Node], Coroutine[object, object, None]]]](
+    "ropewalk.queue_feeders", default=()
+)
+"""Functions that enqueue jobs from other logs. They run on the node that leads the queue."""
+
 _LOOK_S: Final = 1.0
 """How often the scheduler looks again while a due time waits for an earlier run, or for the log's clock."""
 
@@ -68,7 +76,7 @@ def with_jobs(
     if known is None:
         queue = Service(name, lambda shelf, _: JobMachine(name, open_store(shelf, "jobs")), shows_events=False)
         queue = extend(queue, MAY_BEGIN_EMPTY.to(True))
-        service = with_companions(service, Companion(queue, _schedule, on_every_node=_measure_and_work))
+        service = with_companions(service, Companion(queue, _lead, on_every_node=_measure_and_work))
         # A service that gains the queue at an upgrade may have a route such as /jobs of its own.
         operations = operations_of([POLL, AWAIT_JOBS, *ROUTER.endpoints])
         service = extend(service, FALLBACK_OPERATIONS.to(operations), operations=operations)
@@ -85,7 +93,7 @@ def _expecting_data(queue: Companion) -> Companion:
 def definitions_of(service: Service) -> messages.Define:
     """Return the command that puts a service's queues and schedules into force."""
     queues = [kind.settings for kind in JOB_KINDS.of(service) or ()]
-    return messages.Define(queues, [schedule.settings for schedule in SCHEDULES.of(service)])
+    return messages.Define([*queues, *QUEUE_SETTINGS.of(service)], [each.settings for each in SCHEDULES.of(service)])
 
 
 async def _measure_and_work(node: Node, own: Node) -> None:
@@ -117,12 +125,15 @@ async def _work(node: Node, _: Node) -> None:
             await asyncio.Event().wait()
 
 
-async def _schedule(node: Node, own: Node) -> None:
-    """Define the queues and schedules, and fire the schedules. This runs on the node that leads the queue."""
+async def _lead(node: Node, own: Node) -> None:
+    """Define the queues and schedules, and enqueue their jobs. This runs on the node that leads the queue."""
     await submit(node, definitions_of(node.service))
     async with open_tasks() as tasks:
+        for feed in QUEUE_FEEDERS.of(node.service):
+            tasks.create_task(feed(node))
         tasks.create_task(_cancel_dropped(node))
-        await _fire_schedules(node, own)
+        if SCHEDULES.of(node.service):
+            await _fire_schedules(node, own)
 
 
 async def _cancel_dropped(node: Node) -> None:
@@ -142,7 +153,7 @@ async def _cancel_dropped(node: Node) -> None:
 async def _fire_schedules(node: Node, own: Node) -> None:
     schedules = {each.settings.name: each for each in SCHEDULES.of(node.service)}
     now_ns = own.replicas[0].clock_ns
-    while schedules:
+    while True:
         sleep_s = _ASLEEP_MAX_S
         for view in await read(node, messages.ListSchedules(), list[messages.ScheduleView]):
             schedule = schedules.get(view.settings.name)

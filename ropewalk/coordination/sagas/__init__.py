@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     )
     from ropewalk.coordination.sagas.service import with_sagas
     from ropewalk.coordination.sagas.state import State, StepState
+    from ropewalk.coordination.sagas.task_jobs import TaskLimits
     from ropewalk.coordination.sagas.worker import Handler, work, working
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
@@ -56,6 +57,7 @@ __all__ = [
     "StepState",
     "Summary",
     "Task",
+    "TaskLimits",
     "TaskView",
     "answer",
     "compensate",

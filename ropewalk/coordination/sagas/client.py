@@ -7,8 +7,9 @@ Promise:    the same id starts one saga; a saga that was started goes on whateve
 Checked by: tests/coordination/sagas/test_service.py
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from http import HTTPStatus
 from typing import Final
 
@@ -35,8 +36,16 @@ from ropewalk.coordination.sagas.messages import (
     View,
 )
 from ropewalk.coordination.sagas.state import State
-from ropewalk.coordination.sagas.task_dispatcher import IsGone, dispatcher_of
-from ropewalk.coordination.sagas.task_routing import shared_tasks
+from ropewalk.coordination.sagas.task_jobs import job_id
+from ropewalk.coordination.sagas.task_leases import (
+    IsGone,
+    end_job,
+    extend_leases,
+    extend_soon,
+    has_queue,
+    lease_tasks,
+    pending_task,
+)
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, invalid
 from ropewalk.http.companions import ANYBODY, list_all, list_by_id
@@ -167,29 +176,31 @@ async def take(
     if not (0 < lease_s <= LEASE_MAX_S and 0 <= wait_s <= DEADLINE_MAX_S):
         raise Rejected(f"A lease can last up to {LEASE_MAX_S:g} s, and a call can wait up to {DEADLINE_MAX_S:g} s.")
     own = _SAGAS.companion(node)
-    giving = shared_tasks(own) or dispatcher_of(own)
-    return [*await giving.take(kinds, limit=limit, lease_s=lease_s, wait_s=wait_s, is_gone=is_gone)]
+    if not has_queue(node):
+        await asyncio.sleep(wait_s)
+        return []
+    return await lease_tasks(node, own, kinds, limit=limit, lease_s=lease_s, wait_s=wait_s, is_gone=is_gone)
 
 
 async def keep(node: ServiceHandle, names: Sequence[TaskName], *, lease_s: float = LEASE_S) -> None:
-    """Extend the leases on tasks to `lease_s` from now. Tasks that are already answered are ignored."""
+    """Extend the leases on tasks to `lease_s` from now. Tasks whose leases have ended are ignored."""
     _check_lease(lease_s)
-    own = _SAGAS.companion(node)
-    if (shared := shared_tasks(own)) is None:
-        dispatcher_of(own).extend(names, lease_s=lease_s)
-    else:
-        await shared.keep(names, lease_s=lease_s)
+    _SAGAS.companion(node)
+    if has_queue(node):
+        await extend_leases(node, names, lease_s=lease_s)
 
 
 def extend(node: ServiceHandle, names: Sequence[TaskName], *, lease_s: float = LEASE_S) -> None:
-    """Extend leases as `keep` does, but without waiting for the other nodes of a cluster to learn of it."""
+    """Extend leases as `keep` does, but without waiting until that is stored."""
     _check_lease(lease_s)
-    own = _SAGAS.companion(node)
-    if (shared := shared_tasks(own)) is None:
-        dispatcher_of(own).extend(names, lease_s=lease_s)
-    else:
-        shared.extend(names, lease_s=lease_s)
-        own.cluster.start(shared.tell())
+    _SAGAS.companion(node)
+    if has_queue(node):
+        extend_soon(node, [*names], lease_s=lease_s)
+
+
+async def find_task(node: ServiceHandle, name: TaskName) -> TaskView | None:
+    """Return a task with its data, or None if it waits for no answer."""
+    return await pending_task(_SAGAS.companion(node), name)
 
 
 def _check_lease(lease_s: float) -> None:
@@ -212,7 +223,18 @@ async def answer(
     `tries` is the number of the attempt being answered, or 0 for the current one. Raises Rejected if the step is not
     waiting for an answer.
     """
-    return await _SAGAS.call(node, Answer(id_, step, reply, tries, who), caller)
+    summary: Summary = await _SAGAS.call(node, Answer(id_, step, reply, tries, who), caller)
+    if has_queue(node):
+        # The answer has taken effect. If its job is not ended here, the mirror removes it.
+        with suppress(NotAccepted, OutcomeUnknown, Rejected):
+            await end_job(node, job_id(id_, step, tries or await _answered_tries(node, id_, step)))
+    return summary
+
+
+async def _answered_tries(node: ServiceHandle, id_: str, step: str) -> int:
+    """Return the number of a step's latest attempt that waits for no answer."""
+    steps = (await saga(node, id_)).steps
+    return next((each.tries - bool(each.task) for each in steps if each.name == step), 0)
 
 
 async def tasks(node: ServiceHandle, *, kind: str | None = None, after: str = "", limit: int = 100) -> list[TaskView]:

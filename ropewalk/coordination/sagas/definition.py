@@ -37,7 +37,7 @@ class Task(msgspec.Struct, frozen=True):
     """External work for a worker or a person, who then answers with the result.
 
     A task is handed out until it is answered, so it may be started more than once: see
-    `ropewalk.coordination.sagas.task_dispatcher`.
+    `ropewalk.coordination.sagas.worker`.
     """
 
     kind: str

@@ -176,7 +176,8 @@ def answer(state: Mapping[str, Run], query: Query, *, rules: Rules) -> object:
             there = ((id_, run, step) for id_, run in state.items() for step in _asked(id_, run))
             return [_task_name(id_, step) for id_, run, step in there if definition_here(run, rules) is not None]
         case GetTasks(names):
-            named = ((name, state[name.id]) for name in names if name.id in state)
+            known = ((name, state[name.id]) for name in names if name.id in state)
+            named = ((name, run) for name, run in known if definition_here(run, rules) is not None)
             asked = ((name, run, step) for name, run in named for step in _asked(name.id, run, name.kind))
             return [_task(name.id, run, step) for name, run, step in asked if _task_name(name.id, step) == name]
 

@@ -156,7 +156,7 @@ class ListTaskNames(msgspec.Struct, frozen=True, tag=True, gc=False):
 
 
 class GetTasks(msgspec.Struct, frozen=True, tag=True, gc=False):
-    """A query for the named tasks. It returns only those that still wait for an answer."""
+    """A query for the named tasks. It returns only those that wait for an answer and whose definition is here."""
 
     names: "Sequence[TaskName]"
 
@@ -243,7 +243,7 @@ class TaskView(msgspec.Struct, frozen=True, gc=False):
 
     `undoes` is true if the task is to undo the step. `key` is the same each time this attempt is handed out: use it
     as the idempotency key of the requests that you make for the task. `attempts` counts how often it was handed to a
-    worker since the service started, including this time.
+    worker, including this time.
 
     `trace` holds the `traceparent` and `tracestate` headers if a traced request caused the task. Send them with the
     requests that you make for it, and with its answer.

@@ -32,6 +32,7 @@ from ropewalk.coordination.sagas.client import (
     LEASE_S,
     answer,
     compensate,
+    find_task,
     keep,
     resolve,
     retry,
@@ -186,6 +187,11 @@ async def _take(node: ServiceHandle, given: Taking, terms: CallOptions) -> Tasks
     return Tasks(taken)
 
 
+async def _find(node: ServiceHandle, name: TaskName, _: CallOptions) -> Tasks:
+    task = await find_task(node, name)
+    return Tasks([] if task is None else [task])
+
+
 async def _extend(node: ServiceHandle, given: Extending, _: CallOptions) -> dict[str, str]:
     await keep(node, given.tasks, lease_s=given.lease_s)
     return {}
@@ -235,6 +241,14 @@ TAKE: Final = _ROUTER.endpoint(
     waits=True,
     needs="work",
 )
+FIND: Final = _ROUTER.endpoint(
+    "/saga-tasks/find",
+    "Get the task that a job names, if it still waits for an answer",
+    handler=_find,
+    method="POST",
+    changes=False,
+    needs="work",
+)
 EXTEND: Final = _ROUTER.endpoint(
     "/saga-tasks/extend",
     "Keep tasks for longer, or give them back",
@@ -253,6 +267,6 @@ def saga_operations(definitions: Definitions) -> list[Operation]:
         return await _start(node, given, terms)
 
     checked = msgspec.structs.replace(START, give=start_checked)
-    others = operations_of([LIST, SHOW, RETRY, COMPENSATE, RESOLVE, ANSWER, TASKS, TAKE, EXTEND])
+    others = operations_of([LIST, SHOW, RETRY, COMPENSATE, RESOLVE, ANSWER, TASKS, TAKE, FIND, EXTEND])
     inputs = {name: cast(Saga, newest(definitions, name)).input for name, _ in definitions}
     return [operation_of(checked, body=documented(NewSaga, inputs, field="saga", prefix="New_")), *others]

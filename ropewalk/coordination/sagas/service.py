@@ -3,23 +3,23 @@
     flights = with_sagas(flights, trip, others=[hotels])
     POST /sagas {"id": "t1", "saga": "trip", "input": {…}}
 
-Sagas have logs of their own, `flights-sagas`, on the same engine.
+Sagas have logs of their own, `flights-sagas`, on the same engine. Their tasks go to the job queue, `flights-jobs`.
 
 Checked by: tests/coordination/sagas/test_service.py, tests/coordination/sagas/test_versions.py
 """
 
-import asyncio
 import logging
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
 import msgspec
 
 from ropewalk.coordination.admin_routes import restricted
+from ropewalk.coordination.jobs.service import QUEUE_FEEDERS, QUEUE_SETTINGS, with_jobs
 from ropewalk.coordination.sagas.client import SUFFIX
 from ropewalk.coordination.sagas.definition import Saga, definitions_of
-from ropewalk.coordination.sagas.limits import SAGAS_KEPT_S, SAGAS_PAGE_MAX
+from ropewalk.coordination.sagas.limits import SAGAS_KEPT_S, SAGAS_PAGE_MAX, STEP_TIMEOUT_MAX_S, TASK_KIND_CHARS_MAX
 from ropewalk.coordination.sagas.machine import answer, apply, check, failed
 from ropewalk.coordination.sagas.messages import (
     Command,
@@ -34,18 +34,19 @@ from ropewalk.coordination.sagas.messages import (
 )
 from ropewalk.coordination.sagas.routes import saga_operations
 from ropewalk.coordination.sagas.state import Run, State
-from ropewalk.coordination.sagas.task_routing import give_tasks
+from ropewalk.coordination.sagas.task_jobs import TaskLimits, queue_settings
+from ropewalk.coordination.sagas.task_mirror import TASK_LIMITS, mirror_tasks
 from ropewalk.coordination.sagas.versions import Rules, settings_of
 from ropewalk.core.callers import Permission
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.errors import invalid
-from ropewalk.host.tasks import background_tasks
+from ropewalk.errors import Rejected, invalid
 from ropewalk.http.companions import at_each_site, neighbours_of, with_companions
 from ropewalk.runtime.arguments import as_text, check_whole
 from ropewalk.runtime.definitions import SECONDS_MAX, check_functions, check_types
 from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, ExtensionKey, extend
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import ReadOnlyPartition
 from ropewalk.runtime.service import Companion, Service
 
@@ -62,6 +63,8 @@ def with_sagas(
     keep_ids: bool | None = None,
     partitions: int | None = None,
     needs: Permission | None = None,
+    task_limits: Mapping[str, TaskLimits] | None = None,
+    has_workers: bool = True,
 ) -> Service:
     """Return the service with sagas added, as a companion with operations under /sagas.
 
@@ -74,6 +77,9 @@ def with_sagas(
 
     `partitions` defaults to the service's partition count; after you split the service, pass the count that the sagas
     first ran with.
+
+    `task_limits` has limits for kinds of tasks, which hold over all workers. Pass `has_workers=False` if no step is a
+    task for a worker: the sagas then need no job queue.
 
     Under access control, `needs` is the permission to start a saga. It defaults to `write`, or to the
     service's `needs` if that closes all its commands to clients.
@@ -105,10 +111,33 @@ def with_sagas(
         # Its deadlines are timers. The times in its values are history.
         rewound=lambda value, _: value,
     )
-    return extend(
-        with_companions(service, *others, Companion(own, _attend)),
+    extended = extend(
+        with_companions(service, *others, Companion(own, resume)),
         SAGAS.to([*SAGAS.of(service), *sagas]),
         operations=restricted(saga_operations(rules.definitions), [service, *others], needs),
+    )
+    if task_limits and not has_workers:
+        raise Rejected(f"{service.name} has limits for tasks, but no workers. Leave out one of the two arguments.")
+    return _with_task_queue(extended, task_limits or {}) if has_workers else extended
+
+
+def _with_task_queue(service: Service, limits: Mapping[str, TaskLimits]) -> Service:
+    """Return the service with a job queue that mirrors its sagas' tasks. Raises Rejected if a limit is invalid."""
+    if not isinstance(limits, Mapping):
+        raise invalid("task_limits", limits, "a dict with a TaskLimits for each kind")
+    for kind, each in limits.items():
+        if not 1 <= len(as_text("kind of a task", kind)) <= TASK_KIND_CHARS_MAX:
+            raise invalid("kind of a task", kind, f"1 to {TASK_KIND_CHARS_MAX} characters")
+        if not isinstance(each, TaskLimits):
+            raise invalid(f"limits of the task {kind!r}:", each, "a TaskLimits")
+        check_whole(f"at_once of the task {kind!r}:", each.at_once, least=0, most=2**31)
+        check_whole(f"rate of the task {kind!r}:", each.rate, least=0, most=2**31)
+        check_whole(f"period_s of the task {kind!r}:", each.period_s, least=1, most=STEP_TIMEOUT_MAX_S)
+    return extend(
+        with_jobs(service, is_recoverable=True),
+        TASK_LIMITS.to(limits),
+        QUEUE_SETTINGS.to([*QUEUE_SETTINGS.of(service), *map(queue_settings, limits, limits.values())]),
+        QUEUE_FEEDERS.to([*QUEUE_FEEDERS.of(service), _mirror]),
     )
 
 
@@ -128,12 +157,8 @@ def _check_definition(saga: Saga) -> None:
             check_whole(f"pause_s of {of_step}:", step.pause_s, least=1, most=SECONDS_MAX)
 
 
-async def _attend(followed: ServiceHandle, own: ServiceHandle) -> None:
-    """Resume blocked sagas and dispatch tasks. This runs on the node that leads the sagas' first partition."""
-    async with background_tasks(give_tasks(own)):
-        await resume(followed, own)
-        if own.cluster.switchboard is not None:
-            await asyncio.Event().wait()
+async def _mirror(node: Node) -> None:
+    await mirror_tasks(node, node.companions[f"{node.name}{SUFFIX}"])
 
 
 def _id(message: msgspec.Struct) -> str:

@@ -1,4 +1,4 @@
-"""A worker that runs saga tasks with your handler functions and reports their results.
+"""`work` and `working`, which run the tasks of sagas with your handlers, on the job queue's worker.
 
     async def charge(task: TaskView) -> object:
         card = task.data_as(Card)
@@ -9,13 +9,7 @@
 A handler's return value is the task's reply, and the step's `done` decides whether it means success. An exception
 leaves the outcome unknown, so the task is redelivered to any worker: after a second, then after pauses that double up
 to 30 seconds. A handler may therefore be called again for work it already did, with the same `task.key` and a higher
-`task.attempts`.
-
-A restarted service does not know which worker has which task until the worker next extends its lease. A worker skips
-a task that it is already running. On shutdown it releases its tasks.
-
-A task's first lease is short. The handler is called only if the service confirms a longer lease before that one
-expires. Otherwise another worker may have the task by now, and this one drops it.
+`task.attempts`. A handler is cancelled when its lease is lost, and when its worker stops.
 
 If the request that started the saga is traced, the handler and its calls run in a span of that trace.
 
@@ -26,61 +20,37 @@ Checked by: tests/coordination/sagas/test_tasks.py, test_worker.py
 """
 
 import asyncio
-import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from secrets import token_hex
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import LeasedJob
+from ropewalk.coordination.jobs.worker import JobKind, WorkerContext, running_jobs
 from ropewalk.coordination.sagas.client import LEASE_S
-from ropewalk.coordination.sagas.limits import TASKS_PAGE_MAX
-from ropewalk.coordination.sagas.messages import TaskName, TaskView
-from ropewalk.coordination.sagas.routes import ANSWER, EXTEND, TAKE, Answering, Extending, Taking
-from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.coordination.sagas.messages import TaskView
+from ropewalk.coordination.sagas.routes import ANSWER, FIND, Answering
+from ropewalk.coordination.sagas.task_jobs import ARGUMENTS, queue_settings
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, described
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.signals import cancelled_by, unhandled
-from ropewalk.host.system import random_below
-from ropewalk.host.tasks import background_tasks, open_tasks
+from ropewalk.host.tasks import background_tasks
 from ropewalk.http.client import Reachable, ServiceClient, connect
-from ropewalk.http.endpoints import Endpoint
 from ropewalk.observability.traces import continued
-
-B = TypeVar("B", bound=msgspec.Struct)
-A = TypeVar("A")
-
-LOG = logging.getLogger("ropewalk")
 
 Handler = Callable[[TaskView], Awaitable[object]]
 
-_WAIT_S: Final = 5.0
 _AGAIN_S: Final = 1.0
 
-_ARRIVING_S: Final = 3.0
-"""Minimum time a worker has to acknowledge new tasks. On a dead connection it never does."""
-
 _LEAVE_S: Final = 2.0
-"""Time a stopping worker has to release its tasks.
-
-If that fails, they are redelivered when their leases expire.
-"""
-
-_AT_ONCE_S: Final = 0.001
-
-PAUSE_S: Final = 1.0
-PAUSE_MAX_S: Final = 30.0
-"""First and longest retry delay after a handler raises. A recovery may go unnoticed for that long."""
-
-_JITTER_PERCENT: Final = 20
-"""The maximum jitter added to a retry delay, so that tasks that failed together don't retry together."""
+"""Time a stopping worker has to deliver its last answers. If that fails, their tasks are redelivered."""
 
 
-def pause_s(attempts: int, *, jitter_percent: int = 0) -> float:
-    """Return the retry delay of a task that has failed `attempts` times."""
-    doubled = PAUSE_S * 2 ** min(attempts - 1, PAUSE_MAX_S)
-    return min(doubled, PAUSE_MAX_S) * (100 + jitter_percent) / 100
+class TaskNotAnswered(Exception):
+    """A refusal during a task. Unlike `Rejected`, it doesn't end the job: only an answer does."""
 
 
 @asynccontextmanager
@@ -98,7 +68,7 @@ async def work(
     """Run tasks with `handlers` until cancelled.
 
     A termination signal that the program does not handle also cancels it. Raises Rejected if there are no tasks that
-    it may run, or the service has no sagas.
+    it may run, or the service has no job queue.
     """
     with cancelled_by(unhandled()):
         await _work(at, handlers, at_once=at_once, lease_s=lease_s, who=who)
@@ -108,131 +78,61 @@ async def _work(at: Reachable, handlers: Mapping[str, Handler], *, at_once: int,
     if at_once < 1 or not handlers:
         raise Rejected(f"Can't work on {at_once} tasks of {len(handlers)} kinds. Use at least one task and one kind.")
     async with connect(at) as client:
-        await _Worker(client, handlers, at_once=at_once, lease_s=lease_s, who=who).run()
+        runner = _TaskRunner(client, handlers, who)
+        kinds = [JobKind(queue_settings(kind), runner.run, has_grace=False) for kind in handlers]
+        try:
+            async with running_jobs(at, kinds, concurrency=at_once, lease_s=lease_s, grace_s=0.0, name=who):
+                await asyncio.Event().wait()
+        finally:
+            await runner.leave()
 
 
-class _Worker:
-    def __init__(
-        self, client: ServiceClient, handlers: Mapping[str, Handler], *, at_once: int, lease_s: float, who: str
-    ) -> None:
-        self._client = client
-        self._handlers = handlers
-        self._at_once = at_once
-        self._freed = asyncio.Event()
-        self._lease_s = lease_s
-        self._who = who
+class _TaskRunner:
+    """The handler of the tasks' jobs. It delivers an answer even if the job's lease ends meanwhile."""
+
+    def __init__(self, client: ServiceClient, handlers: Mapping[str, Handler], who: str) -> None:
+        self._client, self._handlers, self._who = client, handlers, who
         self._retries = RetryLoop("", pause_s=_AGAIN_S, on=(NotAccepted, OutcomeUnknown))
-        self._is_ending = False
-        self._now_s = asyncio.get_running_loop().time
-        self._mine: dict[TaskName, Answering | None] = {}
-        """The tasks in progress, each with its reply once the handler has returned."""
+        self._deliveries: dict[str, tuple[Answering, asyncio.Task[None]]] = {}
 
-    async def run(self) -> None:
+    async def run(self, _: WorkerContext, job: LeasedJob) -> bytes:
+        """Run and answer a job's task, unless it is settled already."""
         try:
-            async with open_tasks() as running:
-                try:
-                    while True:
-                        self._freed.clear()
-                        if len(self._mine) >= self._at_once:
-                            await self._freed.wait()
-                        for task in await self._take():
-                            running.create_task(self._do(task))
-                finally:
-                    self._is_ending = True
-        finally:
-            await self._leave()
+            if job.id in self._deliveries:
+                await asyncio.shield(self._deliveries[job.id][1])
+            else:
+                await self._handle(job)
+        except Rejected as refusal:
+            raise TaskNotAnswered(described(refusal)).with_traceback(refusal.__traceback__) from None
+        return b""
 
-    async def _take(self) -> list[TaskView]:
-        """Lease new tasks, and return them if their leases were extended in time."""
-        hold_s, until_s = _WAIT_S + min(self._lease_s, _ARRIVING_S), 0.0
+    async def _handle(self, job: LeasedJob) -> None:
+        arguments = ARGUMENTS.decode(job.arguments)
+        for found in (await self._retries.run(partial(self._client.ask, FIND, arguments.task))).items:
+            task = msgspec.structs.replace(found, attempts=job.attempt, trace=arguments.trace)
+            with continued(f"task {task.kind}", task.trace, task=task.key):
+                # Through JSON, so that it means the same over a node and over HTTP.
+                reply = msgspec.json.decode(msgspec.json.encode(await self._handlers[task.kind](task)))
+                answering = Answering(task.id, task.step, reply, task.tries, self._who)
+                delivery = asyncio.get_running_loop().create_task(self._deliver(job.id, answering))
+                self._deliveries[job.id] = answering, delivery
+                await asyncio.shield(delivery)
 
-        async def take() -> Sequence[TaskView]:
-            nonlocal until_s
-            # The answer doesn't say when they were given. It was after this, so they are held at least until then.
-            until_s = self._now_s() + hold_s
-            free = min(self._at_once - len(self._mine), TASKS_PAGE_MAX)
-            taking = Taking([*self._handlers], free, hold_s, _WAIT_S)
-            return (await self._client.ask(TAKE, taking, key=token_hex(8))).items
-
-        if not (tasks := await self._retries.run(take)):
-            return []
-        new = [task for task in tasks if task.name not in self._mine]
-        self._mine.update(dict.fromkeys([task.name for task in new]))
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(until_s):
-                await self._until_told(EXTEND, Extending([task.name for task in tasks], self._lease_s))
-        if self._now_s() < until_s:
-            return new
-        for task in new:
-            del self._mine[task.name]
-        return []
-
-    async def _do(self, task: TaskView) -> None:
-        """Run a task and send its reply, or release it on failure. If cancelled, `_leave` releases it."""
+    async def _deliver(self, id_: str, answering: Answering) -> None:
+        """Send an answer until the service responds."""
         try:
-            async with background_tasks(self._extended(task.name)):
-                with continued(f"task {task.kind}", task.trace, task=task.key):
-                    # As JSON tells it, so that it means the same over a node and over HTTP.
-                    reply = msgspec.json.decode(msgspec.json.encode(await self._handlers[task.kind](task)))
-                    answering = Answering(task.id, task.step, reply, task.tries, self._who)
-                    self._mine[task.name] = answering
-                    await self._answered(task, answering)
-            del self._mine[task.name]
-        except (Exception, asyncio.CancelledError) as error:
-            # The supervisor: what a function raises by mistake leaves its own task undone, and stops no other. It may
-            # be cancelled itself, or have waited for something that was, while the worker goes on.
-            if self._is_ending and isinstance(error, asyncio.CancelledError):
-                raise
-            del self._mine[task.name]
-            await self._give_back(task, error)
+            # With a key, the client also tries another connection or node when one is silent.
+            await self._retries.run(partial(self._client.ask, ANSWER, answering, key=token_hex(8)))
         finally:
-            self._freed.set()
+            self._deliveries.pop(id_, None)
 
-    async def _leave(self) -> None:
-        """Release unfinished tasks and reply to finished ones.
-
-        If the service is unreachable, the leases expire.
-        """
-        undone = [name for name, answering in self._mine.items() if answering is None]
-        done = [answering for answering in self._mine.values() if answering is not None]
-        with suppress(TimeoutError, NotAccepted, OutcomeUnknown, Rejected):
+    async def leave(self) -> None:
+        """Try once more to deliver the remaining answers."""
+        remaining = [*self._deliveries.values()]
+        for _, delivery in remaining:
+            delivery.cancel()
+        with suppress(TimeoutError, NotAccepted, OutcomeUnknown):
             async with asyncio.timeout(_LEAVE_S):
-                if undone:
-                    await self._client.ask(EXTEND, Extending(undone, _AT_ONCE_S))
-                for answering in done:
-                    await self._client.ask(ANSWER, answering)
-
-    async def _give_back(self, task: TaskView, error: BaseException) -> None:
-        """Release a task for redelivery after a backoff, or at lease expiry if the service is unreachable."""
-        again_s = pause_s(task.attempts, jitter_percent=random_below(_JITTER_PERCENT + 1))
-        LOG.warning(
-            "Task %s (%s) failed at attempt %d: %s: %s. It is offered again in %.1f s",
-            task.key,
-            task.kind,
-            task.attempts,
-            type(error).__name__,
-            error,
-            again_s,
-            exc_info=error if task.attempts == 1 else None,
-        )
-        with suppress(NotAccepted, OutcomeUnknown, Rejected):
-            await self._client.ask(EXTEND, Extending([task.name], again_s))
-
-    async def _answered(self, task: TaskView, answering: Answering) -> None:
-        try:
-            await self._until_told(ANSWER, answering)
-        except Rejected as error:
-            LOG.error("Task %s of %s is done, but its answer was refused: %s", task.key, task.kind, error)
-
-    async def _extended(self, name: TaskName) -> None:
-        """Keep renewing a task's lease until cancelled."""
-        while True:
-            await asyncio.sleep(self._lease_s / 3)
-            await self._until_told(EXTEND, Extending([name], self._lease_s))
-
-    async def _until_told(self, offer: Endpoint[B, A], body: B) -> A:
-        """Call an endpoint, retrying until the service responds.
-
-        The idempotency key lets the client retry on a new connection if one goes silent.
-        """
-        return await self._retries.run(partial(self._client.ask, offer, body, key=token_hex(8)))
+                for answering, _ in remaining:
+                    with suppress(Rejected):
+                        await self._client.ask(ANSWER, answering)

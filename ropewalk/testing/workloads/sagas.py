@@ -21,6 +21,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import invariant
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.testing.workload import Asked, Cut
 from ropewalk.testing.workloads.travel_services import Close, Stock, Trip, book, cancel, charge, refund, travel
@@ -57,7 +58,8 @@ PAID: Final = Saga(
     input=Trip,
 )
 AIRLINE: Final = travel(TRIP, PAID, partitions=2)
-SERVICES: Final = {each.name: each for each in (AIRLINE, *(each.service for each in AIRLINE.followers))}
+SERVICES: Final = {each.name: each for each in AIRLINE.together() if not MAY_BEGIN_EMPTY.of(each)}
+"""All but the job queue: the simulated workers read the tasks from the sagas."""
 SAGAS: Final = SERVICES["flights-sagas"]
 PLACES: Final[Sequence[PartitionId]] = [place for each in SERVICES.values() for place in each.places]
 

@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from ropewalk.coordination.sagas import task_dispatcher
 from ropewalk.coordination.sagas.client import answer, compensate, start, take, tasks
 from ropewalk.coordination.sagas.messages import TaskName, TaskView
 from ropewalk.core.event_feed import Feed
@@ -64,7 +63,6 @@ class Worker:
 def test_each_task_is_given_to_one_at_a_time_until_it_is_answered(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     random = Random(seed)
     monkeypatch.setattr(event_history, "Feed", partial(Feed, count_max=random.choice([2, 10, 1_000])))
-    monkeypatch.setattr(task_dispatcher, "_NAMES_KEPT", random.choice([1, 10, 1_000]))
 
     async def main() -> None:
         loop = asyncio.get_running_loop()

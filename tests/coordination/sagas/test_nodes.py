@@ -2,22 +2,40 @@
 
 import asyncio
 from collections import Counter
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from ropewalk.coordination.sagas.client import extend, keep, take, wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
-from ropewalk.runtime.node import Node
-from ropewalk.testing.virtual_time import run_virtual
-from ropewalk.testing.workloads.travel_services import travel
+from ropewalk.runtime.node import Node, open_node
+from ropewalk.runtime.service import Service
+from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
+from ropewalk.testing.workloads.travel_services import PAID, travel
 from tests.coordination.sagas.test_tasks import begin, passed
-from tests.runtime.test_replicas import two_nodes
+from tests.runtime.test_replicas import BOUNDS
+
+PATIENT = replace(PAID, steps=[replace(PAID.steps[0], timeout_s=None), *PAID.steps[1:]])
+
+
+@asynccontextmanager
+async def two_nodes(service: Service) -> AsyncIterator[tuple[Node, Node]]:
+    loop, shared = asyncio.get_running_loop(), SharedMemory()
+    assert isinstance(loop, VirtualLoop)
+    async with (
+        open_node(service, shared.engine(), bounds=BOUNDS, clock_ns=loop.now_ns) as first,
+        open_node(service, shared.engine(), bounds=BOUNDS, clock_ns=loop.now_ns) as second,
+    ):
+        yield first, second
 
 
 async def lead_all(node: Node) -> None:
-    for leader in node.companions["flights-sagas"].replicas:
+    for leader in (*node.companions["flights-sagas"].replicas, *node.companions["flights-jobs"].replicas):
         await leader.take_lead()
 
 
@@ -32,7 +50,7 @@ def test_workers_of_all_nodes_share_the_tasks_and_keep_theirs_when_the_lead_move
 
     async def main() -> None:
         async with (
-            two_nodes(travel(partitions=2)) as (first, second),
+            two_nodes(travel(PATIENT, partitions=2)) as (first, second),
             working(first, {"charge": charge}, at_once=2),
             working(second, {"charge": charge}, at_once=2),
             asyncio.timeout(300),

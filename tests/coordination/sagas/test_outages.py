@@ -31,7 +31,7 @@ def test_a_task_that_fails_is_tried_again_after_growing_pauses_and_gets_over_an_
         assert [attempts for attempts, _ in seen] == list(range(1, len(seen) + 1))
         pauses = [later - earlier for (_, earlier), (_, later) in pairwise(seen)]
         for pause, least in zip(pauses, [1, 2, 4, 8, 16, 30, 30, 30], strict=False):
-            assert least <= round(pause, 9) <= 1.2 * least + 0.1
+            assert least <= round(pause, 9) <= 1.25 * least + 0.1
 
     card = msgspec.structs.replace(PAID.steps[0], timeout_s=None)
     in_virtual_time(story, msgspec.structs.replace(PAID, steps=[card]))

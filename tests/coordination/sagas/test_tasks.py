@@ -10,13 +10,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from ropewalk.coordination.sagas import task_dispatcher
 from ropewalk.coordination.sagas import worker as workers
 from ropewalk.coordination.sagas.client import answer, compensate, extend, run, saga, start, take, tasks, wait_saga
 from ropewalk.coordination.sagas.definition import Saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
-from ropewalk.coordination.sagas.task_dispatcher import dispatcher_of
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.core.event_feed import Feed
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
@@ -168,14 +166,13 @@ def test_a_worker_has_a_task_for_as_long_as_it_works_on_it() -> None:
     in_virtual_time(story)
 
 
-def test_a_task_outlives_its_worker_and_the_service(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(workers, "_AGAIN_S", 0.01)
+def test_a_task_outlives_its_worker_and_the_service(tmp_path: Path) -> None:
     engine = partial(SqliteEngine, tmp_path)
 
     async def main() -> None:
         async with travelling(engine()) as node, serving(node, port=0) as url:
             await begin(node, "t1")
-            await take(node, ["charge"], lease_s=3_600)
+            await take(node, ["charge"], lease_s=0.001)
         port = int(url.rpartition(":")[2])
         async with working(url, {"charge": charged}), travelling(engine()) as node, serving(node, port=port):
             assert (await wait_saga(node, "t1")).state is State.COMPLETED
@@ -251,7 +248,7 @@ def test_a_worker_at_a_service_without_sagas_is_told() -> None:
     async def main() -> None:
         service = travel().followers[0].service
         async with open_node(service, MemoryEngine()) as node, serving(node, port=0) as url:
-            with pytest.raises(Problem, match="saga-tasks"):
+            with pytest.raises(Problem, match="job-leases"):
                 await work(url)
             with pytest.raises(Rejected, match="Invalid URL"):
                 await work("localhost")
@@ -281,23 +278,20 @@ def test_what_is_answered_means_the_same_over_a_node_and_over_http(value: object
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("turns", range(6))
-def test_who_is_cancelled_takes_nothing_with_him(turns: int, tmp_path: Path) -> None:
-    async def main() -> None:
-        async with travelling(SqliteEngine(tmp_path)) as node:
-            await begin(node, "t1", "t2")
-            async with asyncio.TaskGroup() as group:
-                taking = group.create_task(take(node, ["charge"], lease_s=3_600))
-                for _ in range(turns):
-                    await asyncio.sleep(0)
-                taking.cancel()
-            if not taking.cancelled():
-                extend(node, [task.name for task in taking.result()], lease_s=0.001)
-            found = await take(node, ["charge"], limit=5, wait_s=0.1)
-            found += await take(node, ["charge"], limit=5, wait_s=0.1)
-            assert {each.id for each in found} == {"t1", "t2"}
+@pytest.mark.parametrize("turns", range(0, 24, 3))
+def test_a_caller_that_is_cancelled_keeps_no_task_for_its_long_lease(turns: int) -> None:
+    async def story(node: Node) -> None:
+        await begin(node, "t1")
+        async with asyncio.TaskGroup() as group:
+            taking = group.create_task(take(node, ["charge"], lease_s=3_600))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            taking.cancel()
+        if not taking.cancelled():
+            extend(node, [task.name for task in taking.result()], lease_s=0.001)
+        assert [each.id for each in await take(node, ["charge"], wait_s=31)] == ["t1"]
 
-    asyncio.run(main())
+    in_virtual_time(story)
 
 
 def test_a_partition_that_has_stopped_keeps_no_task_of_another_back() -> None:
@@ -333,32 +327,7 @@ def test_no_kind_is_passed_over_for_another_that_has_much_to_do() -> None:
         await passed(1)
         await begin(node, "t3", "t4")
         taken = [(await take(node, ["charge", "refund"]))[0] for _ in range(5)]
-        assert [each.id for each in taken] == ["t1", "t2", "t0", "t3", "t4"], "the oldest first"
-
-    in_virtual_time(story)
-
-
-@pytest.mark.slow
-def test_what_nobody_takes_and_somebody_answers_is_not_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(task_dispatcher, "_NAMES_KEPT", 5)
-
-    async def story(node: Node) -> None:
-        [partition] = dispatcher_of(node.companions["flights-sagas"])._partitions
-        await begin(node, "open")
-        for number in range(50):
-            await begin(node, f"t{number}")
-            assert await take(node, ["refund"]) == []
-            await answer(node, f"t{number}", "card", reply="charged")
-        assert sum(map(len, partition._waiting.values())) <= 7
-        for number in range(50):
-            await begin(node, f"u{number}")
-            for task in await take(node, ["charge"], limit=5, lease_s=3_600):
-                if task.id != "open":
-                    await answer(node, task.id, "card", reply="charged")
-        assert len(partition._given) + len(partition._leases) <= 14
-        assert [each.id for each in await tasks(node)] == ["open"]
-        await passed(3_600)
-        assert [each.id for each in await take(node, ["charge"])] == ["open"]
+        assert [each.id for each in taken] == ["t0", "t1", "t2", "t3", "t4"], "kinds take turns"
 
     in_virtual_time(story)
 

@@ -4,25 +4,19 @@ import asyncio
 import signal
 import sys
 from asyncio.subprocess import PIPE
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack
 from functools import partial
 from pathlib import Path
-from typing import Any
 
-import msgspec
 import pytest
 
+from ropewalk.coordination.jobs import worker as job_worker
 from ropewalk.coordination.sagas import worker as workers
-from ropewalk.coordination.sagas.client import extend, saga, take, wait_saga
+from ropewalk.coordination.sagas.client import take, wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
-from ropewalk.coordination.sagas.routes import TAKE
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.sagas.worker import working
-from ropewalk.errors import NotAccepted
 from ropewalk.http import transport
-from ropewalk.http.client import Reachable, ServiceClient, connect
-from ropewalk.http.endpoints import Endpoint
 from ropewalk.http.server import serving
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.storage.memory import MemoryEngine
@@ -38,7 +32,7 @@ pytestmark = pytest.mark.slow
 
 def test_a_worker_whose_connection_falls_silent_takes_what_comes_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "_SILENT_S", 0.1)
-    monkeypatch.setattr(workers, "_WAIT_S", 0.1)
+    monkeypatch.setattr(job_worker, "WAIT_S", 0.1)
 
     async def main() -> None:
         async with (
@@ -77,7 +71,6 @@ def test_a_busy_worker_does_not_begin_again_when_the_service_restarts(
                 await outliving.enter_async_context(working(url, {"charge": charge}))
                 assert await begun.get() == "t1/card/1"
             async with travelling(engine()) as node, serving(node, port=int(url.rpartition(":")[2])):
-                # The oldest is given first, so the worker has got its own task again when it gets this one.
                 await begin(node, "t2")
                 assert await begun.get() == "t2/card/1"
                 may_end.set()
@@ -88,8 +81,7 @@ def test_a_busy_worker_does_not_begin_again_when_the_service_restarts(
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("is_known", [False, True], ids=["nobody asked before", "it is offered"])
-def test_a_sign_of_life_restores_what_a_worker_had_before_the_service_restarted(is_known: bool) -> None:
+def test_a_lease_survives_a_restart() -> None:
     async def main() -> None:
         loop, engine = asyncio.get_running_loop(), MemoryEngine()
         assert isinstance(loop, VirtualLoop)
@@ -97,14 +89,10 @@ def test_a_sign_of_life_restores_what_a_worker_had_before_the_service_restarted(
             await begin(node, "t1")
             [task] = await take(node, ["charge"], lease_s=30)
         async with open_node(travel(partitions=3), engine, clock_ns=loop.now_ns) as node:
-            if is_known:
-                assert await take(node, ["refund"]) == []
-            began_s = loop.time()
-            extend(node, [task.name], lease_s=30)
             assert await take(node, ["charge"]) == []
             [again] = await take(node, ["charge"], wait_s=60)
-            assert again.name == task.name
-            assert loop.time() - began_s == pytest.approx(30, abs=0.1)
+            assert (again.name, again.attempts) == (task.name, 2)
+            assert loop.time() == pytest.approx(30, abs=0.1)
 
     run_virtual(main())
 
@@ -129,83 +117,6 @@ def test_a_function_that_ends_cancelled_fails_like_any_other_and_its_worker_goes
         assert begun == [1, 2]
 
     in_virtual_time(story)
-
-
-class Away:
-    """A client whose service is away for a time after it has given a task."""
-
-    def __init__(self, client: ServiceClient, away_s: float) -> None:
-        self._client = client
-        self._away_s = away_s
-        self._now_s = asyncio.get_running_loop().time
-        self._until_s = 0.0
-
-    async def ask(self, offer: Endpoint[Any, Any], body: msgspec.Struct, *, key: str = "") -> object:
-        if self._now_s() < self._until_s:
-            raise NotAccepted("The service is away.")
-        told = await self._client.ask(offer, body, key=key)
-        if offer is TAKE and told.items and not self._until_s:
-            self._until_s = self._now_s() + self._away_s
-        return told
-
-
-@pytest.mark.parametrize(
-    ("waited_s", "away_s", "worker"), [(0, 2, "first"), (0, 5, "first"), (4, 5, "second"), (0, 20, "second")]
-)
-def test_an_outage_after_a_task_was_given_makes_no_two_workers_do_it(
-    waited_s: float, away_s: float, worker: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    begun: list[str] = []
-
-    def charging(who: str) -> workers.Handler:
-        async def charge(_: TaskView) -> str:
-            begun.append(who)
-            await passed(1)
-            return "charged"
-
-        return charge
-
-    @asynccontextmanager
-    async def connected(at: Reachable) -> AsyncIterator[Away]:
-        async with connect(at) as client:
-            yield Away(client, away_s)
-
-    async def story(node: Node) -> None:
-        monkeypatch.setattr(workers, "connect", connected)
-        async with working(node, {"charge": charging("first")}):
-            await passed(waited_s)
-            await begin(node, "t1")
-            await passed(0.5)
-            monkeypatch.setattr(workers, "connect", connect)
-            async with working(node, {"charge": charging("second")}), asyncio.timeout(60):
-                while (await saga(node, "t1")).summary.state is not State.COMPLETED:
-                    await passed(1)
-        assert begun == [worker]
-
-    in_virtual_time(story)
-
-
-def test_a_task_stays_its_workers_who_says_so_while_another_asks() -> None:
-    async def main() -> None:
-        loop, engine = asyncio.get_running_loop(), MemoryEngine()
-        assert isinstance(loop, VirtualLoop)
-        async with open_node(travel(), engine, clock_ns=loop.now_ns) as node:
-            await begin(node, "t1")
-            [task] = await take(node, ["charge"], lease_s=30)
-        async with open_node(travel(), engine, clock_ns=loop.now_ns) as node:
-
-            async def is_gone() -> bool:
-                if loop.time() < began_s + 1:
-                    extend(node, [task.name], lease_s=30)
-                return False
-
-            began_s = loop.time()
-            assert await take(node, ["charge"], wait_s=20, is_gone=is_gone) == []
-            assert loop.time() - began_s == pytest.approx(20, abs=0.1), "another may come meanwhile"
-            [again] = await take(node, ["charge"], wait_s=20, is_gone=is_gone)
-            assert again.name == task.name
-
-    run_virtual(main())
 
 
 def test_a_worker_that_ends_gives_its_tasks_back() -> None:

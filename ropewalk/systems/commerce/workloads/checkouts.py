@@ -77,7 +77,10 @@ def _impatient(saga: Saga) -> Saga:
 
 
 SHOP: Final = with_sagas(
-    with_companions(shop(()), stock_of(3), ledger_with()), _impatient(COMPLETE), _impatient(COMPLETE_OUTSIDE)
+    with_companions(shop(()), stock_of(3), ledger_with()),
+    _impatient(COMPLETE),
+    _impatient(COMPLETE_OUTSIDE),
+    has_workers=False,
 )
 SERVICES: Final = {each.name: each for each in SHOP.together()}
 STOCK, SAGAS, LEDGER = (SERVICES[name] for name in ("stock", "commerce-sagas", "payments"))

@@ -57,7 +57,7 @@ class Chain(msgspec.Struct, frozen=True):
 
 def with_chains(payments: Service) -> Service:
     """Add the payment chain saga to a payments service, on the same node."""
-    return with_sagas(payments, chain_saga(PartitionId(payments.name, 0, payments.partitions)))
+    return with_sagas(payments, chain_saga(PartitionId(payments.name, 0, payments.partitions)), has_workers=False)
 
 
 def chain_saga(place: PartitionId) -> Saga:

@@ -43,7 +43,7 @@ def _impatient(saga: Saga) -> Saga:
 def _sagas() -> Service:
     """Return the saga service that runs the payment chains."""
     payments = Service(PLACES[0].service, Shards().machine, partitions=len(PLACES))
-    [follower] = with_sagas(payments, _impatient(chain_saga(PLACES[0]))).followers
+    [follower] = with_sagas(payments, _impatient(chain_saga(PLACES[0])), has_workers=False).followers
     return follower.service
 
 
