@@ -28,6 +28,9 @@ _QUERIES: Final[msgspec.msgpack.Decoder[Query]] = msgspec.msgpack.Decoder(Query)
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeError, RecursionError)
 
+_REPLIES_A_SNAPSHOT: Final = 2_500
+"""Ended jobs with `reply_to` after which a snapshot is due, so that a start replays little of the workflows' work."""
+
 
 class JobMachine(StoreMachine):
     """The queues and schedules of one service: see `core.machine.Machine`."""
@@ -38,6 +41,7 @@ class JobMachine(StoreMachine):
         self.name, self.store = name, store
         self._catalog = Catalog()
         self._held: Held = {}
+        self._replies_unsaved = 0
 
     def vet(self, command: bytes) -> None:
         """Raise Rejected unless this is a valid command."""
@@ -69,6 +73,7 @@ class JobMachine(StoreMachine):
             [cause for _, cause in change.sent], (), change.added, [(number, b"") for number in change.ended]
         )
         sent = [message for message, _ in change.sent]
+        self._replies_unsaved += len(sent)
         return Outcome(replies, self._wakes_at_ns(), sent, change.events, failures=failures, causes=causes)
 
     def _wakes_at_ns(self) -> int | None:
@@ -104,8 +109,14 @@ class JobMachine(StoreMachine):
         self._catalog.offset_ns += by_ns
         self._catalog.is_rewound = True
 
+    @property
+    def is_worth_saving(self) -> bool:
+        """True if the store has filled its memtable, or many jobs have replied, since the last snapshot."""
+        return self._replies_unsaved >= _REPLIES_A_SNAPSHOT or super().is_worth_saving
+
     def save_in_pieces(self) -> Saved:
         """Return a snapshot whose store is flushed while it is written."""
+        self._replies_unsaved = 0
         return Saved({"catalog": _ENCODE(self._catalog)}).joined(self.store.save("jobs"))
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:

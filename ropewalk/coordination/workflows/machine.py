@@ -96,6 +96,7 @@ from ropewalk.core import keyed
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Send
 from ropewalk.core.keyed import Applied
+from ropewalk.core.machine import Batch, Outcome, Saved
 from ropewalk.core.state import keys_after
 from ropewalk.errors import Rejected, invariant
 
@@ -109,6 +110,9 @@ VERSION: Final = 2
 _S: Final = 10**9
 _SUPERSEDED: Final = Refused("superseded", "Another worker runs this workflow now.")
 _ADOPTED_KEYS_MAX: Final = 2_000
+_COMMANDS_A_SNAPSHOT: Final = 5_000
+"""Replaying so many commands takes about a third of a second."""
+
 _JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
 _DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
 
@@ -199,6 +203,28 @@ def _changed(
             return Applied(None, {**dict.fromkeys(keys), id_: None, PARTITION: counted})
         case _:
             return _refused("bad_input", "Version 1 of the workflows has no such command.")
+
+
+class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query]):
+    """The keyed machine of workflows. It asks for snapshots often, so that a start replays few commands."""
+
+    _unsaved = 0
+
+    def apply(self, batch: Batch) -> Outcome:
+        """Apply a record, and count its commands."""
+        outcome = super().apply(batch)
+        self._unsaved += len(outcome.replies) + len(outcome.causes.fired)
+        return outcome
+
+    @property
+    def is_worth_saving(self) -> bool:
+        """True if a store has filled its memtable, or many commands were applied, since the last snapshot."""
+        return self._unsaved >= _COMMANDS_A_SNAPSHOT or super().is_worth_saving
+
+    def save_in_pieces(self) -> Saved:
+        """Return a snapshot whose stores are flushed while it is written."""
+        self._unsaved = 0
+        return super().save_in_pieces()
 
 
 def settings_of(kept_s: int) -> bytes:

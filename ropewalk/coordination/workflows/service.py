@@ -28,7 +28,7 @@ from ropewalk.coordination.workflows.dispatch import WorkflowSettings, queue_set
 from ropewalk.coordination.workflows.flow import Call, Function, StepTarget, WorkflowUsageError
 from ropewalk.coordination.workflows.journal_client import WORKER_ENDPOINTS, JournalClients
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, WORKFLOWS_KEPT_S
-from ropewalk.coordination.workflows.machine import VERSION, answer, apply, check
+from ropewalk.coordination.workflows.machine import VERSION, WorkflowMachine, answer, apply, check
 from ropewalk.coordination.workflows.messages import Adopt, Command, Message, Query, Reply, Start, Timer
 from ropewalk.coordination.workflows.replay import Workflow, workflow_of
 from ropewalk.coordination.workflows.routes import workflow_operations
@@ -102,7 +102,7 @@ def journal_service(
 ) -> Service:
     """Return the companion that stores the runs of the service `name`."""
     own = PartitionId(f"{name}{SUFFIX}", partitions=partitions)
-    return Service.keyed(
+    service = Service.keyed(
         own.service,
         commands=Command,
         messages=Timer | Message,
@@ -118,11 +118,12 @@ def journal_service(
         on_disk=True,
         exact=True,
         settings=encode_value(WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"))),
-        # Its deadlines are timers. The times in its values are history.
-        rewound=lambda value, _: value,
         partitions=partitions,
         vet=partial(_vet, workflows),
     )
+    # Its deadlines are timers. The times in its values are history.
+    options = {"kind": WorkflowMachine, "rewound": lambda value, _: value}
+    return msgspec.structs.replace(service, machine=partial(service.machine, **options))
 
 
 def workflow_kinds(

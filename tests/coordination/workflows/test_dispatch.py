@@ -1,0 +1,211 @@
+"""The machine's rules for activations, jobs and children, and a sample that every release must replay.
+
+`stored/version-2.msgpack` has records, their outcomes, a snapshot in the middle, and the digest at the end. Never
+write it again: for a new version of the machine, add another with `sample`.
+"""
+
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from ropewalk.coordination.jobs import messages as jobs
+from ropewalk.coordination.jobs.messages import Enqueue, JobEnded, JobState
+from ropewalk.coordination.workflows import messages as m
+from ropewalk.coordination.workflows.limits import UNENDED_MAX
+from ropewalk.coordination.workflows.service import journal_service
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core.chain import Position
+from ropewalk.core.codec import decode_value, encode_value
+from ropewalk.core.machine import NO_ID, Batch, Outcome, Received, Request
+from ropewalk.storage.memory import MemorySegmentStore
+
+S = 10**9
+SAMPLE = Path(__file__).parent / "stored/version-2.msgpack"
+
+
+class Runs:
+    """A partition of workflows. It delivers its own messages, and keeps those to the job queue in `jobs`."""
+
+    def __init__(self) -> None:
+        service = journal_service("shop", {})
+        self.machine: Any = service.machine(MemorySegmentStore(), service.places[0])
+        self.now_ns, self.version = S, 2
+        self.jobs: list[Any] = []
+        self.log: list[tuple[Batch, Outcome]] = []
+
+    def apply(self, requests: list[Any], messages: list[Received]) -> Outcome:
+        encoded = [Request(NO_ID, encode_value(each)) for each in requests]
+        settings = self.machine.settings if self.version == 2 else b""
+        batch = Batch(Position(len(self.log) + 1), self.now_ns, encoded, messages, self.version, settings)
+        outcome = self.machine.apply(batch)
+        self.log.append((batch, outcome))
+        self.machine.check()
+        for each in outcome.sent:
+            if each.to == "shop-jobs/0":
+                self.jobs.append(decode_value(each.command, jobs.Command))
+            else:
+                self.apply([], [Received("shop-workflows/0", each.command)])
+        return outcome
+
+    def say(self, command: object) -> Any:
+        return decode_value(self.apply([command], []).replies[0], m.Reply)
+
+    def note(self, job: Enqueue, what: What, step: str = "", /, *, attempt: int = 1, **fields: Any) -> Any:
+        own = msgspec.json.decode(job.arguments, type=m.Activation)
+        return self.say(m.Note(own.run, own.number, what, step, began_ns=own.began_ns, attempt=attempt, **fields))
+
+    def end(self, job: Enqueue, state: JobState = JobState.DONE, result: bytes = b"", **parked: int) -> None:
+        ended = JobEnded(job.id, state, result or msgspec.json.encode(m.Parked(**parked)), "OSError: gone", 3)
+        assert not self.apply([], [Received("shop-jobs/0", encode_value(ended))]).failures
+
+    def start(self, id_: str) -> Enqueue:
+        self.say(m.Start(id_, "order"))
+        return self.jobs.pop()
+
+    def view(self, id_: str) -> m.View:
+        return decode_value(self.machine.read(encode_value(m.GetRun(id_))), m.View)
+
+    def listed(self, query: m.ListRuns | m.ListNewest) -> list[m.Listed]:
+        return decode_value(self.machine.read(encode_value(query)), list[m.Listed])
+
+
+@pytest.mark.parametrize("is_answered_first", [True, False])
+def test_an_answer_that_races_with_parking_enqueues_one_activation(is_answered_first: bool) -> None:
+    runs = Runs()
+    first = runs.start("r")
+    seen = runs.note(first, What.WAITING, "go", wait_ns=S)
+    race = [lambda: runs.say(m.Answer("r", "go", 1)), lambda: runs.end(first, seen=seen)]
+    for step in race if is_answered_first else race[::-1]:
+        assert runs.jobs == []
+        step()
+    [second] = runs.jobs
+    assert (second.queue, second.id != first.id) == ("workflow/order", True)
+
+
+def test_only_the_newest_attempt_of_the_current_activation_adds_entries() -> None:
+    runs = Runs()
+    first = runs.start("r")
+    assert runs.note(first, What.STARTED, attempt=2) == 1
+    for what in (What.STARTED, What.DONE):
+        assert runs.note(first, what, "charge").reason == "superseded"
+    assert runs.note(first, What.DONE, "charge", attempt=2) == 2
+    runs.end(first, JobState.CANCELLED)
+    assert runs.note(first, What.DONE, "pack", attempt=2).reason == "superseded"
+    assert runs.note(runs.jobs.pop(), What.DONE, "pack") == 3
+
+
+def test_a_run_that_loses_its_workers_without_progress_is_stuck() -> None:
+    runs = Runs()
+    first = runs.start("r")
+    runs.note(first, What.DONE, "charge")
+    runs.end(first, JobState.FAILED)
+    runs.end(runs.jobs.pop(), JobState.FAILED)
+    assert ("workers in a row failed" in runs.view("r").summary.stuck, runs.jobs) == (True, [])
+    runs.say(m.Operate("r", What.RETRIED, "ada"))
+    assert len(runs.jobs) == 1
+
+
+def test_a_job_that_is_asked_for_after_a_cancellation_is_cancelled() -> None:
+    runs = Runs()
+    first = runs.start("r")
+    runs.say(m.Operate("r", What.CANCELLED, "ada"))
+    for _ in range(2):
+        runs.note(first, What.ENQUEUED, "mail", job=Enqueue("-", "mail", b"{}"))
+    job, cancel = runs.jobs
+    assert cancel.ids == [job.id]
+
+
+def test_a_paused_run_can_be_abandoned_and_leaves_no_job() -> None:
+    runs = Runs()
+    first = runs.start("r")
+    runs.say(m.Operate("r", What.PAUSED, "ada"))
+    assert runs.say(m.Operate("r", What.ABANDONED, "ada")).state is State.ABANDONED
+    assert runs.jobs == [jobs.RemoveJobs([first.id])]
+
+
+def test_a_message_starts_a_run_and_a_refused_one_is_a_dead_letter() -> None:
+    runs = Runs()
+    starts = [Received("shop/0", encode_value(m.Start("r", "order", cents))) for cents in (1, 1, 2)]
+    assert [each.index for each in runs.apply([], starts).failures] == [2]
+    assert len(runs.jobs) == 1
+
+
+def test_there_is_room_for_more_runs_than_in_release_0_2_0() -> None:
+    runs = Runs()
+    runs.machine.check = lambda: None
+    runs.apply([m.Start(f"r{number}", "order") for number in range(UNENDED_MAX + 1)], [])
+    assert (len(runs.jobs), runs.machine.is_worth_saving) == (UNENDED_MAX + 1, True)
+
+
+def test_runs_are_listed_newest_first_page_by_page() -> None:
+    runs = Runs()
+    for id_ in "bdac":
+        runs.now_ns += S
+        runs.start(id_)
+    runs.say(m.Operate("a", What.PAUSED, "ada"))
+    first = runs.listed(m.ListNewest(limit=2))
+    assert [each.id for each in first + runs.listed(m.ListNewest(after=first[-1].cursor))] == [*"cadb"]
+    assert [each.id for each in runs.listed(m.ListNewest(State.RUNNING))] == [*"cdb"]
+    assert [each.id for each in runs.listed(m.ListRuns(after="a", limit=2))] == [*"bc"]
+
+
+def upgraded() -> Runs:
+    """Runs of version 1, then the first record of version 2."""
+    runs = Runs()
+    runs.version = 1
+    runs.apply([m.Lead(), *(m.Start(id_, "order") for id_ in ("done", "paused", "running", "answered"))], [])
+    runs.apply([m.Note("done", 1, What.COMPLETED, kept_s=5), m.Operate("paused", What.PAUSED, "ada")], [])
+    runs.version = 2
+    runs.say(m.Answer("answered", "go", 1))
+    return runs
+
+
+def test_runs_of_version_1_are_listed_throughout_and_activated_once() -> None:
+    runs = upgraded()
+    assert runs.say(m.Note("running", 1, What.DONE, "charge")).reason == "superseded"
+    before = runs.listed(m.ListNewest())
+    assert [runs.say(m.Adopt()) for _ in range(2)] == [0, 0]
+    assert (runs.listed(m.ListNewest()), len(before)) == (before, 4)
+    assert [m.run_of_job(each.id) for each in runs.jobs] == ["answered", "running"]
+
+
+def sample() -> bytes:
+    runs = upgraded()
+    runs.say(m.Adopt())
+    first = runs.start("r")
+    runs.note(first, What.ATTEMPT_FAILED, "charge", value=b"\x01", why="OSError", serial=1)
+    runs.note(first, What.ENQUEUED, "mail", job=Enqueue("-", "mail", b"{}"))
+    mail = runs.jobs.pop()
+    seen = runs.note(first, What.CHILD_STARTED, "ship", value=b"\xc0", child="ship")
+    child = runs.jobs.pop()
+    runs.end(first, seen=seen, wake_in_ns=S)
+    middle, parts = len(runs.log), runs.machine.save().parts
+    runs.now_ns += 10 * S
+    runs.end(mail, result=b'"sent"')
+    second = runs.jobs.pop()
+    runs.note(second, What.STARTED, attempt=2)
+    runs.note(second, What.COMPENSATING, attempt=2, why="no")
+    runs.note(child, What.COMPENSATED)
+    runs.note(second, What.UNDO_ENQUEUED, "mail", attempt=2, job=Enqueue("-", "recall", b"{}"), serial=2)
+    runs.end(runs.jobs.pop(), JobState.FAILED)
+    for _ in range(2):
+        runs.end(second, JobState.FAILED)
+        second = runs.jobs[-1]
+    runs.say(m.Operate("r", What.ABANDONED, "ada"))
+    log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
+    return encode_value((log, middle, parts, runs.machine.digest()))
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_the_stored_sample_gives_the_same_outcomes_and_state(is_restored: bool) -> None:
+    kind = tuple[list[tuple[Batch, Any, Any, Any]], int, dict[str, bytes], bytes]
+    log, middle, parts, digest = decode_value(SAMPLE.read_bytes(), kind)
+    machine = Runs().machine
+    if is_restored:
+        machine.load(parts)
+    for batch, *expected in log[middle if is_restored else 0 :]:
+        outcome = machine.apply(batch)
+        assert encode_value([outcome.replies, outcome.sent, outcome.events]) == encode_value(expected)
+    assert machine.digest() == digest
