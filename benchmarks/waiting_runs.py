@@ -8,6 +8,7 @@ starts so many runs, and kills its own process with SIGKILL when all of them wai
 import asyncio
 import signal
 import sys
+from functools import partial
 from typing import Final
 
 from benchmarks.bank import BANK
@@ -15,6 +16,7 @@ from ropewalk import Flow, open_engine, open_node, with_workflows
 from ropewalk.coordination.jobs.client import read
 from ropewalk.coordination.jobs.messages import ListQueues, QueueView
 from ropewalk.coordination.workflows.client import start
+from ropewalk.host.retry_loops import retry
 
 _AT_ONCE: Final = 500
 
@@ -37,7 +39,8 @@ async def _start_and_die(folder: str, runs: int) -> None:
     async with open_node(SERVICE, open_engine(f"sqlite:{folder}")) as node:
         for first in range(0, runs, _AT_ONCE):
             ids = [f"r{each}" for each in range(first, min(runs, first + _AT_ONCE))]
-            await asyncio.gather(*[start(node, "wait", None, id_=each) for each in ids])
+            starts = [partial(start, node, "wait", None, id_=each) for each in ids]
+            await asyncio.gather(*[retry(each, pause_s=0.05) for each in starts])
         while sum(each.done for each in await read(node, ListQueues(), list[QueueView])) < runs:
             await asyncio.sleep(0.05)
         signal.raise_signal(signal.SIGKILL)

@@ -18,7 +18,7 @@ from ropewalk.coordination.workflows.service import journal_service
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_value
-from ropewalk.core.machine import NO_ID, Batch, Outcome, Received, Request
+from ropewalk.core.machine import NO_ID, Batch, Event, Message, Outcome, Received, Request
 from ropewalk.storage.memory import MemorySegmentStore
 
 S = 10**9
@@ -200,7 +200,7 @@ def sample() -> bytes:
 
 @pytest.mark.parametrize("is_restored", [False, True])
 def test_the_stored_sample_gives_the_same_outcomes_and_state(is_restored: bool) -> None:
-    kind = tuple[list[tuple[Batch, Any, Any, Any]], int, dict[str, bytes], bytes]
+    kind = tuple[list[tuple[Batch, list[bytes], list[Message], list[Event]]], int, dict[str, bytes], bytes]
     log, middle, parts, digest = decode_value(SAMPLE.read_bytes(), kind)
     machine = Runs().machine
     if is_restored:
