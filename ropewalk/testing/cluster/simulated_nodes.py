@@ -147,7 +147,7 @@ class _Log:
 class _RpcTransport:
     """One node's view of the simulated RPC transport. The first response wins."""
 
-    def __init__(self, cluster: "_Cluster", node: int) -> None:
+    def __init__(self, cluster: "SimulatedCluster", node: int) -> None:
         self._cluster = cluster
         self._node = node
 
@@ -204,7 +204,7 @@ class _RpcTransport:
 class _Engine:
     """One node's engine, whose data survives restarts of the node."""
 
-    def __init__(self, cluster: "_Cluster", node: int) -> None:
+    def __init__(self, cluster: "SimulatedCluster", node: int) -> None:
         self.member = f"node-{node}"
         self.switchboard: RpcTransport = _RpcTransport(cluster, node)
         self._own = cluster.shared.engine()
@@ -224,7 +224,7 @@ class _Engine:
 class _Host:
     """A simulated computer. `node` is None while its node is not running."""
 
-    def __init__(self, cluster: "_Cluster", number: int) -> None:
+    def __init__(self, cluster: "SimulatedCluster", number: int) -> None:
         self.number = number
         self.engine = _Engine(cluster, number)
         self.node: Node | None = None
@@ -237,21 +237,11 @@ class _Host:
         return self.node is not None and any(each.leads for each in self.node.replicas)
 
 
-class _Cluster(Harness):
-    """The simulated cluster: all nodes, and the faults that the prover injects into them."""
-
-    urls: Sequence[str] = ()
+class SimulatedCluster(Harness):
+    """A simulation on several nodes of a service. `harm` injects a fault of one of the `kinds`."""
 
     def __init__(
-        self,
-        service: Service,
-        workload: Workload,
-        seed: int,
-        *,
-        nodes: int,
-        seconds: float,
-        kinds: Sequence[str],
-        strike: Strike | None,
+        self, service: Service, seed: int, *, nodes: int, kinds: Sequence[str], strike: Strike | None = None
     ) -> None:
         super().__init__(seed)
         self.shared = SharedMemory()
@@ -261,24 +251,11 @@ class _Cluster(Harness):
         self._service = service
         self._kinds = kinds
         self._strike = strike
-        self._prove = partial(run_on_nodes, service, workload, seed=seed, seconds=seconds, is_simulated=True)
 
     async def start(self) -> None:
         for host in self.hosts:
             self.boot(host)
-        await self._recovered()
-
-    def clients(self) -> Iterable[Activity]:
-        return [self._run_prover()]
-
-    async def _run_prover(self) -> None:
-        """Run the prover, which has its own clients, fault schedule and checks. Then kill all nodes."""
-        ran = await self._prove(_Engine(self, PROVER), self, stopped=asyncio.Event(), on_progress=lambda _: None)
-        if isinstance(ran.verdict, Violation):
-            raise Broken(ran.verdict.claim)
-        self.counts.update({name: getattr(ran.verdict, name) for name in COUNTS})
-        for host in self.hosts:
-            self.kill(host)
+        await self.recovered()
 
     def boot(self, host: _Host) -> None:
         """Start a node, with what it has on its disk."""
@@ -300,7 +277,7 @@ class _Cluster(Harness):
         if self._strike is None:
             told(kind, f"{kind} node-{host.number}")
             await self._end(self._begin(kind, host))
-        await self._recovered()
+        await self.recovered()
 
     def _begin(self, kind: str, host: _Host) -> "End":
         self.note(f"{kind} node-{host.number}")
@@ -342,7 +319,7 @@ class _Cluster(Harness):
                 host.node = None
             await asyncio.sleep(_START_AGAIN_S)
 
-    async def _recovered(self) -> None:
+    async def recovered(self) -> None:
         """Wait until all nodes are running and see each other. Raises NotAccepted on a timeout."""
         ends_s = self.now_s() + _BACK_S
         while self.now_s() < ends_s:
@@ -353,10 +330,42 @@ class _Cluster(Harness):
         raise NotAccepted(f"The nodes did not recover within {_BACK_S:.0f} s.")
 
 
+class _ProvedCluster(SimulatedCluster):
+    """A simulated cluster whose clients, faults and checks are the prover's."""
+
+    urls: Sequence[str] = ()
+
+    def __init__(
+        self,
+        service: Service,
+        workload: Workload,
+        seed: int,
+        *,
+        nodes: int,
+        seconds: float,
+        kinds: Sequence[str],
+        strike: Strike | None,
+    ) -> None:
+        super().__init__(service, seed, nodes=nodes, kinds=kinds, strike=strike)
+        self._prove = partial(run_on_nodes, service, workload, seed=seed, seconds=seconds, is_simulated=True)
+
+    def clients(self) -> Iterable[Activity]:
+        return [self._run_prover()]
+
+    async def _run_prover(self) -> None:
+        """Run the prover, which has its own clients, fault schedule and checks. Then kill all nodes."""
+        ran = await self._prove(_Engine(self, PROVER), self, stopped=asyncio.Event(), on_progress=lambda _: None)
+        if isinstance(ran.verdict, Violation):
+            raise Broken(ran.verdict.claim)
+        self.counts.update({name: getattr(ran.verdict, name) for name in COUNTS})
+        for host in self.hosts:
+            self.kill(host)
+
+
 End = Callable[[], Awaitable[None]]
 
 
-def _kill(cluster: _Cluster, host: _Host, _: Random) -> End:
+def _kill(cluster: SimulatedCluster, host: _Host, _: Random) -> End:
     cluster.kill(host)
 
     async def end() -> None:
@@ -367,7 +376,7 @@ def _kill(cluster: _Cluster, host: _Host, _: Random) -> End:
     return end
 
 
-def _stop(cluster: _Cluster, host: _Host, _: Random) -> End:
+def _stop(cluster: SimulatedCluster, host: _Host, _: Random) -> End:
     resumed = cluster.network.stopped[host.number] = asyncio.Event()
 
     async def end() -> None:
@@ -377,7 +386,7 @@ def _stop(cluster: _Cluster, host: _Host, _: Random) -> End:
     return end
 
 
-def _cut(cluster: _Cluster, host: _Host, random: Random) -> End:
+def _cut(cluster: SimulatedCluster, host: _Host, random: Random) -> End:
     others = [LOGS, *(each.number for each in cluster.hosts if each is not host)]
     lost = random.choice(([LOGS], others, others[1:]))
     sends, hears = random.choice(((True, True), (True, False), (False, True)))
@@ -390,7 +399,7 @@ def _cut(cluster: _Cluster, host: _Host, random: Random) -> End:
     return end
 
 
-def _clock(_: _Cluster, host: _Host, random: Random) -> End:
+def _clock(_: SimulatedCluster, host: _Host, random: Random) -> End:
     host.skew_ns = int(random.uniform(-_SKEW_S, _SKEW_S) * 1e9)
 
     async def end() -> None:
@@ -399,7 +408,7 @@ def _clock(_: _Cluster, host: _Host, random: Random) -> End:
     return end
 
 
-def _lead(cluster: _Cluster, host: _Host, random: Random) -> End:
+def _lead(cluster: SimulatedCluster, host: _Host, random: Random) -> End:
     """Make a node take the leadership of random partitions."""
 
     async def take(partition: LocalPartition) -> None:
@@ -417,7 +426,7 @@ def _lead(cluster: _Cluster, host: _Host, random: Random) -> End:
     return end
 
 
-_HARMS: Final[Mapping[str, Callable[[_Cluster, _Host, Random], End]]] = {
+_HARMS: Final[Mapping[str, Callable[[SimulatedCluster, _Host, Random], End]]] = {
     "kill": _kill,
     "stop": _stop,
     "cut": _cut,
@@ -437,12 +446,12 @@ def run_nodes(
     strike: Strike | None = None,
 ) -> Passed | Violation:
     """Run and check the simulation for a seed. If `strike` is given, it is the only fault."""
-    with _drawn_from(Random(seed)):
-        return _Cluster(service, workload, seed, nodes=nodes, seconds=seconds, kinds=kinds, strike=strike).run()
+    with seeded_urandom(Random(seed)):
+        return _ProvedCluster(service, workload, seed, nodes=nodes, seconds=seconds, kinds=kinds, strike=strike).run()
 
 
 @contextmanager
-def _drawn_from(random: Random) -> Iterator[None]:
+def seeded_urandom(random: Random) -> Iterator[None]:
     """Seed `os.urandom` during the block, since nodes' random ids decide which one leads first."""
     urandom = os.urandom
     os.urandom = random.randbytes
