@@ -21,6 +21,7 @@ from ropewalk.testing.workloads.message_bank import Branches
 from ropewalk.testing.workloads.sagas import Trips
 from ropewalk.testing.workloads.subscribers import Points
 from ropewalk.testing.workloads.transactions import Transfers
+from ropewalk.testing.workloads.workflows import run_workflows
 
 T = TypeVar("T")
 
@@ -35,6 +36,7 @@ _PLATFORM: Final = {
     "subscribers": Simulations(partitioned=lambda _: Points()),
     "transfers": Simulations(partitioned=lambda _: Transfers()),
     "trips": Simulations(partitioned=lambda _: Trips()),
+    "workflows": Simulations(standalone=run_workflows),
 }
 
 COORDINATION: Final = Simulations(single=lambda _: Coordination(), partitioned=lambda _: PartitionedCoordination())
