@@ -28,7 +28,7 @@ from ropewalk.coordination.locks.messages import Claims, GetClaims, Kind, Releas
 from ropewalk.coordination.locks.routes import RELEASE
 from ropewalk.coordination.sagas.client import compensate, resolve, retry
 from ropewalk.coordination.sagas.messages import Summary
-from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
+from ropewalk.coordination.workflows.client import cancel as cancel_run
 from ropewalk.coordination.workflows.client import retry as retry_run
 from ropewalk.coordination.workflows.client import workflow
 from ropewalk.coordination.workflows.state import What
@@ -113,6 +113,12 @@ async def _retry_workflow(doing: Doing) -> str:
     return f"Workflow {run} was retried and is {done.state}."
 
 
+async def _cancel_workflow(doing: Doing) -> str:
+    run = doing.fields["run"]
+    await cancel_run(_service(doing), run, who=doing.who, why=doing.why, caller=doing.terms)
+    return f"Workflow {run} was cancelled."
+
+
 async def _retry_job(doing: Doing) -> str:
     id_ = doing.fields["job"]
     await jobs.retry_jobs(_service(doing), _selection(doing, ids=[id_]), doing.terms)
@@ -149,7 +155,7 @@ async def _retry_queue(doing: Doing) -> str:
             raise
         count, after = count + page.count, page.next
     if not count:
-        raise Rejected(f"The queue {name} has no failed jobs.")
+        raise Rejected(f"The queue {name} has no failed jobs, except any that belong to workflow runs.")
     return f"Retried {pluralize(count, 'job')} of the queue {name}."
 
 
@@ -201,7 +207,7 @@ def _saga_page(fields: Fields) -> str:
 
 
 def _job_page(fields: Fields) -> str:
-    return link("jobs", service=fields["service"], id=fields.get("job"))
+    return link("jobs", service=fields["service"], id=fields.get("job"), run=fields.get("run"))
 
 
 ACTS: Final[Mapping[str, Act]] = {
@@ -213,9 +219,12 @@ ACTS: Final[Mapping[str, Act]] = {
     "retry-workflow": Act(
         "Retry workflow {run}?",
         "Its function goes on with the code that runs now. Steps that are done are not repeated.",
-        "Retry", ("service", "run"),
-        lambda fields: link("events", service=f"{fields['service']}{WORKFLOWS}", key=fields["run"]),
-        _retry_workflow, "{run}",
+        "Retry", ("service", "run"), _job_page, _retry_workflow, "{run}",
+    ),
+    "cancel-workflow": Act(
+        "Cancel workflow {run}?",
+        "It begins no new steps, its children are cancelled, and its steps are undone. This can't be taken back.",
+        "Cancel run", ("service", "run"), _job_page, _cancel_workflow, "{run}",
     ),
     "compensate": Act(
         "Undo all steps of saga {saga}?",

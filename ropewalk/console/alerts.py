@@ -17,7 +17,6 @@ from ropewalk.console.discovery import LONG_TIMES, HoldingsOf, RunOf, SagaOf
 from ropewalk.console.formatting import lasting, number, pluralize, since
 from ropewalk.console.markup import link
 from ropewalk.console.masking import masked_text
-from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
 
 SHOWN: Final = 5
@@ -109,7 +108,7 @@ def _stuck_runs(facts: Facts) -> Iterator[Need]:
         run = each.summary
         means = f"{run.stuck}. Stuck for {since(run.since_ns, facts.picture.time_ns)}."
         acts = [("Retry…", link("act", "retry-workflow", service=each.service, run=run.id))]
-        where = link("events", service=f"{each.service}{WORKFLOWS}", key=run.id)
+        where = link("jobs", service=each.service, run=run.id)
         yield Need(f"Workflow {run.id} is stuck", means, where, True, acts)
 
 

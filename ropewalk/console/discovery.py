@@ -22,8 +22,9 @@ from ropewalk.coordination.sagas.messages import GetInputs, Listed, ListSagas, V
 from ropewalk.coordination.sagas.messages import Refused as SagaRefused
 from ropewalk.coordination.sagas.state import State
 from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
+from ropewalk.coordination.workflows.messages import GetRun, ListNewest, ListRuns
 from ropewalk.coordination.workflows.messages import Listed as ListedRun
-from ropewalk.coordination.workflows.messages import ListRuns
+from ropewalk.coordination.workflows.messages import View as RunView
 from ropewalk.coordination.workflows.state import State as RunState
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.machine import Event
@@ -197,6 +198,20 @@ class Sources:
             rows = await self.reads.rows(own, ListRuns(RunState.STUCK, limit=ROWS_PAGE), ListedRun, [])
             found += [RunOf(service, each) for each in rows]
         return found[:ROWS_PAGE]
+
+    async def list_runs(
+        self, service: str, *, state: RunState | None, after: str, missing: list[str]
+    ) -> list[ListedRun]:
+        """Return a page of a service's workflow runs, newest first. `after` is the `cursor` of a run."""
+        if service not in self.workflows:
+            return []
+        rows = await self.reads.rows(self.workflows[service], ListNewest(state, after, ROWS_PAGE), ListedRun, missing)
+        return sorted(rows, key=lambda each: each.cursor)[:ROWS_PAGE]
+
+    async def find_run(self, service: str, id_: str) -> RunView | None:
+        """Return a workflow run with its journal, or None if the service has no such run."""
+        own, query = self.workflows.get(service), GetRun(id_)
+        return None if own is None else await self.reads.ask(own, own.partition_about(query), query, RunView | None)
 
     async def list_sagas(
         self,

@@ -156,7 +156,7 @@ def table(
 
 
 def _header(shown: Shown, around: Around) -> Markup:
-    kinds = [kind for kind in ("saga", "lock") if f"{kind}s" not in around.unused]
+    kinds = [kind for kind in ("job", "saga", "lock") if f"{kind}s" not in around.unused]
     find = el(
         "form",
         el(

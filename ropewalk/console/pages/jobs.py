@@ -1,9 +1,12 @@
-"""The jobs pages: a service's queues, schedules and newest jobs, and one job with its attempts.
+"""The jobs pages: a service's queues, schedules and newest runs of jobs and workflows, and one job.
 
-Checked by: tests/console/test_jobs.py
+Checked by: tests/console/test_jobs.py, test_runs.py
 """
 
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from heapq import merge
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
@@ -13,75 +16,146 @@ from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_data, masked_text
-from ropewalk.console.pages.request import Asked, Desk, asks, data_of, filters
+from ropewalk.console.pages.request import Asked, Desk, absent, asks, data_of, filters
+from ropewalk.console.pages.runs import run_link, run_state, show_run
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, QueueView
+from ropewalk.coordination.jobs.owners import (
+    START_QUEUE,
+    TASK_QUEUES,
+    WORKFLOW_QUEUES,
+    hidden_queues,
+    is_unserved,
+    owner_of,
+)
 from ropewalk.coordination.jobs.routes import JobDetails, ScheduleDetails, job_details, schedule_details
+from ropewalk.coordination.workflows.messages import Listed
+from ropewalk.coordination.workflows.schedules import run_id_of
+from ropewalk.coordination.workflows.timeline import RUN_STATES
 from ropewalk.http.problems import not_found
 
 _ROUND_NS: Final = 10 * 10**9
+_STATES: Final = [*dict.fromkeys([*map(str, JobState), *RUN_STATES])]
 
 
 async def show(desk: Desk, asked: Asked) -> Shown:
-    """Return the jobs page of a service, or one job's details."""
+    """Return the jobs page of a service, or the details of one job or workflow run."""
     service = asked.get("service") or next(iter(desk.sources.jobs), "")
     if asked.path or service not in desk.sources.jobs:
         raise not_found("There is no such job queue here.")
     now_ns = (await desk.watch.look()).time_ns
-    return await (_one if asked.get("id") else _list)(desk, asked, service, now_ns)
-
-
-async def _list(desk: Desk, asked: Asked, service: str, now_ns: int) -> Shown:
-    queue, state, before = asked.get("queue"), asked.get("state"), asked.number("before")
-    if state and state not in [*JobState]:
-        raise asked.invalid("state")
-    own, ask = desk.sources.jobs[service], desk.sources.reads.ask
-    query = messages.ListJobs(queue or None, JobState(state) if state else None, limit=ROWS_PAGE)
-    page: JobPage = await ask(own, 0, replace(query, before=before) if before else query, JobPage)
     # Rounded, so that the answer can be cached.
-    queues = await ask(own, 0, messages.ListQueues(now_ns // _ROUND_NS * _ROUND_NS), list[QueueView])
-    schedules = [*map(schedule_details, await ask(own, 0, messages.ListSchedules(), list[messages.ScheduleView]))]
+    query = messages.ListQueues(now_ns // _ROUND_NS * _ROUND_NS)
+    queues: list[QueueView] = await desk.sources.reads.ask(desk.sources.jobs[service], 0, query, list[QueueView])
+    if asked.get("run"):
+        return await show_run(
+            desk, service, asked.get("run"), now_ns, [q.name for q in queues if _is_stranded(q, now_ns)]
+        )
+    return await (_one if asked.get("id") else _list)(desk, asked, service, queues, now_ns)
 
-    others = [joined([el("a", name, href=link("jobs", service=name)), " "]) for name in desk.sources.jobs]
+
+async def _list(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueView], now_ns: int) -> Shown:
+    queue, state, sources = asked.get("queue"), asked.get("state"), desk.sources
+    if state and state not in _STATES:
+        raise asked.invalid("state")
+    missing: list[str] = []
+    rows, following = await _newest(desk, asked, service, missing)
+    views = await sources.reads.ask(sources.jobs[service], 0, messages.ListSchedules(), list[messages.ScheduleView])
+    schedules = [*map(schedule_details, views)]
+    queues = [each for each in queues if each.name != START_QUEUE or each.failed or each.is_paused]
+    stuck = Counter(
+        f"{WORKFLOW_QUEUES}{each.summary.workflow}"
+        for each in (await desk.facts()).stuck_runs
+        if each.service == service
+    )
+    others = [joined([el("a", name, href=link("jobs", service=name)), " "]) for name in sources.jobs]
     here = {"service": service, "queue": queue, "state": state}
+    is_first = not (asked.get("before") or asked.get("after"))
     pages = [
-        el("a", "Newest", href=link("jobs", **here), class_="button") if before else None,
-        el("a", "Older", href=link("jobs", **here, before=page.next), class_="button") if page.next else None,
+        None if is_first else el("a", "Newest", href=link("jobs", **here), class_="button"),
+        el("a", "Older", href=link("jobs", **here, **following), class_="button") if following else None,
     ]
+    titles = ("Run", "Queue", "State", "Enqueued", "Last error")
     listed = [
-        _jobs(service, page.items, now_ns) if page.items else el("p", "No job matches.", class_="lead"),
+        absent(missing),
+        table(titles, [_row(service, each, now_ns) for each in rows], caption="Runs")
+        if rows
+        else el("p", "No run on this page matches." if following else "No run matches.", class_="lead"),
         el("p", pages, class_="pages") if any(pages) else None,
     ]
+    states = _STATES if service in sources.workflows else [*map(str, JobState)]
+    form = _filters(service, [each.name for each in queues], states, queue, state)
     sections = [
-        Section("head", heading("Jobs", lead=joined(others) if len(others) > 1 else None), "whole"),
-        Section("queues", _queues(service, queues, now_ns), "whole"),
-        *([Section("schedules", _schedules(service, schedules, now_ns), "whole")] if schedules else []),
-        Section(
-            "filters", joined([el("h2", "Jobs, newest first"), _filters(service, queues, queue, state)]), "whole"
-        ),
+        Section("head", heading("Jobs and workflows", lead=joined(others) if len(others) > 1 else None), "whole"),
+        Section("queues", _queues(service, queues, stuck, now_ns), "whole"),
+        *([Section("schedules", await _schedules(desk, service, schedules, now_ns), "whole")] if schedules else []),
+        Section("filters", joined([el("h2", "Runs, newest first"), form]), "whole"),
         Section("jobs", joined(listed), "whole"),
     ]
-    # `per` is the value of an argument, which may be private.
-    jobs = [replace(each, per="") for each in page.items]
-    return Shown(
-        "Jobs", {"queues": queues, "schedules": schedules, "jobs": jobs, "next": page.next}, sections, "jobs"
-    )
+    data = {
+        "queues": queues,
+        "schedules": schedules,
+        # `per` is the value of an argument, which may be private.
+        "jobs": [replace(each, per="") for each in rows if isinstance(each, JobSummary)],
+        "runs": [each for each in rows if isinstance(each, Listed)],
+        "next": following.get("before"),
+        "after": following.get("after"),
+    }
+    return Shown("Jobs", data, sections, "jobs")
 
 
-def _queues(service: str, queues: Sequence[QueueView], now_ns: int) -> Markup:
+async def _newest(
+    desk: Desk, asked: Asked, service: str, missing: list[str]
+) -> tuple[Sequence[JobSummary | Listed], Mapping[str, str | int]]:
+    """Return a page of jobs and workflow runs, and the next page's cursors: `before` of jobs, `after` of runs."""
+    queue, state, before, after = asked.get("queue"), asked.get("state"), asked.number("before"), asked.get("after")
+    is_workflow, page, runs = queue.startswith(WORKFLOW_QUEUES), JobPage([], None), []
+    if not is_workflow and state in ("", *JobState):
+        hidden = hidden_queues(queue, state)
+        query = messages.ListJobs(queue or None, JobState(state) if state else None, limit=ROWS_PAGE, hidden=hidden)
+        query = replace(query, before=before) if before else query
+        page = await desk.sources.reads.ask(desk.sources.jobs[service], 0, query, JobPage)
+    if (is_workflow or not queue) and state in ("", *RUN_STATES):
+        runs = await desk.sources.list_runs(service, state=RUN_STATES.get(state), after=after, missing=missing)
+    rows = [*islice(merge(page.items, runs, key=_enqueued_ns, reverse=True), ROWS_PAGE)]
+    has_more = page.next is not None or len(runs) == ROWS_PAGE or len(page.items) + len(runs) > len(rows)
+    count = sum(isinstance(each, JobSummary) for each in rows)
+    # No job has a number below 1, so that cursor stands for the end of the list.
+    before = page.items[count].number + 1 if count < len(page.items) else page.next or 1
+    after = runs[len(rows) - count - 1].cursor if len(rows) > count else after
+    if is_workflow:
+        rows = [each for each in runs if f"{WORKFLOW_QUEUES}{each.workflow}" == queue]
+    return rows, {"before": before, "after": after} if has_more else {}
+
+
+def _enqueued_ns(row: JobSummary | Listed) -> int:
+    return row.began_ns if isinstance(row, Listed) else row.enqueued_ns
+
+
+def _is_stranded(queue: QueueView, now_ns: int) -> bool:
+    if queue.oldest_ns is None:
+        return False
+    waited_s = (now_ns - queue.oldest_ns) / 10**9
+    return is_unserved(queue.name, workers=queue.workers, running=queue.running, waited_s=waited_s)
+
+
+def _queues(service: str, queues: Sequence[QueueView], stuck: Mapping[str, int], now_ns: int) -> Markup:
     def row(queue: QueueView) -> Sequence[Child]:
         about = {"service": service, "name": queue.name}
-        is_stranded = queue.waiting > 0 and not queue.workers
+        failed, can_retry = (
+            queue.failed + stuck[queue.name],
+            not queue.name.startswith((WORKFLOW_QUEUES, TASK_QUEUES)),
+        )
         return (
             joined(
                 [
                     el("a", queue.name, href=link("jobs", service=service, queue=queue.name)),
                     " ",
                     el("span", "paused", class_="state") if queue.is_paused else None,
-                    el("span", "nobody can run it", class_="state bad") if is_stranded else None,
+                    el("span", "nobody can run it", class_="state bad") if _is_stranded(queue, now_ns) else None,
                 ]
             ),
-            *map(number, (queue.waiting, queue.delayed, queue.running, queue.failed, queue.workers)),
+            *map(number, (queue.waiting, queue.delayed, queue.running, failed, queue.workers)),
             DASH if queue.oldest_ns is None else since(queue.oldest_ns, now_ns),
             joined(
                 [
@@ -89,20 +163,24 @@ def _queues(service: str, queues: Sequence[QueueView], now_ns: int) -> Markup:
                     if queue.is_paused
                     else asks("Pause…", "pause-queue", about),
                     " ",
-                    asks("Retry failed…", "retry-queue", about) if queue.failed else None,
+                    asks("Retry failed…", "retry-queue", about) if failed and can_retry else None,
                 ]
             ),
         )
 
     titles = ("Queue", "Waiting", "Delayed", "Running", "Failed", "Workers", "Oldest waits", "Actions")
-    return joined([el("h2", "Queues"), table(titles, [*map(row, queues)], caption="Queues", numbers=range(1, 6))])
+    listed = table(titles, [*map(row, queues)], caption="Queues", numbers=range(1, 6))
+    note = "A workflow's queue counts the runs that need a worker now, and the stuck ones as failed."
+    has_workflows = any(each.name.startswith(WORKFLOW_QUEUES) for each in queues)
+    return joined([el("h2", "Queues"), listed, el("p", note, class_="quiet") if has_workflows else None])
 
 
-def _schedules(service: str, schedules: Sequence[ScheduleDetails], now_ns: int) -> Markup:
-    def row(schedule: ScheduleDetails) -> Sequence[Child]:
+async def _schedules(desk: Desk, service: str, schedules: Sequence[ScheduleDetails], now_ns: int) -> Markup:
+    async def row(schedule: ScheduleDetails) -> Sequence[Child]:
         settings, last_ns, next_ns = schedule.settings, schedule.last_due_ns, schedule.next_due_ns
         about, verb = {"service": service, "name": settings.name}, "resume" if schedule.is_paused else "pause"
-        last_job = link("jobs", service=service, id=schedule.last_job)
+        run = await desk.sources.find_run(service, run_id_of(schedule.last_job)) if schedule.last_job else None
+        last_job = link("jobs", service=service, **({"run": run.summary.id} if run else {"id": schedule.last_job}))
         return (
             settings.name,
             joined([el("code", settings.cron), " ", settings.tz]),
@@ -112,10 +190,12 @@ def _schedules(service: str, schedules: Sequence[ScheduleDetails], now_ns: int) 
         )
 
     titles = ("Schedule", "When", "Last (UTC)", "Next (UTC)", "Actions")
-    return joined([el("h2", "Schedules"), table(titles, [*map(row, schedules)], caption="Schedules")])
+    return joined(
+        [el("h2", "Schedules"), table(titles, [await row(each) for each in schedules], caption="Schedules")]
+    )
 
 
-def _filters(service: str, queues: Sequence[QueueView], queue: str, state: str) -> Markup:
+def _filters(service: str, queues: Sequence[str], states: Sequence[str], queue: str, state: str) -> Markup:
     def select(name: str, values: Sequence[str], chosen: str) -> Markup:
         options = [el("option", each or "all", value=each, selected=each == chosen) for each in ("", *values)]
         return el("label", name.capitalize(), el("select", options, name=name))
@@ -123,39 +203,46 @@ def _filters(service: str, queues: Sequence[QueueView], queue: str, state: str) 
     return filters(
         "jobs",
         el("input", type="hidden", name="service", value=service),
-        select("queue", [each.name for each in queues], queue),
-        select("state", [each.value for each in JobState], state),
+        select("queue", queues, queue),
+        select("state", states, state),
     )
 
 
-def _jobs(service: str, jobs: Sequence[JobSummary], now_ns: int) -> Markup:
-    rows = [
-        (
-            el("a", masked_text(job.id), href=link("jobs", service=service, id=job.id)),
-            job.queue,
-            _state(job),
-            clock(job.enqueued_ns, now_ns),
-            masked_text(job.error) or DASH,
-        )
-        for job in jobs
-    ]
-    return table(("Job", "Queue", "State", "Enqueued", "Last error"), rows, caption="Jobs")
+def _row(service: str, row: JobSummary | Listed, now_ns: int) -> Sequence[Child]:
+    when = clock(_enqueued_ns(row), now_ns)
+    if isinstance(row, Listed):
+        error = masked_text(row.stuck or row.why) or DASH
+        return run_link(service, row.id), f"{WORKFLOW_QUEUES}{row.workflow}", run_state(row), when, error
+    name = el("a", masked_text(row.id), href=link("jobs", service=service, id=row.id))
+    owner = owner_of(row.id, row.queue)
+    saga = el("small", _saga_link(service, owner.id)) if owner and owner.kind == "saga" else None
+    return joined([name, saga]), row.queue, _state(row), when, masked_text(row.error) or DASH
+
+
+def _saga_link(service: str, id_: str) -> Markup:
+    return joined(["task of the saga ", el("a", masked_text(id_), href=link("sagas", id_, service=service))])
 
 
 def _state(job: JobSummary) -> Markup:
     return el("span", job.state.value, class_="state bad" if job.state is JobState.FAILED else "state")
 
 
-async def _one(desk: Desk, asked: Asked, service: str, now_ns: int) -> Shown:
+async def _one(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueView], now_ns: int) -> Shown:
     query = messages.GetJob(asked.get("id"))
     view = await desk.sources.reads.ask(desk.sources.jobs[service], 0, query, messages.JobView | None)
     if view is None:
         raise not_found(f"There is no job {query.id!r}. It may have ended long ago.")
     job, private = replace(job_details(view), per=""), desk.sources.private[service]
     due = joined([" · due ", clock(job.due_ns, now_ns)]) if job.due_ns else None
+    is_stranded = job.state is JobState.WAITING and any(
+        q.name == job.queue and _is_stranded(q, now_ns) for q in queues
+    )
     head = [
         heading(masked_text(job.id)),
         el("p", _state(job), f" · {job.queue} · enqueued ", clock(job.enqueued_ns, now_ns), due),
+        el("p", "Part of the run ", run_link(service, job.run)) if job.run else None,
+        el("p", "A ", _saga_link(service, job.saga)) if job.saga else None,
+        el("p", f"Nobody can run {job.queue}: start a worker that has it.", class_="flag") if is_stranded else None,
         el("p", masked_text(job.note), class_="quiet") if job.note else None,
         _acts(service, job),
     ]
@@ -173,7 +260,9 @@ async def _one(desk: Desk, asked: Asked, service: str, now_ns: int) -> Shown:
 
 def _acts(service: str, job: JobDetails) -> Markup | None:
     about, acts = {"service": service, "job": job.id}, []
-    if job.state.has_ended and job.state is not JobState.DONE:
+    if owner_of(job.id, job.queue):
+        return None
+    if job.state.has_ended and job.state is not JobState.DONE and not job.run:
         acts.append(asks("Retry…", "retry-job", about, is_first=True))
     if job.state is JobState.FAILED or not job.state.has_ended:
         acts.append(asks("Cancel job…", "cancel-job", about))

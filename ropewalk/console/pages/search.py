@@ -1,4 +1,4 @@
-"""The search page, which finds a saga, lock, key or trace by its id.
+"""The search page, which finds a saga, job, run, lock, key or trace by its id.
 
 Checked by: tests/console/test_pages.py
 """
@@ -15,6 +15,8 @@ from ropewalk.console.markup import el, joined, link
 from ropewalk.console.pages.events import has_events_about
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.console.pages.traces import TRACE_ID
+from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
+from ropewalk.coordination.jobs.owners import START_QUEUE
 from ropewalk.core.callers import Caller
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node import Node
@@ -38,7 +40,7 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     elif id_:
         result = el("p", f"Nothing here has the id {id_!r}. Give all of it, as it is written.", class_="lead")
     else:
-        result = el("p", "Give the id of a saga, a lock, a key or a trace.", class_="lead")
+        result = el("p", "Give the id of a saga, a job, a run, a lock, a key or a trace.", class_="lead")
     body = joined([heading(f"Find {id_}" if id_ else "Find"), result])
     status = 200 if found or not id_ else 404
     leads_to = found[0].link if len(found) == 1 else ""
@@ -57,10 +59,16 @@ async def _found(desk: Desk, id_: str, caller: Caller | None) -> AsyncIterator[F
         yield Found(f"Trace {id_}", link("traces", id_))
     if not permissions.may_open(caller, "tables"):
         return
+    for name, queue in desk.sources.jobs.items():
+        if await desk.sources.find_run(name, id_):
+            yield Found(f"Run {id_} of {name}", link("jobs", service=name, run=id_))
+        job: JobView | None = await desk.sources.reads.ask(queue, 0, GetJob(id_), JobView | None)
+        if job is not None and not (job.queue == START_QUEUE and job.state is JobState.DONE):
+            yield Found(f"Job {id_} of {name}", link("jobs", service=name, id=id_))
     for name, node in desk.sources.services.items():
         if (
             permissions.may_see_data(caller, name)
-            and node not in desk.sources.sagas.values()
+            and node not in (*desk.sources.sagas.values(), *desk.sources.workflows.values())
             and await _has_key(node, id_)
         ):
             yield Found(f"Key {id_} of {name}", link("events", service=name, key=id_))

@@ -1,20 +1,40 @@
 """`ropewalk job` and `ropewalk schedule`: inspect and operate the jobs and schedules of a running service.
 
-Checked by: tests/coordination/jobs/test_operating.py
+`list`, `show`, `retry` and `cancel` also take the runs of workflows. An id that both have means the job.
+
+Checked by: tests/coordination/jobs/test_operating.py, tests/console/test_runs.py
 """
 
 import secrets
+from collections import Counter
+from contextlib import suppress
+from heapq import merge
+from http import HTTPStatus
+from itertools import islice
 from typing import Final
 
 import click
 import msgspec
 
-from ropewalk.cli.client import CommandClient, Json, default_limit_option, json_with, print_result, with_client
+from ropewalk.cli import workflow_runs as runs
+from ropewalk.cli.client import (
+    CommandClient,
+    Denied,
+    Json,
+    Refusal,
+    default_limit_option,
+    json_with,
+    print_result,
+    with_client,
+)
 from ropewalk.cli.groups import Group
 from ropewalk.cli.options import actor_options
 from ropewalk.cli.tables import moment, print_rows
 from ropewalk.cli.terminal import say
 from ropewalk.coordination.jobs.messages import JobState
+from ropewalk.coordination.jobs.owners import START_QUEUE, WORKFLOW_QUEUES, is_unserved
+from ropewalk.coordination.workflows.timeline import RUN_STATES
+from ropewalk.host.system import now_ns
 
 _JOB_TITLES: Final = {name: name for name in ("id", "queue", "state", "enqueued", "failures", "error")}
 _QUEUE_TITLES: Final = {
@@ -38,7 +58,7 @@ _SCHEDULE: Final = json_with(
     next_due_ns=int | None,
     skipped=int,
 )
-_STATES: Final = click.Choice([*map(str, JobState)])
+_STATES: Final = click.Choice([*dict.fromkeys([*map(str, JobState), *RUN_STATES])])
 _IF_UNKNOWN: Final = "Look at the present state before you repeat the command."
 
 job = Group("job", help="List, retry and cancel jobs, and pause their queues.")
@@ -46,26 +66,57 @@ schedule = Group("schedule", help="List, pause and run the schedules of a servic
 
 
 @job.command("list")
-@click.option("--queue", help="Show only the jobs of this queue.")
-@click.option("--state", type=_STATES, help="Show only jobs in this state.")
+@click.option("--queue", help="Show only this queue. A workflow's is workflow/NAME.")
+@click.option(
+    "--state", type=_STATES, help="Show only this state. Completed runs are also done, and stuck ones failed."
+)
 @default_limit_option
 @with_client
 def list_jobs(client: CommandClient, *, queue: str | None, state: str | None, limit: int, as_json: bool) -> None:
-    """List jobs, newest first."""
-    rows = client.items("/jobs", _JOB, count_max=limit, queue=queue, state=state)
+    """List jobs and workflow runs, newest first."""
+    is_workflow, lists = (queue or "").startswith(WORKFLOW_QUEUES), []
+    if not is_workflow and state in (None, *JobState):
+        lists.append(client.items("/jobs", _JOB, count_max=limit, queue=queue, state=state))
+    if (is_workflow or not queue) and state in (None, *RUN_STATES) and _has_workflows(client):
+        lists.append(runs.newest(client, queue=queue, state=state))
+    rows = islice(merge(*lists, key=lambda row: row["enqueued_ns"], reverse=True), limit)
     print_rows(_JOB_TITLES, rows, as_json=as_json, shown=lambda row: {**row, "enqueued": moment(row["enqueued_ns"])})
+
+
+def _has_workflows(client: CommandClient) -> bool:
+    return any(row["name"].startswith(WORKFLOW_QUEUES) for row in client.rows("/job-queues", _QUEUE, member="items"))
+
+
+def _find_job(client: CommandClient, id_: str) -> Json | None:
+    """Return a job, or None if there is none, or if it has only started the scheduled run with this id."""
+    try:
+        row = client.get("/job-details", _DETAILS, id=id_)
+    except Refusal as refusal:
+        if refusal.problem.get("status") != HTTPStatus.NOT_FOUND:
+            raise
+        return None
+    return None if (row["queue"], row["state"]) == (START_QUEUE, JobState.DONE) else row
 
 
 @job.command()
 @click.argument("id_", metavar="ID")
 @with_client
 def show(client: CommandClient, *, id_: str, as_json: bool) -> None:
-    """Show a job with its arguments, result and attempts."""
-    row = client.get("/job-details", _DETAILS, id=id_)
+    """Show a job's attempts, or a workflow run's steps."""
+    row = _find_job(client, id_)
+    if row is None:
+        view = runs.find(client, id_) if _has_workflows(client) else None
+        if view is None:
+            raise click.ClickException(f"There is no job {id_!r}, and no such run. It may have ended long ago.")
+        runs.show(view, lambda job_id: _find_job(client, job_id), as_json=as_json)
+        return
     if as_json:
         say(msgspec.json.encode(row))
         return
     say(f"{row['id']} ({row['queue']}) is {row['state']}. {row['note']}".rstrip())
+    for owner in ("run", "saga"):
+        if row.get(owner):
+            say(f"{owner}: {row[owner]}")
     for name in ("arguments", "result") if row["state"] == JobState.DONE else ("arguments",):
         say(f"{name}: {msgspec.json.encode(row[name]).decode()}")
     for each in row["attempts"]:
@@ -94,12 +145,34 @@ def _add_change(name: str, path: str, *, done: str, default_state: JobState, hel
     ) -> None:
         if bool(ids) == bool(queue) or (ids and state):
             raise click.UsageError("Give either ids, or --queue with an optional --state.")
+        has_jobs, run_ids = True, []
+        if queue and queue.startswith(WORKFLOW_QUEUES):
+            if (state or default_state) not in RUN_STATES:
+                raise click.UsageError(f"Choose the runs with --state: {', '.join(RUN_STATES)}.")
+            has_jobs, run_ids = (
+                False,
+                [row["id"] for row in runs.newest(client, queue=queue, state=state or default_state)],
+            )
+        elif state not in (None, *JobState):
+            raise click.UsageError(f"Only workflow runs can be {state}. For jobs, use {', '.join(JobState)}.")
+        elif ids and _has_workflows(client):
+            run_ids = [id_ for id_ in dict.fromkeys(ids) if runs.find(client, id_) and not _find_job(client, id_)]
+            ids = tuple(id_ for id_ in ids if id_ not in run_ids)
+            has_jobs = bool(ids)
         body = {"ids": ids, "queue": queue, "state": state, "who": who, "why": why}
-        count, unchanged, after = 0, {}, ""
+        count, unchanged, after = 0, {}, "" if has_jobs else None
         while after is not None:
-            page = client.post_once(path, {**body, "after": after}, _CHANGED, if_unknown=_IF_UNKNOWN)
+            try:
+                page = client.post_once(path, {**body, "after": after}, _CHANGED, if_unknown=_IF_UNKNOWN)
+            except Refusal as refusal:
+                if not run_ids or refusal.problem.get("status") not in (HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT):
+                    raise
+                unchanged = dict.fromkeys(ids, "It was not changed. Name it alone to see why.")
+                break
             count, after = count + page["count"], page["next"]
             unchanged.update(page["unchanged"])
+        unchanged |= (refused := runs.act(client, name, run_ids, who=who, why=why))
+        count += len(run_ids) - len(refused)
         print_result({"count": count, "unchanged": unchanged}, f"{count} {done}", as_json=as_json)
         for id_, reason in unchanged.items():
             say(f"{id_}: {reason}", err=True)
@@ -114,14 +187,15 @@ _add_change(
     "/job-retries",
     done="retried",
     default_state=JobState.FAILED,
-    help_="Give failed, rejected or cancelled jobs new tries.",
+    help_="Give ended jobs new tries, or let stuck runs go on.",
 )
 _add_change(
     "cancel",
     "/job-cancellations",
     done="cancelled",
     default_state=JobState.WAITING,
-    help_="Cancel jobs, or discard failed ones.\n\nA running job ends once its worker has stopped it.",
+    help_="Cancel jobs and workflow runs, or discard failed jobs.\n\n"
+    "A running job ends once its worker has stopped it. A run is undone, and its children are cancelled.",
 )
 
 
@@ -129,12 +203,23 @@ _add_change(
 @with_client
 def queues(client: CommandClient, *, as_json: bool) -> None:
     """List the queues with their depths and workers."""
-    print_rows(_QUEUE_TITLES, client.rows("/job-queues", _QUEUE, member="items"), as_json=as_json, shown=_queue_row)
+    rows = client.rows("/job-queues", _QUEUE, member="items")
+    rows = [row for row in rows if row["name"] != START_QUEUE or row["failed"] or row["is_paused"]]
+    if any(row["name"].startswith(WORKFLOW_QUEUES) for row in rows):
+        # A caller who may only monitor gets the depths without this count.
+        with suppress(Denied):
+            stuck = Counter(run["queue"] for run in runs.newest(client, queue=None, state="stuck"))
+            rows = [{**row, "stuck": stuck[row["name"]]} for row in rows]
+    print_rows(_QUEUE_TITLES, rows, as_json=as_json, shown=_queue_row)
 
 
 def _queue_row(row: Json) -> Json:
-    note = "paused" if row["is_paused"] else "nobody can run it" if row["waiting"] and not row["workers"] else ""
-    return {**row, "queue": row["name"], "oldest": _time(row["oldest_ns"]), "note": note}
+    is_stranded = row["oldest_ns"] is not None and is_unserved(
+        row["name"], workers=row["workers"], running=row["running"], waited_s=(now_ns() - row["oldest_ns"]) / 10**9
+    )
+    note = "paused" if row["is_paused"] else "nobody can run it" if is_stranded else ""
+    failed = row["failed"] + row.get("stuck", 0)
+    return {**row, "queue": row["name"], "failed": failed, "oldest": _time(row["oldest_ns"]), "note": note}
 
 
 @schedule.command("list")

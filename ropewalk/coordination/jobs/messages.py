@@ -277,12 +277,16 @@ class GetJob(msgspec.Struct, frozen=True, tag="job_get"):
 
 
 class ListJobs(msgspec.Struct, frozen=True, tag="job_list"):
-    """Get a `JobPage`, newest first. `before` is the `next` of the previous page."""
+    """Get a `JobPage`, newest first. `before` is the `next` of the previous page, or a job's `number`.
+
+    It leaves out the queues whose names begin with one of `hidden`.
+    """
 
     queue: str | None = None
     state: JobState | None = None
     before: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 2**63 - 1
     limit: Annotated[int, msgspec.Meta(ge=1, le=limits.JOBS_AT_ONCE_MAX)] = 100
+    hidden: tuple[str, ...] = ()
 
 
 class ListQueues(msgspec.Struct, frozen=True, tag="queue_list"):
@@ -314,6 +318,7 @@ class JobSummary(msgspec.Struct, frozen=True, kw_only=True):
     ended_ns: int | None
     failures: int
     error: str
+    number: int = 0
 
 
 class JobView(JobSummary, frozen=True, kw_only=True):

@@ -20,6 +20,7 @@ from msgspec.structs import asdict, replace
 from ropewalk.coordination.jobs import limits, messages
 from ropewalk.coordination.jobs.client import read, submit
 from ropewalk.coordination.jobs.messages import Changed, Enqueued, JobState, JobSummary, QueueView, ScheduleView
+from ropewalk.coordination.jobs.owners import OWNED_IDS, TASK_QUEUES, WORKFLOW_QUEUES, Owner, hidden_queues, owner_of
 from ropewalk.coordination.jobs.schedules import SCHEDULES, next_due_ns
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.refusals import Refused
@@ -39,7 +40,10 @@ _Words = Annotated[str, msgspec.Meta(max_length=1_000)]
 
 
 class JobFilter(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A page of jobs, newest first. A filtered page may be empty though more follow."""
+    """A page of jobs, newest first. A filtered page may be empty though more follow.
+
+    The activations of workflows are listed only if `queue` names theirs.
+    """
 
     queue: _Name | None = None
     state: JobState | None = None
@@ -61,12 +65,17 @@ class JobId(msgspec.Struct, frozen=True):
 
 
 class JobDetails(JobSummary, frozen=True, kw_only=True):
-    """A job with its arguments, result and attempts. `note` says who cancelled or retried it."""
+    """A job with its arguments, result and attempts. `note` says who cancelled or retried it.
+
+    `run` or `saga` is the id of the workflow run or saga that it belongs to.
+    """
 
     arguments: Any
     result: Any
     attempts: Sequence[messages.Attempt]
     note: str
+    run: str | None = None
+    saga: str | None = None
 
 
 class JobSelection(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -115,7 +124,8 @@ class Schedules(msgspec.Struct, frozen=True):
 def job_details(job: messages.JobView) -> JobDetails:
     """Return a job with its arguments and result decoded."""
     fields = asdict(job) | {"arguments": _decoded(job.arguments), "result": _decoded(job.result)}
-    del fields["reply_to"]
+    if owner := owner_of(job.id, job.queue, fields.pop("reply_to")):
+        fields[owner.kind] = owner.id
     return JobDetails(**fields)
 
 
@@ -133,7 +143,9 @@ def _decoded(data: bytes) -> object:
 
 
 async def _list(node: Node, asked: JobFilter, terms: CallOptions) -> JobList:
-    query = messages.ListJobs(asked.queue, asked.state, limit=asked.limit)
+    query = messages.ListJobs(
+        asked.queue, asked.state, limit=asked.limit, hidden=hidden_queues(asked.queue, asked.state)
+    )
     query = replace(query, before=int(asked.after)) if asked.after else query
     page: messages.JobPage = await read(node, query, messages.JobPage, deadline_s=terms.left_s)
     return JobList(page.items, None if page.next is None else str(page.next))
@@ -168,15 +180,31 @@ async def _change(
     ids, following = asked.ids, None
     if asked.queue:
         await _queue(node, asked.queue, terms)
+        if asked.queue.startswith((WORKFLOW_QUEUES, TASK_QUEUES)):
+            raise _problem(Refused("owned", f"The jobs of {asked.queue} belong to runs or sagas. Act on those."))
         page = await _list(
             node, JobFilter(asked.queue, asked.state or default_state, asked.after, CHANGED_MAX), terms
         )
         ids, following = [each.id for each in page.items], page.next
+    owners = {id_: await _owner(node, id_, terms, is_retry=command is messages.RetryJobs) for id_ in ids}
+    ids = [id_ for id_ in ids if owners[id_] is None]
     changed = cast(Changed, await _apply(node, command(ids, asked.who, asked.why), terms)) if ids else Changed(0)
+    unchanged = changed.unchanged | {id_: Refused("owned", owner.advice) for id_, owner in owners.items() if owner}
     if asked.ids and not changed.count:
-        id_, why = next(iter(changed.unchanged.items()))
+        id_, why = next(iter(unchanged.items()))
         raise _problem(Refused(why.reason, f"{id_!r}: {why.detail}"))
-    return JobsChanged(changed.count, {id_: why.detail for id_, why in changed.unchanged.items()}, following)
+    return JobsChanged(changed.count, {id_: why.detail for id_, why in unchanged.items()}, following)
+
+
+async def _owner(node: Node, id_: str, terms: CallOptions, *, is_retry: bool) -> Owner | None:
+    """Return the run or saga that an operator must act on instead of this job.
+
+    A step's job may be cancelled, which its run sees as a refusal. A retry would run it without its run knowing.
+    """
+    if not id_.startswith(OWNED_IDS):
+        return None
+    job = await read(node, messages.GetJob(id_), messages.JobView | None, deadline_s=terms.left_s)
+    return None if job is None else owner_of(id_, job.queue, job.reply_to if is_retry else "")
 
 
 async def _queues(node: Node, _: NoFields, terms: CallOptions) -> JobQueues:

@@ -71,7 +71,8 @@ def unended_arguments(store: OrderedStore, catalog: Catalog, name: str) -> Itera
 def _page(store: OrderedStore, catalog: Catalog, query: messages.ListJobs) -> JobPage:
     items = []
     for scanned, job in enumerate(_candidates(store, catalog, query), 1):
-        if query.queue in (None, job.queue) and query.state in (None, _state(catalog, job)):
+        is_chosen = query.queue in (None, job.queue) and not job.queue.startswith(query.hidden)
+        if is_chosen and query.state in (None, _state(catalog, job)):
             items.append(JobSummary(**_summary(catalog, job)))
         if len(items) == query.limit or scanned == limits.JOBS_SCANNED_MAX:
             return JobPage(items, job.number)
@@ -108,6 +109,7 @@ def _summary(catalog: Catalog, job: Job) -> dict[str, Any]:
         "ended_ns": job.ended_ns and job.ended_ns - catalog.offset_ns,
         "failures": job.failures,
         "error": error.partition("\n")[0],
+        "number": job.number,
     }
 
 

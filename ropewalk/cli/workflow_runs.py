@@ -1,0 +1,94 @@
+"""The runs of workflows as `ropewalk job` lists, shows, retries and cancels them.
+
+Checked by: tests/console/test_runs.py
+"""
+
+import secrets
+from collections.abc import Callable, Iterable, Iterator
+from http import HTTPStatus
+from typing import Final
+from urllib.parse import quote
+
+import msgspec
+
+from ropewalk.cli.client import CommandClient, Denied, Json, Refusal, json_of, json_with
+from ropewalk.cli.tables import moment
+from ropewalk.cli.terminal import say
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.workflows.messages import View
+from ropewalk.coordination.workflows.state import State
+from ropewalk.coordination.workflows.timeline import RUN_STATES, FailedAttempt, steps_of
+
+_RUN: Final = json_with(id=str, workflow=str, state=str, why=str, stuck=str, began_ns=int)
+
+
+def newest(client: CommandClient, *, queue: str | None, state: str | None) -> Iterator[Json]:
+    """Yield the runs of one workflow's queue, or of all, newest first, with the members of a job in a list."""
+    runs = client.items("/workflows", _RUN, order="newest", state=RUN_STATES[state] if state else None)
+    return (row for row in map(_as_job, runs) if queue in (None, row["queue"]))
+
+
+def find(client: CommandClient, id_: str) -> View | None:
+    """Return a run with its journal, or None if there is no such run."""
+    if not id_.strip(".") or "/" in id_ or not id_.isprintable():
+        return None
+    try:
+        return msgspec.convert(client.get(_path(id_), json_of(View)), View)
+    except Refusal as refusal:
+        if refusal.problem.get("status") != HTTPStatus.NOT_FOUND:
+            raise
+        return None
+
+
+def show(view: View, find_job: Callable[[str], Json | None], *, as_json: bool) -> None:
+    """Print a run with its steps, and the error of each failed attempt."""
+    row, steps = _as_job(msgspec.to_builtins(view.summary)), steps_of(view.journal)
+    for step in steps:
+        if step.job and (job := find_job(step.job)):
+            step.state = job["state"] if step.ended_ns is None else step.state
+            step.failures = [
+                FailedAttempt(each["number"], each.get("ended_ns") or each["began_ns"], each["error"])
+                for each in job["attempts"]
+                if each["error"]
+            ]
+    if as_json:
+        more = {"parent": view.parent, "waits_for": view.waits_for, "steps": steps, "earlier": view.earlier}
+        say(msgspec.json.encode({**row, "arguments": view.input, **more}))
+        return
+    say(f"{row['id']} ({row['queue']}) is {row['state']}. {row['error']}".rstrip())
+    if view.parent:
+        say(f"parent: {view.parent}")
+    say(f"arguments: {msgspec.json.encode(view.input).decode()}")
+    if view.summary.state is State.COMPLETED:
+        say(f"result: {msgspec.json.encode(view.summary.result).decode()}")
+    if view.earlier:
+        say(f"The oldest {view.earlier} journal entries are left out.")
+    for step in steps:
+        doer = f" (job {step.job})" if step.job else f" (child {step.child})" if step.child else ""
+        say(f"step {step.name}, {moment(step.began_ns)}: {step.state}{doer} {step.error}".rstrip())
+        for failure in step.failures:
+            say(f"    attempt {failure.number}, {moment(failure.time_ns)}: failed")
+            for line in failure.error.splitlines():
+                say(f"        {line}")
+
+
+def act(client: CommandClient, verb: str, ids: Iterable[str], *, who: str, why: str) -> dict[str, str]:
+    """Retry or cancel runs. Return the reason for each one that was not changed."""
+    unchanged = {}
+    for id_ in ids:
+        try:
+            client.post(f"{_path(id_)}/{verb}", {"who": who, "why": why}, _RUN, key=secrets.token_hex(16))
+        except Denied:
+            raise
+        except Refusal as refusal:
+            unchanged[id_] = refusal.message
+    return unchanged
+
+
+def _path(id_: str) -> str:
+    return f"/workflows/{quote(id_, safe='')}"
+
+
+def _as_job(run: Json) -> Json:
+    queue, error = f"{WORKFLOW_QUEUES}{run['workflow']}", run["stuck"] or run["why"]
+    return {**run, "queue": queue, "enqueued_ns": run["began_ns"], "failures": None, "error": error}

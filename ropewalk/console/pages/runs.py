@@ -1,0 +1,187 @@
+"""The page of one workflow run: its input, its steps as bars over time, and every failed attempt.
+
+Checked by: tests/console/test_runs.py
+"""
+
+from collections.abc import Collection, Mapping, Sequence
+from http import HTTPStatus
+from typing import Final
+
+from ropewalk.console.formatting import DASH, clock, lasting, pluralize
+from ropewalk.console.layout import Section, Shown, heading, table
+from ropewalk.console.markup import Child, Markup, el, joined, link
+from ropewalk.console.masking import masked_data, masked_text
+from ropewalk.console.pages.request import Desk, asks, data_of, line_of
+from ropewalk.coordination.jobs.messages import Attempt, GetJob, JobView
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.workflows.messages import Happened, Summary, View
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.coordination.workflows.timeline import FailedAttempt, TimedStep, steps_of
+
+_WIDTH: Final = 1_000
+_BAR_MIN: Final = 8
+_JOBS_MAX: Final = 100
+"""For how many of a run's newest jobs its page reads the attempts. The others have only their links."""
+
+_ENDED: Final = (State.COMPLETED, State.COMPENSATED, State.ABANDONED)
+_IDLE: Final = ("enqueued", "waiting", "answered", "timed out", "sleeping", "slept", "failing")
+_BAD: Final = ("failing", "refused", "gave up")
+
+
+async def show_run(desk: Desk, service: str, id_: str, now_ns: int, stranded: Collection[str]) -> Shown:
+    """Return a run's page. `stranded` are the queues that nobody can run."""
+    view = await desk.sources.find_run(service, id_)
+    if view is None:
+        # Not an error page, which would omit the result of the action that led here.
+        detail = f"No run {masked_text(id_)!r} is remembered. It may have ended long ago."
+        sections = [Section("head", heading("No such run", lead=detail), "whole")]
+        return Shown("No such run", {"detail": detail}, sections, "jobs", HTTPStatus.NOT_FOUND)
+    run, private, steps = view.summary, desk.sources.private[service], steps_of(view.journal)
+    jobs: dict[str, JobView] = {}
+    for step in [each for each in steps if each.job][-_JOBS_MAX:]:
+        if job := await desk.sources.reads.ask(desk.sources.jobs[service], 0, GetJob(step.job), JobView | None):
+            jobs[step.job] = job
+            step.state = job.state.value if step.ended_ns is None else step.state
+            step.failures = [
+                FailedAttempt(each.number, each.ended_ns or each.began_ns, each.error)
+                for each in job.attempts
+                if each.error
+            ]
+    needed = {f"{WORKFLOW_QUEUES}{run.workflow}", *(job.queue for job in jobs.values() if not job.state.has_ended)}
+    unserved = [] if run.state in _ENDED else sorted(needed.intersection(stranded))
+    data = [el("h2", "Input"), data_of(view.input, private)]
+    if run.state is State.COMPLETED:
+        data += [el("h2", "Result"), data_of(run.result, private)]
+    sections = [
+        Section("head", _head(service, view, unserved, now_ns), "whole"),
+        Section("steps", _timeline(service, view, steps, jobs, private, now_ns), "whole"),
+        Section("line", _history(view.journal, steps, now_ns)),
+        Section("input", joined(data), "side"),
+    ]
+    shown = {"summary": run, "input": view.input, "parent": view.parent, "steps": steps}
+    return Shown(f"Run {masked_text(run.id)}", masked_data(shown, private), sections, "jobs")
+
+
+def run_link(service: str, id_: str) -> Markup:
+    """Return a link to a run's page."""
+    return el("a", masked_text(id_), href=link("jobs", service=service, run=id_))
+
+
+def run_state(run: Summary) -> Markup:
+    """Render a run's state as a coloured label."""
+    return el("span", run.state.value, class_="state bad" if run.state is State.STUCK else "state")
+
+
+def _head(service: str, view: View, unserved: Sequence[str], now_ns: int) -> Markup:
+    run, about = view.summary, {"service": service, "run": view.summary.id}
+    parent = joined([" · child of ", run_link(service, view.parent)]) if view.parent else None
+    acts = [asks("Retry…", "retry-workflow", about, is_first=True)] if run.state is State.STUCK else []
+    if run.state not in _ENDED and not run.why:
+        acts.append(asks("Cancel run…", "cancel-workflow", about))
+    return joined(
+        [
+            heading(masked_text(run.id)),
+            el("p", run_state(run), f" · workflow {run.workflow} · began ", clock(run.began_ns, now_ns), parent),
+            el("p", masked_text(run.stuck), class_="flag") if run.stuck else None,
+            el("p", f"Reason to undo it: {masked_text(run.why)}") if run.why else None,
+            el("p", masked_text(f"It waits for an answer to {', '.join(view.waits_for)}."))
+            if view.waits_for
+            else None,
+            [el("p", f"Nobody can run {name}: start a worker that has it.", class_="flag") for name in unserved],
+            el("p", acts, class_="act") if acts else None,
+        ]
+    )
+
+
+def _timeline(
+    service: str,
+    view: View,
+    steps: Sequence[TimedStep],
+    jobs: Mapping[str, JobView],
+    private: Collection[str],
+    now_ns: int,
+) -> Markup:
+    if not steps:
+        return joined([el("h2", "Steps"), el("p", "No step is recorded.", class_="lead")])
+    run = view.summary
+    first_ns = steps[0].began_ns if view.earlier else run.began_ns
+    last_ns = run.changed_ns if run.state in (*_ENDED, State.STUCK) else max(now_ns, run.changed_ns)
+
+    def bar(began_ns: int, ended_ns: int | None, kind: str) -> Markup:
+        left, right = (
+            min(max(0, each - first_ns) * _WIDTH // max(1, last_ns - first_ns), _WIDTH)
+            for each in (began_ns, ended_ns or last_ns)
+        )
+        x, width = min(left, _WIDTH - _BAR_MIN), max(_BAR_MIN, right - left)
+        return el("rect", x=x, y=1, width=width, height=10, class_=kind)
+
+    def row(step: TimedStep) -> Sequence[Child]:
+        attempts: Sequence[Attempt] = jobs[step.job].attempts if step.job in jobs else ()
+        is_idle = bool(attempts) or step.is_estimated or step.state in _IDLE
+        bars = [bar(step.began_ns, step.ended_ns, "idle" if is_idle else "")]
+        bars += [bar(each.began_ns, each.ended_ns, "failed" if each.error else "") for each in attempts]
+        if not attempts:
+            bars += [bar(each.time_ns, each.time_ns, "failed") for each in step.failures]
+            if step.ended_ns is not None:
+                bars.append(bar(step.ended_ns, step.ended_ns, "failed" if step.state in _BAD else ""))
+        label = f"begins after {_duration(step.began_ns - first_ns)}"
+        took = _duration((step.ended_ns or last_ns) - step.began_ns)
+        return (
+            joined([masked_text(step.name), _doer(service, step)]),
+            joined(
+                [
+                    el("span", step.state, class_="state bad" if step.state in _BAD else "state"),
+                    masked_text(f" by {step.who}") if step.who else None,
+                    el("small", pluralize(len(step.failures), "failed attempt")) if step.failures else None,
+                ]
+            ),
+            masked_text(step.error) or (DASH if step.result is None else line_of(step.result, private)),
+            f"≈ {took}" if step.is_estimated else took,
+            el("svg", bars, viewBox=f"0 0 {_WIDTH} 12", preserveAspectRatio="none", role="img", aria_label=label),
+        )
+
+    titles = ("Step", "State", "Result", "Took", f"Timeline, {_duration(last_ns - first_ns)} in all")
+    legend = (
+        "Blue is work or a result, red a failure, and grey is waiting. ≈ counts from the preceding journal entry."
+    )
+    omitted = f" The oldest {pluralize(view.earlier, 'entry is', 'entries are')} left out." if view.earlier else ""
+    listed = el("div", table(titles, [*map(row, steps)], caption="Steps", numbers=(3,)), class_="spans")
+    return joined([el("h2", "Steps"), listed, el("p", legend, omitted, class_="quiet")])
+
+
+def _doer(service: str, step: TimedStep) -> Markup | None:
+    """Return a link to the job or the child that does a step's work."""
+    if step.job:
+        return el("small", el("a", "job", href=link("jobs", service=service, id=step.job)))
+    return el("small", "child ", run_link(service, step.child)) if step.child else None
+
+
+def _history(journal: Sequence[Happened], steps: Sequence[TimedStep], now_ns: int) -> Markup:
+    """Return the run's own journal entries, and the failed attempts of all its steps, in the order of time."""
+    lines = [
+        (each.time_ns, f"{step.name}: attempt {each.number} failed", each.error, "bad")
+        for step in steps
+        for each in step.failures
+    ]
+    for entry in journal:
+        if not entry.step or entry.what is What.STUCK:
+            title = f"{entry.what.capitalize()} by {entry.who}" if entry.who else entry.what.capitalize()
+            kind = "bad" if entry.what is What.STUCK else "person" if entry.who else ""
+            lines.append((entry.time_ns, title, "" if entry.what is What.STARTED else entry.why, kind))
+    items = [
+        el(
+            "li",
+            clock(time_ns, now_ns),
+            " ",
+            el("strong", masked_text(title)),
+            el("pre", masked_text(detail)) if detail else None,
+            class_=kind or None,
+        )
+        for time_ns, title, detail, kind in sorted(lines, key=lambda line: line[0])
+    ]
+    return joined([el("h2", "History and failed attempts"), el("ol", items, class_="line")])
+
+
+def _duration(time_ns: int) -> str:
+    seconds = max(0, time_ns) / 10**9
+    return f"{seconds * 1_000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s" if seconds < 120 else lasting(seconds)
