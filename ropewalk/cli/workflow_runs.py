@@ -19,6 +19,9 @@ from ropewalk.coordination.workflows.messages import View
 from ropewalk.coordination.workflows.state import State
 from ropewalk.coordination.workflows.timeline import RUN_STATES, FailedAttempt, steps_of
 
+STATES: Final = tuple(RUN_STATES)
+"""The values of `--state` that select runs."""
+
 _RUN: Final = json_with(id=str, workflow=str, state=str, why=str, stuck=str, began_ns=int)
 
 

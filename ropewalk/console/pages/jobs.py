@@ -117,7 +117,8 @@ async def _newest(
         page = await desk.sources.reads.ask(desk.sources.jobs[service], 0, query, JobPage)
     if (is_workflow or not queue) and state in ("", *RUN_STATES):
         runs = await desk.sources.list_runs(service, state=RUN_STATES.get(state), after=after, missing=missing)
-    rows = [*islice(merge(page.items, runs, key=_enqueued_ns, reverse=True), ROWS_PAGE)]
+    lists: list[Sequence[JobSummary | Listed]] = [page.items, runs]
+    rows = [*islice(merge(*lists, key=_enqueued_ns, reverse=True), ROWS_PAGE)]
     has_more = page.next is not None or len(runs) == ROWS_PAGE or len(page.items) + len(runs) > len(rows)
     count = sum(isinstance(each, JobSummary) for each in rows)
     # No job has a number below 1, so that cursor stands for the end of the list.

@@ -7,6 +7,7 @@ Checked by: tests/coordination/jobs/test_operating.py, tests/console/test_runs.p
 
 import secrets
 from collections import Counter
+from collections.abc import Iterator
 from contextlib import suppress
 from heapq import merge
 from http import HTTPStatus
@@ -33,7 +34,6 @@ from ropewalk.cli.tables import moment, print_rows
 from ropewalk.cli.terminal import say
 from ropewalk.coordination.jobs.messages import JobState
 from ropewalk.coordination.jobs.owners import START_QUEUE, WORKFLOW_QUEUES, is_unserved
-from ropewalk.coordination.workflows.timeline import RUN_STATES
 from ropewalk.host.system import now_ns
 
 _JOB_TITLES: Final = {name: name for name in ("id", "queue", "state", "enqueued", "failures", "error")}
@@ -58,7 +58,7 @@ _SCHEDULE: Final = json_with(
     next_due_ns=int | None,
     skipped=int,
 )
-_STATES: Final = click.Choice([*dict.fromkeys([*map(str, JobState), *RUN_STATES])])
+_STATES: Final = click.Choice([*dict.fromkeys([*map(str, JobState), *runs.STATES])])
 _IF_UNKNOWN: Final = "Look at the present state before you repeat the command."
 
 job = Group("job", help="List, retry and cancel jobs, and pause their queues.")
@@ -74,10 +74,11 @@ schedule = Group("schedule", help="List, pause and run the schedules of a servic
 @with_client
 def list_jobs(client: CommandClient, *, queue: str | None, state: str | None, limit: int, as_json: bool) -> None:
     """List jobs and workflow runs, newest first."""
-    is_workflow, lists = (queue or "").startswith(WORKFLOW_QUEUES), []
+    is_workflow = (queue or "").startswith(WORKFLOW_QUEUES)
+    lists: list[Iterator[Json]] = []
     if not is_workflow and state in (None, *JobState):
         lists.append(client.items("/jobs", _JOB, count_max=limit, queue=queue, state=state))
-    if (is_workflow or not queue) and state in (None, *RUN_STATES) and _has_workflows(client):
+    if (is_workflow or not queue) and state in (None, *runs.STATES) and _has_workflows(client):
         lists.append(runs.newest(client, queue=queue, state=state))
     rows = islice(merge(*lists, key=lambda row: row["enqueued_ns"], reverse=True), limit)
     print_rows(_JOB_TITLES, rows, as_json=as_json, shown=lambda row: {**row, "enqueued": moment(row["enqueued_ns"])})
@@ -147,8 +148,8 @@ def _add_change(name: str, path: str, *, done: str, default_state: JobState, hel
             raise click.UsageError("Give either ids, or --queue with an optional --state.")
         has_jobs, run_ids = True, []
         if queue and queue.startswith(WORKFLOW_QUEUES):
-            if (state or default_state) not in RUN_STATES:
-                raise click.UsageError(f"Choose the runs with --state: {', '.join(RUN_STATES)}.")
+            if (state or default_state) not in runs.STATES:
+                raise click.UsageError(f"Choose the runs with --state: {', '.join(runs.STATES)}.")
             has_jobs, run_ids = (
                 False,
                 [row["id"] for row in runs.newest(client, queue=queue, state=state or default_state)],

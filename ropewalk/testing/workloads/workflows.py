@@ -71,7 +71,7 @@ class _Target:
     def __init__(self, name: str, target: Enqueue | Child) -> None:
         self._call = Call(name, b"", target, msgspec.json.decode)
 
-    def as_call(self, *_: object) -> Call:
+    def as_call(self, *_: object) -> Call[object]:
         """Return the call."""
         return self._call
 
