@@ -16,7 +16,7 @@ from ropewalk import open_engine
 reveal_type(open_engine("memory:"))
 open_engine(1)
 
-from ropewalk import App
+from ropewalk import App, Flow
 
 app = App("typed")
 
@@ -31,6 +31,31 @@ def names(*, limit: int) -> list[str]:
     return []
 
 
+@app.job(tries=2)
+async def mail(to: str) -> float:
+    return 0.0
+
+
+async def step() -> bytes:
+    return b""
+
+
+@app.schedule("* * * * *")
+@app.workflow(name="child")
+async def check(flow: Flow) -> str:
+    return flow.id
+
+
+@app.workflow
+async def sign_up(flow: Flow, name: str) -> bool:
+    assert_type(await flow.do(add, name, undo=mail), int)
+    assert_type(await flow.do(names, limit=1), list[str])
+    assert_type(await flow.do(mail, name), float)
+    assert_type(await flow.do(check), str)
+    assert_type(await flow.do(step), bytes)
+    return True
+
+
 async def calls() -> None:
     async with app.open("memory:"), app.connect("http://localhost"):
         assert_type(await add.using(key="a").call("visits", amount=2), int)
@@ -39,6 +64,12 @@ async def calls() -> None:
     assert_type(add("visits"), int)
     assert_type(add.enqueue("visits"), str)
     app.router(add, names)
+    run = await sign_up.using(key="a").start("ada")
+    await run.answer("approve", True)
+    assert_type(await run.result(), bool)
+    assert_type(sign_up.start_sync("ada").result_sync(), bool)
+    assert_type(await sign_up.call("ada"), bool)
+    sign_up.enqueue(7)  # type: ignore[arg-type]
     # An ignore that is not needed is an error too.
     await add.call("visits", "2")  # type: ignore[arg-type]
     add.using(key="a").enqueue()  # type: ignore[call-arg]

@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from ropewalk.app.jobs import Job, JobRun
     from ropewalk.app.tables import Index, Page, Rows, Table, UniqueIndex
     from ropewalk.app.testing import AppTest
+    from ropewalk.app.workflows import Workflow, WorkflowRun
 else:
     __getattr__, __dir__ = lazy_exports(__name__)
 
@@ -28,4 +29,6 @@ __all__ = [
     "Rows",
     "Table",
     "UniqueIndex",
+    "Workflow",
+    "WorkflowRun",
 ]

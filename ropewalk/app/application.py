@@ -17,7 +17,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager, context
 from datetime import datetime, timedelta
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Literal, ParamSpec, Protocol, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, Protocol, TypeVar, cast, overload
 
 import msgspec
 
@@ -27,7 +27,7 @@ from ropewalk.app.definitions import TableDefinition
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, line_of, user_line
 from ropewalk.app.functions import Backend, Command, Function, Query
-from ropewalk.app.jobs import Job, cancel_job, is_job_id, scheduled_job
+from ropewalk.app.jobs import Job, QueuedFunction, cancel_job, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.keys import field_names
 from ropewalk.app.lifespan import Opening, fewer_collections
 from ropewalk.app.machine import AppMachine
@@ -35,6 +35,7 @@ from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.tables import Table, check_fields
 from ropewalk.app.testing import AppTest
 from ropewalk.app.transaction import current
+from ropewalk.app.workflows import Workflow, cancel_run
 from ropewalk.coordination.jobs.messages import ScheduleSettings
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import encode_value
@@ -55,13 +56,16 @@ if TYPE_CHECKING:
 
     from ropewalk.app.mount import Allow
     from ropewalk.app.remote import Connection
+    from ropewalk.coordination.workflows.flow import Flow
     from ropewalk.runtime.node import Node
 
 P = ParamSpec("P")
 R = TypeVar("R")
 Row = TypeVar("Row")
 F = TypeVar("F", bound=Callable[[], object])
-S = TypeVar("S", bound=Job[Any, Any] | Command[Any, Any])
+S = TypeVar("S", bound=Job[Any, Any] | Workflow[Any, Any] | Command[Any, Any])
+
+_WorkflowFunction = Callable[Concatenate["Flow", P], Coroutine[Any, Any, R]]
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
@@ -277,6 +281,25 @@ class App:
 
         return define if function is None else define(function)
 
+    @overload
+    def workflow(self, function: _WorkflowFunction[P, R], /) -> Workflow[P, R]: ...
+    @overload
+    def workflow(
+        self, function: None = None, /, *, name: str | None = None, needs: Permission | None = None
+    ) -> Callable[[_WorkflowFunction[P, R]], Workflow[P, R]]: ...
+    def workflow(self, function: Any = None, /, *, name: str | None = None, needs: Permission | None = None) -> Any:
+        """Define a workflow: an async function that takes `flow: Flow`, and then parameters with annotations.
+
+        It is replayed after each wait and crash, so it does I/O, and reads the time, only in steps: `flow.do`. To
+        start it over HTTP, a caller `needs` "write" by default.
+        """
+
+        def define(function: Callable[..., Any]) -> Any:
+            permission = "write" if needs is None else needs
+            return self._define(Workflow, function, name, None, self.code.workflows, needs=permission)
+
+        return define if function is None else define(function)
+
     def schedule(
         self,
         cron: str,
@@ -286,10 +309,10 @@ class App:
         overlap: Literal["skip", "allow"] = "skip",
         name: str | None = None,
     ) -> Callable[[S], S]:
-        """Run a job or a command at the times of a cron line in the zone `tz`. It takes `due: datetime`, or nothing.
+        """Run a job, a workflow or a command at the times of a cron line in the zone `tz`.
 
-        `missed` says which due times run after an outage. `overlap` says what happens to one while the run before it
-        has not ended. A function's second schedule needs a `name`.
+        It takes `due: datetime`, or nothing. `missed` says which due times run after an outage. `overlap` says what
+        happens to one while the run before it has not ended. A function's second schedule needs a `name`.
         """
         from ropewalk.coordination.jobs.schedules import Schedule, check_schedule
 
@@ -299,8 +322,10 @@ class App:
             raise AppUsageError(str(error)) from None
 
         def define(function: S) -> S:
-            if function not in [*self.code.jobs.values(), *self.code.commands.values()]:
-                raise AppUsageError(f"Put @app.schedule above an @app.job or @app.command of {self.name}.")
+            if function not in [*self.code.queued.values(), *self.code.commands.values()]:
+                raise AppUsageError(
+                    f"Put @app.schedule above an @app.job, @app.workflow or @app.command of {self.name}."
+                )
             for parameter in function.signature.parameters.values():
                 # As text, since other annotations may not be resolvable yet.
                 is_due = parameter.name == "due" and "datetime" in str(parameter.annotation).lower()
@@ -309,9 +334,18 @@ class App:
                     raise AppUsageError(mistake, where=function.line)
             settings = ScheduleSettings(name or function.name, cron, tz, missed, overlap)
             self._check_name(settings.name, self.code.schedules, "schedule")
-            self.code.schedules[settings.name] = Schedule(settings, partial(scheduled_job, function))
+            if isinstance(function, Workflow):
+                from ropewalk.coordination.workflows.schedules import workflow_schedule
+
+                def input_of(due: datetime) -> object:
+                    return msgspec.json.decode(scheduled_call(function, due).arguments)
+
+                schedule = workflow_schedule(function.name, cron, input_of=input_of)
+                self.code.schedules[settings.name] = msgspec.structs.replace(schedule, settings=settings)
+            else:
+                self.code.schedules[settings.name] = Schedule(settings, partial(scheduled_job, function))
             if isinstance(function, Command):
-                function.is_scheduled = True
+                function.is_scheduled = function.is_run_by_jobs = True
             return function
 
         return define
@@ -333,11 +367,11 @@ class App:
         **rules: Any,
     ) -> Any:
         if isinstance(function, Function) or not inspect.isfunction(inspect.unwrap(function)):
-            decorator = "@app.job" if kind is Job else "@app.command or @app.query"
+            decorator = f"@app.{kind.noun}" if issubclass(kind, QueuedFunction) else "@app.command or @app.query"
             raise AppUsageError(f"Put {decorator} on a plain function, and pass options by keyword.")
         name = name or function.__name__
-        self._check_name(name, {**self.code.commands, **self.code.queries, **self.code.jobs}, "function")
-        if self.partitions > 1 and partition_by is None and kind is not Job:
+        self._check_name(name, self.code.functions, "function")
+        if self.partitions > 1 and partition_by is None and not issubclass(kind, QueuedFunction):
             mistake = f'{self.name} has several partitions, so {name} needs `partition_by="PARAMETER"`.'
             raise AppUsageError(mistake, where=line_of(function))
         made = kind(function, self._opened, name=name, partition_by=partition_by, **rules)
@@ -385,13 +419,22 @@ class App:
             raise AppUsageError(f"This event can't be published: {error}.") from error
 
     def cancel(self, id: str) -> None:
-        """Cancel an enqueued command or a job by the id that `enqueue` returned. Nothing happens if it has ended."""
+        """Cancel an enqueued command, a job or a workflow's run by its id. Nothing happens if it has ended."""
         transaction = current("app.cancel(…) is called")
         transaction.check_writable("cancel commands")
-        if self.code.has_queue and is_job_id(id):
+        if self.code.workflows and self._is_run_id(id):
+            cancel_run(transaction, id)
+        elif self.code.has_queue and is_job_id(id):
             cancel_job(transaction, id)
         else:
             queue.cancel(transaction, id)
+
+    def _is_run_id(self, id_: object) -> bool:
+        """Return True if an id begins with the name of a workflow, or of a workflow's schedule."""
+        if not isinstance(id_, str) or (name := _NAME.match(id_)) is None:
+            return False
+        schedule = self.code.schedules.get(name[0]) if id_.startswith("@", name.end()) else None
+        return name[0] in self.code.workflows if schedule is None else schedule.is_running is not None
 
     # Running.
 
@@ -544,6 +587,8 @@ class App:
 
     def _opened(self) -> Backend:
         if (in_job := JOB_BACKEND.get()) is not None and in_job[0] is self.code:
+            if in_job[1] is None:
+                raise AppUsageError("A workflow would repeat this call at each replay. Use `await flow.do(f, …)`.")
             return in_job[1]
         if self._backend is None:
             if connections := self._connections:
@@ -555,8 +600,10 @@ class App:
         return self._backend
 
     def _check_types(self) -> None:
-        for function in [*self.code.commands.values(), *self.code.queries.values(), *self.code.jobs.values()]:
+        for function in self.code.functions.values():
             _ = function.codecs
+        for command in self.code.commands.values() if self.code.workflows else ():
+            command.is_run_by_jobs = True
 
     def _check_closed(self) -> None:
         if self._backend is not None:

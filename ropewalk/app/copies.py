@@ -14,11 +14,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple, cast
 
-from ropewalk.app.job_deploys import recovered_queue
+from ropewalk.app.job_deploys import recovered_journal, recovered_queue
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
+from ropewalk.app.workflows import journal_log
 from ropewalk.coordination.jobs.client import queue_log
 from ropewalk.coordination.jobs.machine import JobMachine
+from ropewalk.core.machine import Machine
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
@@ -32,12 +34,13 @@ from ropewalk.storage.sqlite import open_folder
 
 
 class AppCopy(NamedTuple):
-    """An app's partitions and job queue as of `time_ns`. Their machines have no code, and may be changed freely."""
+    """An app's partitions, jobs and workflow runs as of `time_ns`. They have no code, and may be changed freely."""
 
     name: str
     time_ns: int
     partitions: Sequence[Partition]
-    queue: JobMachine | None
+    queue: JobMachine | None = None
+    journal: Machine | None = None
 
     @property
     def machines(self) -> Sequence[AppMachine]:
@@ -63,8 +66,9 @@ async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIt
             name = await _chosen(head, engine, name)
             places = sorted((at.partition, at.partitions) for at in head.partitions.values() if at.service == name)
             partitions = [await _recovered(engine, PartitionId(name, *place), head.time_ns) for place in places]
-            has_queue = queue_log(name) in head.partitions
-            yield AppCopy(name, head.time_ns, partitions, await recovered_queue(engine, name) if has_queue else None)
+            queue = await recovered_queue(engine, name) if queue_log(name) in head.partitions else None
+            journal = await recovered_journal(engine, name) if journal_log(name) in head.partitions else None
+            yield AppCopy(name, head.time_ns, partitions, queue, journal)
 
 
 async def _chosen(head: Head, engine: Engine, name: str | None) -> str:

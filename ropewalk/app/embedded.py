@@ -13,7 +13,7 @@ import msgspec
 from ropewalk.app import messages
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.functions import Command, Function, Options, key_text
-from ropewalk.app.jobs import Job
+from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.messages import Call
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import Request
@@ -128,7 +128,7 @@ async def send(
         partitions[0] if len(partitions) == 1 else partitions[partition_of(call.partition_key, len(partitions))]
     )
     if not isinstance(function, Command):
-        if isinstance(function, Job):
+        if isinstance(function, QueuedFunction):
             return await function.send(node, call, options, deadline_s=deadline_s), VectorClock()
         read = await partition.read(
             messages.encode_query(call, options.caller), level=options.level, deadline_s=deadline_s

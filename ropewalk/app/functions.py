@@ -35,6 +35,8 @@ from ropewalk.storage.read_levels import STRONG, ReadLevel
 if TYPE_CHECKING:
     from starlette.types import Receive, Scope, Send
 
+    from ropewalk.coordination.workflows.flow import Call as StepCall
+
 P = ParamSpec("P")
 R = TypeVar("R")
 
@@ -95,7 +97,7 @@ class Backend(Protocol):
 
 
 class Function(Generic[P, R]):
-    """Base class of commands, queries and jobs. `backend()` returns the app's backend, or raises if it is closed."""
+    """Base class of an app's functions. `backend()` returns the app's backend, or raises if it is closed."""
 
     may_be_async = False
 
@@ -114,7 +116,7 @@ class Function(Generic[P, R]):
         self.line = line_of(function)
         self._backend = backend
         self._options = _DEFAULTS
-        self.signature = inspect.signature(function)
+        self.signature = self._signature_of(function)
         self._check_definition()
         self.needs: Permission = ("write" if isinstance(self, Command) else "read") if needs is None else needs
         self.owner = {} if owner is None else owner
@@ -208,6 +210,15 @@ class Function(Generic[P, R]):
 
     # The signature as a request and a reply.
 
+    def _signature_of(self, function: Callable[..., Any]) -> inspect.Signature:
+        return inspect.signature(function)
+
+    def as_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> "StepCall[R]":
+        """Return the function's call as a workflow's step. `Flow.do` calls this."""
+        from ropewalk.app.steps import step_of
+
+        return step_of(self, args, kwargs)
+
     @cached_property
     def codecs(self) -> Mapping[str, Codec]:
         """The codec of each parameter, and of "return". Raises AppUsageError if a type can't be stored."""
@@ -218,6 +229,8 @@ class Function(Generic[P, R]):
             raise AppUsageError(mistake, where=self.line) from error
         codecs = {}
         for name, hint in hints.items():
+            if name != "return" and name not in self._parameters:
+                continue
             try:
                 codecs[name] = Codec(hint)
             except TypeError as error:
@@ -414,6 +427,8 @@ class Command(Function[P, R]):
 
     is_internal = False
     is_scheduled = False
+    is_run_by_jobs = False
+    """True if the nodes call it from a job: for its schedule, or as a workflow's step."""
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the function as part of the calling command."""
@@ -423,8 +438,8 @@ class Command(Function[P, R]):
 
     def _check_call_options(self) -> None:
         self._check_options("a command's call", "key", "priority", "deadline_s", "caller")
-        if self.is_internal and self.is_scheduled:
-            # The machine can't refuse it, since it admits the scheduler's calls.
+        if self.is_internal and self.is_run_by_jobs:
+            # The machine can't refuse it, since it admits the calls of those jobs.
             raise Rejected(f"The app has no command {self.name!r} that callers may send.")
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> str:

@@ -1,5 +1,6 @@
 """The worker and the scheduler of `App.test`. They use the real queue, and run one job at a time.
 
+A workflow's run is a job too, which ends whenever the run waits.
 A job runs on an event loop in another thread while the test waits, without the test's lock, so it can call the app.
 
 Checked by: tests/app/test_jobs.py
@@ -7,35 +8,51 @@ Checked by: tests/app/test_jobs.py
 
 import asyncio
 import threading
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
-from typing import Any, Final, cast
+from functools import partial
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from ropewalk.app.errors import AppUsageError
-from ropewalk.app.functions import Backend
-from ropewalk.app.job_service import kinds_of, run_job, scheduled_options
-from ropewalk.app.jobs import Job, encode_refusal
-from ropewalk.app.messages import value_in
+from ropewalk.app.functions import Backend, Options
+from ropewalk.app.job_service import command_call, kinds_of, run_job
+from ropewalk.app.jobs import Job, QueuedFunction, encode_refusal, outcome_in
+from ropewalk.app.messages import Call, value_in
 from ropewalk.app.registry import Registry
+from ropewalk.app.steps import MISTAKES, definitions_of
+from ropewalk.app.workflows import Workflow, command_reply
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.limits import JOB_LEASE_MAX_S
 from ropewalk.coordination.jobs.messages import AttemptOutcome, AttemptResult, JobState, JobView, LeasedJob
 from ropewalk.coordination.jobs.schedules import next_due_ns, plan
 from ropewalk.coordination.jobs.worker import check_result_size, error_text
+from ropewalk.coordination.workflows.activation import DirectJournal, activate
+from ropewalk.coordination.workflows.messages import Answer, GetSummary, Start, Summary, queue_name, run_of_job
+from ropewalk.coordination.workflows.schedules import STARTS, run_id_of, start_in
+from ropewalk.coordination.workflows.state import State
 from ropewalk.core.codec import encode_message
+from ropewalk.core.refusals import Refused
 from ropewalk.errors import Failed, Rejected
 from ropewalk.host.background_loop import BackgroundLoop
 
 _JOBS_AT_ONE_TIME_MAX: Final = 10_000
 """Attempts without the clock moving, after which jobs are taken to start each other for ever."""
 
+_ENDED: Final = (State.COMPLETED, State.COMPENSATED, State.ABANDONED)
 _REPLIES: Final[msgspec.msgpack.Decoder[messages.Reply]] = msgspec.msgpack.Decoder(messages.Reply)
 
 
+class LogAccess(NamedTuple):
+    """A test's access to a partition: `write` applies an encoded command, and `read` answers an encoded query."""
+
+    write: Callable[[bytes], bytes]
+    read: Callable[[bytes], bytes]
+
+
 class InlineWorker:
-    """A test's access to its queue: `write` applies an encoded command, and `read` answers an encoded query.
+    """The worker of a test's queue and journal. `deliver` passes on the messages between the test's partitions.
 
     Without `runs_jobs`, only scheduled commands run.
     """
@@ -44,13 +61,15 @@ class InlineWorker:
         self,
         backend: Backend,
         lock: threading.Condition,
-        write: Callable[[bytes], bytes],
-        read: Callable[[bytes], bytes],
+        queue: LogAccess,
+        journal: LogAccess,
+        deliver: Callable[[], None],
         now_ns: Callable[[], int],
         *,
         runs_jobs: bool,
     ) -> None:
-        self._backend, self._lock, self._write, self._read, self._now_ns = backend, lock, write, read, now_ns
+        self._backend, self._lock, self._now_ns = backend, lock, now_ns
+        self._queue, self._journal, self._deliver = queue, journal, deliver
         self._runs_jobs = runs_jobs
         self._code = Registry()
         self._queues: list[str] = []
@@ -77,13 +96,31 @@ class InlineWorker:
 
     def submit(self, command: messages.Command) -> messages.Reply:
         """Apply a command to the queue."""
-        with self._lock:
-            return _REPLIES.decode(self._write(encode_message(command)))
+        return _REPLIES.decode(self._queue.write(encode_message(command)))
 
     def job(self, id_: str) -> JobView | None:
         """Return a job, or None if it is unknown."""
         view: JobView | None = self._ask(messages.GetJob(id_), JobView | None)
         return view
+
+    def is_running(self, id_: str) -> bool:
+        """Return True if some thread runs the job with this id, or the workflow's run."""
+        return any(id_ in (held, run_of_job(held)) for held, _ in self._holding)
+
+    def outcome(self, function: QueuedFunction[Any, Any], id_: str) -> tuple[bytes, bool]:
+        """Return the reply to a `ResultCall`, and whether it is final."""
+        if isinstance(function, Workflow):
+            reply = function.summary_reply(self._summary(id_))
+        else:
+            reply = cast("Job[Any, Any]", function).outcome_reply(self.job(id_))
+        return reply, reply == function.unknown_reply() or outcome_in(reply).state.has_ended
+
+    def call_workflow(self, workflow: Workflow[Any, Any], call: Call, options: Options) -> bytes:
+        """Start or answer a run, and return the encoded reply."""
+        command = workflow.command_of(call, options)
+        if isinstance(command, Answer) and not workflow.has_run(self._summary(command.id)):
+            return workflow.unknown_reply()
+        return command_reply(command, self._write_journal(command))
 
     def due_times_ns(self) -> list[int]:
         """Return the next due time of each schedule."""
@@ -96,6 +133,8 @@ class InlineWorker:
             with self._lock:
                 if self._holding and not is_awaited:
                     return
+                if self._code.workflows:
+                    self._deliver()
                 self._fire_schedules()
                 if not self._ask(messages.HasReadyJobs(self._queues), bool):
                     return
@@ -107,12 +146,25 @@ class InlineWorker:
 
     def _fire_schedules(self) -> None:
         for view in self._ask(messages.ListSchedules(), list[messages.ScheduleView]):
-            if fire := plan(self._code.schedules[view.settings.name], view, now_ns=self._now_ns()):
+            schedule = self._code.schedules[view.settings.name]
+            if schedule.is_running is not None and view.last_job and not view.is_running:
+                last = self._summary(run_id_of(view.last_job))
+                view = msgspec.structs.replace(view, is_running=last is not None and last.state not in _ENDED)
+            if fire := plan(schedule, view, now_ns=self._now_ns()):
                 self.submit(fire)
 
     def _run(self, leased: LeasedJob) -> None:
         held, job = (leased.id, leased.attempt), self._code.jobs.get(leased.queue)
-        result = self._run_command(leased) if job is None else self._run_job(job, leased)
+        mistakes: list[BaseException] = []
+        if job is not None:
+            result = self._attempt(partial(run_job, job, leased), job.timeout_s)
+        elif leased.queue in map(queue_name, self._code.workflows):
+            result = self._attempt(partial(self._activate, leased, mistakes), None)
+        elif leased.queue == STARTS:
+            self._write_journal(start_in(leased))
+            result = b"null"
+        else:
+            result = self._run_command(leased)
         if isinstance(result, bytes):
             report = AttemptResult(*held, AttemptOutcome.DONE, result)
         elif isinstance(result, Rejected) and not isinstance(result, Failed):
@@ -124,24 +176,32 @@ class InlineWorker:
             self._poll(report, limit=0)
             self._lock.notify_all()
             view = self.job(leased.id)
+        if mistakes:
+            raise mistakes[0]
         if report.outcome is AttemptOutcome.FAILED and isinstance(result, BaseException):
             is_mistake = job is None or isinstance(result, AssertionError | AppUsageError)
             if is_mistake or not isinstance(result, Exception) or (view and view.state is JobState.FAILED):
                 raise result
 
     def _run_command(self, leased: LeasedJob) -> bytes | BaseException:
-        command = self._code.commands[leased.queue]
         try:
-            call = command.call_from(leased.arguments)
-            return check_result_size(value_in(self._backend.call_sync(command, call, scheduled_options(leased))))
+            return check_result_size(value_in(self._backend.call_sync(*command_call(self._code, leased))))
         except Exception as error:  # noqa: BLE001 - recorded, and then raised
             return error
 
-    def _run_job(self, job: Job[Any, Any], leased: LeasedJob) -> bytes | BaseException:
+    async def _activate(self, leased: LeasedJob, mistakes: list[BaseException]) -> bytes:
+        MISTAKES.set(mistakes)
+        journal = DirectJournal(lambda _, each: self._journal.write(each), lambda _, each: self._journal.read(each))
+        result = await activate(leased, definitions_of(self._code), journal, node=None, lingers=False)
+        if (summary := self._summary(run_of_job(leased.id) or "")) is not None and summary.state is State.STUCK:
+            mistakes.append(Failed(f"The workflow {summary.id} is stuck: {summary.stuck}"))
+        return result
+
+    def _attempt(self, work: Callable[[], Awaitable[bytes]], timeout_s: float | None) -> bytes | BaseException:
         async def attempt(_: None) -> bytes | BaseException:
             try:
-                async with asyncio.timeout(job.timeout_s):
-                    return check_result_size(await run_job(job, leased))
+                async with asyncio.timeout(timeout_s):
+                    return check_result_size(await work())
             except BaseException as error:  # noqa: BLE001 - whatever the app's function raises
                 return error
 
@@ -159,5 +219,10 @@ class InlineWorker:
         return list(cast(messages.Polled, reply).jobs)
 
     def _ask(self, query: messages.Query, kind: Any) -> Any:
-        with self._lock:
-            return msgspec.msgpack.decode(self._read(encode_message(query)), type=kind)
+        return msgspec.msgpack.decode(self._queue.read(encode_message(query)), type=kind)
+
+    def _summary(self, id_: str) -> Summary | None:
+        return msgspec.msgpack.decode(self._journal.read(encode_message(GetSummary(id_))), type=Summary | None)
+
+    def _write_journal(self, command: Start | Answer) -> object:
+        return msgspec.msgpack.decode(self._journal.write(encode_message(command)), type=Summary | Refused)

@@ -1,7 +1,7 @@
-"""The check that a deploy can run the jobs that wait, before the app writes anything.
+"""The check that a deploy can run the jobs and workflows that wait, before the app writes anything.
 
-The app's stored schema has each job's parameters. The queue is read only if a job is gone, or if its parameters have
-changed so that stored arguments may not fit. So an ordinary start costs nothing.
+The app's stored schema has their parameters. Their logs are read only if a function is gone, or if its parameters
+have changed so that stored arguments may not fit. So an ordinary start costs nothing.
 
 Promise:    the check validates a bounded number of jobs. If more wait whose arguments may not fit, it refuses.
 Not given:  noticing a changed validator, or jobs that older nodes add during a rolling deploy.
@@ -10,19 +10,28 @@ Checked by: tests/app/test_job_deploys.py
 
 import json
 import logging
-from collections.abc import Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final, cast
 
 import msgspec
 
+from ropewalk.app.codecs import to_json
 from ropewalk.app.errors import Refuse
-from ropewalk.app.jobs import Job
+from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.registry import JOB_SIGNATURE, Registry
+from ropewalk.app.registry import Registry
+from ropewalk.app.workflows import journal_log
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import SUFFIX, queue_log
 from ropewalk.coordination.jobs.machine import JobMachine
+from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
+from ropewalk.coordination.workflows.messages import Answer, GetRun, Listed, ListRuns, Operate, Start, View
+from ropewalk.coordination.workflows.service import journal_service
+from ropewalk.coordination.workflows.state import State
+from ropewalk.core.codec import encode_message
+from ropewalk.core.machine import Machine
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected, RopewalkError
@@ -38,111 +47,166 @@ JOBS_CHECKED_MAX: Final = 50_000
 _ROWS_PER_JOB: Final = 20
 """How many rows of other queues, and timers of ended jobs, take as long to pass over as one job takes to validate."""
 
-_COMMANDS: Final[msgspec.msgpack.Decoder[messages.Command]] = msgspec.msgpack.Decoder(messages.Command)
+_JOBS_PER_RUN: Final = 10
+"""How many jobs take as long to validate as one workflow's run."""
 
 
 async def check_start(code: Registry, partitions: Sequence[Partition], engine: Engine) -> None:
-    """Raise Rejected if the code can't run a waiting job of an app with these recovered partitions."""
-    if not any(_may_not_fit(code, name, stored) for name, stored in _stored_jobs(code, partitions).items()):
-        return
+    """Raise Rejected if the code can't run a waiting job or run of an app with these recovered partitions."""
     name = partitions[0].machine.name
     try:
-        queue = await recovered_queue(engine, name)
+        queue = await recovered_queue(engine, name) if _suspects(code, partitions, "job") else None
+        journal = await recovered_journal(engine, name) if _suspects(code, partitions, "workflow") else None
     except RopewalkError as error:
-        # If this lasts, the queue's own recovery reports it.
+        # If this lasts, the log's own recovery reports it.
         LOG.warning("%s can't check its waiting jobs against this code: %s", name, error)
     else:
-        check_jobs(code, partitions, queue)
+        check_jobs(code, partitions, queue, journal)
 
 
 async def recovered_queue(engine: Engine, app_name: str) -> JobMachine:
     """Return a private copy of an app's job queue."""
-    place = PartitionId(f"{app_name}{SUFFIX}", 0, 1)
+    place = PartitionId(f"{app_name}{SUFFIX}")
     storage = await engine.open(place.service, 0)
     machine = JobMachine(place.service, open_store(storage.shelf, "jobs"))
     await recover(Partition(machine), storage, place)
     return machine
 
 
-def check_jobs(code: Registry, partitions: Sequence[Partition], queue: JobMachine) -> None:
+async def recovered_journal(engine: Engine, app_name: str) -> Machine:
+    """Return a private copy of the runs of an app's workflows."""
+    service = journal_service(app_name, {})
+    storage = await engine.open(service.name, 0)
+    machine = service.machine(storage.shelf, service.places[0])
+    await recover(Partition(machine), storage, service.places[0])
+    return machine
+
+
+def check_jobs(
+    code: Registry, partitions: Sequence[Partition], queue: JobMachine | None, journal: Machine | None
+) -> None:
     """Raise Rejected with the `job_problems`, if there are any."""
-    if found := job_problems(code, partitions, queue):
+    if found := job_problems(code, partitions, queue, journal):
         name = partitions[0].machine.name
         raise Rejected(f"{name} can't start on its stored data. Nothing was changed. {' '.join(found)}")
 
 
 def job_problems(
-    code: Registry, partitions: Sequence[Partition], queue: JobMachine, *, checked_max: int = JOBS_CHECKED_MAX
+    code: Registry,
+    partitions: Sequence[Partition],
+    queue: JobMachine | None,
+    journal: Machine | None = None,
+    *,
+    checked_max: int = JOBS_CHECKED_MAX,
 ) -> list[str]:
-    """Return why the code can't run jobs that wait, run, or are on their way to the queue, once for each name."""
-    stored, counts, in_transit = _stored_jobs(code, partitions), queue.unended_counts(), _in_transit(partitions)
-    if not any(stored.values()):
-        # Earlier releases stored no parameters.
-        stored |= dict.fromkeys(filter(str.isidentifier, [*counts, *in_transit]))
-    found = []
-    for name, signature in stored.items():
-        sent = in_transit.get(name, [])
-        count = counts.get(name, 0) + len(sent)
-        if not count or not _may_not_fit(code, name, signature):
-            continue
-        waiting = f"Jobs of {name} wait ({count:,})"
-        discard = f"To discard them, use App(…, dropped=[{name!r}])"
-        if (job := code.jobs.get(name)) is None:
-            found.append(f"{waiting}, but the app has no such job. Keep it until they have run. {discard}.")
-            continue
-        rows = islice(chain(sent, queue.unended_arguments(name)), checked_max * _ROWS_PER_JOB)
-        checked, misfit = _first_misfit(job, islice(filter(None, rows), min(count, checked_max)))
-        if not misfit and checked < count and signature is not None:
-            misfit = "Its parameters have changed, and the jobs are too many to check at a start."
-        if misfit:
-            found.append(
-                f"{job.line}: {waiting}, and may no longer fit. {misfit} Keep the old function until they have run, "
-                f"and give the new one another name. {discard} in place of the old function."
+    """Return why the code can't run jobs or runs that have not ended, once for each name."""
+    found, app_name = [], partitions[0].machine.name
+    if queue is not None:
+        sent = [
+            each
+            for each in _in_transit(partitions, queue_log(app_name), messages.Command)
+            if isinstance(each, messages.Enqueue)
+        ]
+        counts = Counter(queue.unended_counts()) + Counter(each.queue for each in sent)
+        for name, is_known in _suspects(code, partitions, "job", counts).items():
+            rows = chain((each.arguments for each in sent if each.queue == name), queue.unended_arguments(name))
+            arguments = islice(
+                filter(None, islice(rows, checked_max * _ROWS_PER_JOB)), min(counts[name], checked_max)
             )
+            # With unknown former parameters, as at an upgrade, a sample must do.
+            required = counts[name] if is_known else min(1, counts[name])
+            found += _problems(name, code.jobs.get(name), "job", arguments, required)
+    if journal is not None and (suspects := _suspects(code, partitions, "workflow")):
+        starts = [
+            each
+            for each in _in_transit(partitions, journal_log(app_name), Start | Answer | Operate)
+            if isinstance(each, Start)
+        ]
+        runs = list(islice(_unended_runs(journal), checked_max + 1))
+        for name in suspects:
+            inputs = [each.input for each in starts if each.workflow == name]
+            ids = [each.id for each in runs if each.workflow == name]
+            stored = (_ask(journal, GetRun(each), View).input for each in ids[: checked_max // _JOBS_PER_RUN])
+            count = len(inputs) + len(ids) + (len(runs) > checked_max)
+            found += _problems(name, code.workflows.get(name), "workflow", map(to_json, chain(inputs, stored)), count)
     return found
 
 
-def _stored_jobs(code: Registry, partitions: Sequence[Partition]) -> dict[str, str | None]:
-    """Return the stored signature of each job, or None for one of the code that has none."""
-    schemas = [cast(AppMachine, each.machine).schema for each in partitions]
-    has_run = any(each.applied.position > 1 for each in partitions)
-    stored: dict[str, str | None] = dict.fromkeys(code.jobs if has_run else ())
-    for key, signature in (each for schema in schemas for each in schema.commands.items()):
-        # Partitions differ during a deploy, and then the other code's signature counts.
-        if (name := key.removeprefix(JOB_SIGNATURE)) != key and stored.get(name) in (None, code.signatures.get(key)):
-            stored[name] = signature
-    return stored
+def _problems(
+    name: str, function: QueuedFunction[Any, Any] | None, noun: str, arguments: Iterator[bytes], count: int
+) -> list[str]:
+    """Return the problem with a function's unended runs, unless `count` of them are seen to fit."""
+    if not count:
+        return []
+    waiting, discard = f"Runs of the {noun} {name} wait", f"To give them up, use App(…, dropped=[{name!r}])"
+    if function is None:
+        if next(arguments, None) is None:
+            waiting = f"Runs of the {noun} {name} may wait, among too many to check"
+        return [f"{waiting}, but the app has no such {noun}. Keep it until they have ended. {discard}."]
+    checked, misfit = _first_misfit(function, arguments)
+    if not misfit and checked >= count:
+        return []
+    misfit = misfit or "Its parameters have changed, and the runs are too many to check at a start."
+    advice = (
+        f"Keep the old function until they have ended, and give the new one another name. {discard} in its place."
+    )
+    return [f"{function.line}: {waiting}, and may no longer fit. {misfit} {advice}"]
 
 
-def _may_not_fit(code: Registry, name: str, signature: str | None) -> bool:
-    if name not in code.jobs:
-        # A command with a schedule has a queue too.
-        return name not in code.dropped and (signature is not None or name not in code.commands)
+def _suspects(
+    code: Registry, partitions: Sequence[Partition], noun: str, queues: Iterable[str] = ()
+) -> dict[str, bool]:
+    """Return the jobs or workflows that are gone or may not fit, and whether their former parameters are known."""
+    stored = [
+        (key, signature)
+        for each in partitions
+        for key, signature in cast(AppMachine, each.machine).schema.commands.items()
+        if key.startswith(f"{noun}:")
+    ]
+    suspects = {
+        key.partition(":")[2]: True for key, before in stored if not _is_compatible(before, code.signatures.get(key))
+    }
+    if noun == "job" and not stored and any(each.applied.position > 1 for each in partitions):
+        # Earlier releases stored no parameters. A command with a schedule has a queue too.
+        names = [*code.jobs, *(name for name in queues if name.isidentifier() and name not in code.commands)]
+        suspects = dict.fromkeys(names, False)
+    return {name: is_known for name, is_known in suspects.items() if name not in code.dropped}
+
+
+def _is_compatible(stored: str, signature: str | None) -> bool:
+    """Return True if the parameters are as stored, apart from new ones, or new fields, with defaults."""
     if signature is None:
-        return True
-    before, now = json.loads(signature), json.loads(code.signatures[JOB_SIGNATURE + name])
-    return not before.keys() <= now.keys() or any(
-        before.get(path, "required" not in text.split() and text) != text for path, text in now.items()
+        return False
+    before, now = json.loads(stored), json.loads(signature)
+    return before.keys() <= now.keys() and all(
+        before.get(path, "required" not in text.split() and text) == text for path, text in now.items()
     )
 
 
-def _in_transit(partitions: Sequence[Partition]) -> dict[str, list[bytes]]:
-    """Return the arguments of the jobs in the partitions' outboxes, by queue."""
-    jobs: dict[str, list[bytes]] = {}
+def _in_transit(partitions: Sequence[Partition], receiver: str, kinds: Any) -> Iterator[object]:
     for each in partitions:
-        _, letters = each.mailbox.letters(queue_log(each.machine.name), after=0, count_max=2**31, bytes_max=2**63)
-        for command in (_COMMANDS.decode(letter.command) for letter in letters):
-            if isinstance(command, messages.Enqueue):
-                jobs.setdefault(command.queue, []).append(command.arguments)
-    return jobs
+        _, letters = each.mailbox.letters(receiver, after=0, count_max=2**31, bytes_max=2**63)
+        yield from (msgspec.msgpack.decode(letter.command, type=kinds) for letter in letters)
 
 
-def _first_misfit(job: Job[Any, Any], all_arguments: Iterator[bytes]) -> tuple[int, str]:
+def _unended_runs(journal: Machine) -> Iterator[Listed]:
+    for state in State.RUNNING, State.PAUSED, State.COMPENSATING:
+        after = ""
+        while page := _ask(journal, ListRuns(state, after, RUNS_PAGE_MAX), list[Listed]):
+            yield from page
+            after = page[-1].id
+
+
+def _ask(journal: Machine, query: msgspec.Struct, kind: Any) -> Any:
+    return msgspec.msgpack.decode(journal.read(encode_message(query)), type=kind)
+
+
+def _first_misfit(function: QueuedFunction[Any, Any], all_arguments: Iterator[bytes]) -> tuple[int, str]:
     """Return how many jobs fit, and why the next doesn't, if one doesn't."""
     checked = 0
     for arguments in all_arguments:
         try:
-            job.arguments_in(arguments)
+            function.arguments_in(arguments)
         except Refuse as refusal:
             return checked, refusal.detail
         checked += 1

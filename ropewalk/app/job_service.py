@@ -1,8 +1,10 @@
-"""An app's jobs on the job queue: their handlers, and the routes that start one and await its result.
+"""An app's jobs and workflows on the job queue: their handlers, and the routes that start one and await its result.
 
     POST /job-runs/send           {"to": "ada"}                       {"answer": "send:…", "token": ""}
     POST /job-runs/send/batch     [{"key": "a", "arguments": {…}}]    {"answer": ["send:a"], "token": ""}
     POST /job-runs/send/result    {"id": "send:…", "wait_s": 5}       {"answer": {"state": "done", "result": …}, …}
+
+Workflows have the same below /workflow-runs, and `/answer`.
 
 Not given:  stopping a plain function. After a timeout or a lost lease its thread goes on, and its result is dropped.
 Checked by: tests/app/test_jobs.py
@@ -11,12 +13,12 @@ Checked by: tests/app/test_jobs.py
 import asyncio
 import inspect
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from concurrent.futures import Future
 from contextvars import copy_context
 from datetime import timedelta
 from functools import partial
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, Final, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -27,16 +29,30 @@ from ropewalk.app.codecs import to_json
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.functions import Command, Options
-from ropewalk.app.jobs import STARTS_MAX, AwaitResult, Job, KeyedStart, ResultCall, RunOutcome, encode_refusal
-from ropewalk.app.messages import RESULT, value_in
+from ropewalk.app.jobs import (
+    COMMAND_STEPS,
+    STARTS_MAX,
+    AnswerCall,
+    AwaitResult,
+    CommandStep,
+    Job,
+    KeyedStart,
+    QueuedFunction,
+    ResultCall,
+    RunOutcome,
+    encode_refusal,
+)
+from ropewalk.app.messages import RESULT, Call, value_in
 from ropewalk.app.queue import EPOCH
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.routes import path_of, problem_of, response_of, summary_of
 from ropewalk.app.schemas import request_schema
+from ropewalk.app.workflows import AnswerRun
 from ropewalk.coordination.jobs.messages import LeasedJob, QueueSettings
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, RUNS_JOBS, with_jobs
-from ropewalk.coordination.jobs.worker import JobKind, WorkerContext
+from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext
 from ropewalk.coordination.workflows.flow import STEP, Step
+from ropewalk.core.callers import ROLES_WITH
 from ropewalk.http.authorization import verified_caller
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import bad_request
@@ -48,6 +64,12 @@ from ropewalk.runtime.service import Service
 
 _Microseconds = Annotated[int, msgspec.Meta(ge=0, le=2**63 // 1_000)]
 _Starts = Annotated[list[KeyedStart], msgspec.Meta(min_length=1, max_length=STARTS_MAX)]
+
+_START_PARAMETERS: Final = (
+    Parameter("priority", "Higher ones run first.", int),
+    Parameter("after_us", "Delay the job by this many microseconds.", int),
+    Parameter("at_us", "Delay the job until this time, in microseconds since 1970.", int),
+)
 
 
 class JobStarted(msgspec.Struct, frozen=True):
@@ -76,22 +98,63 @@ class _StartQuery(msgspec.Struct, frozen=True):
 
 def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
     """Return an app's service with its job queue, its schedules and the routes of its jobs."""
-    service = with_jobs(service, *kinds_of(code), schedules=list(code.schedules.values()))
-    operations = [each for job in code.jobs.values() for each in _operations(job)]
-    return extend(service, RUNS_JOBS.to(work), DROPPED_QUEUES.to(code.dropped), operations=operations)
+    schedules = [each for each in code.schedules.values() if each.is_running is None]
+    service = with_jobs(service, *_job_kinds(code), schedules=schedules)
+    if code.workflows:
+        from ropewalk.app.steps import definitions_of
+        from ropewalk.coordination.workflows.service import with_workflows
+
+        # The platform's routes can start any workflow, and show any run.
+        is_for_operators = all(
+            "operator" in ROLES_WITH[each.needs] or each.needs == "public" for each in code.workflows.values()
+        )
+        service = with_workflows(
+            service,
+            *definitions_of(code).values(),
+            partitions=1,
+            needs="operate" if is_for_operators else "admin",
+            schedules=[each for each in code.schedules.values() if each.is_running is not None],
+            wrap=partial(_with_backend, code),
+        )
+    operations = [each for function in code.queued.values() for each in _operations(function)]
+    return extend(
+        service,
+        RUNS_JOBS.to(work),
+        DROPPED_QUEUES.to(code.dropped),
+        operations=operations,
+    )
 
 
-def kinds_of(code: Registry) -> list[JobKind]:
-    """Return a kind of job for each job, and for each command that has a schedule."""
-    jobs = [
-        JobKind(job.settings, partial(_handle_job, code, job), job.timeout_s, encode_refusal=encode_refusal)
+def kinds_of(code: Registry, names: Collection[str] | None = None) -> list[JobKind]:
+    """Return all of an app's kinds of jobs, or those of the jobs and workflows with these names."""
+    kinds = [each for each in _job_kinds(code) if names is None or each.settings.name in names]
+    if code.workflows:
+        from ropewalk.app.steps import definitions_of
+        from ropewalk.coordination.workflows.schedules import START_KIND
+        from ropewalk.coordination.workflows.service import workflow_kinds
+
+        chosen = [each for name, each in definitions_of(code).items() if names is None or name in names]
+        kinds += workflow_kinds(chosen, wrap=partial(_with_backend, code)) + [START_KIND] * (names is None)
+    return kinds
+
+
+def _job_kinds(code: Registry) -> list[JobKind]:
+    """Return a kind for each job and each command with a schedule, and one for internal commands as steps."""
+    kinds = [
+        JobKind(
+            job.settings, _with_backend(code, partial(_handle_job, job)), job.timeout_s, encode_refusal=encode_refusal
+        )
         for job in code.jobs.values()
     ]
-    return jobs + [
-        JobKind(QueueSettings(name), partial(_handle_command, command), needs_node=True)
-        for name, command in code.commands.items()
-        if command.is_scheduled
+    handler = partial(_handle_command, code)
+    kinds += [
+        JobKind(QueueSettings(name), handler, needs_node=True)
+        for name, each in code.commands.items()
+        if each.is_scheduled
     ]
+    if code.workflows and any(each.is_internal for each in code.commands.values()):
+        kinds.append(JobKind(COMMAND_STEPS, handler, needs_node=True, encode_refusal=encode_refusal))
+    return kinds
 
 
 async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | None = None) -> bytes:
@@ -103,22 +166,34 @@ async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | N
     return job.encoded_result(await result if inspect.isawaitable(result) else result)
 
 
-def scheduled_options(leased: LeasedJob) -> Options:
-    """Return the options under which a scheduled command takes effect once for its due time."""
-    return Options(key=f"schedule\0{leased.id}")
+def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:
+    """Return the call that a schedule's or a step's job makes, with options under which it takes effect once."""
+    name, arguments = leased.queue, leased.arguments
+    if name == COMMAND_STEPS.name:
+        step = msgspec.json.decode(arguments, type=CommandStep)
+        name, arguments = step.command, bytes(step.arguments)
+    command = code.commands[name]
+    return command, command.call_from(arguments), Options(key=f"schedule\0{leased.id}")
 
 
-async def _handle_job(code: Registry, job: Job[Any, Any], context: WorkerContext, leased: LeasedJob) -> bytes:
-    if isinstance(context.at, str | Sequence):
-        return await run_job(job, leased)
-    # Under `ropewalk serve` the app is never opened, and an embedded node runs jobs while it opens and closes.
-    JOB_BACKEND.set((code, EmbeddedBackend(context.at)))
-    return await run_job(job, leased, context.at)
+def _with_backend(code: Registry, handler: Handler) -> Handler:
+    """Return a handler in which the app's calls go to the node that runs it, if a node does."""
+
+    async def handle(context: WorkerContext, leased: LeasedJob) -> bytes:
+        # Under `ropewalk serve` the app is never opened, and an embedded node runs jobs while it opens and closes.
+        if not isinstance(context.at, str | Sequence):
+            JOB_BACKEND.set((code, EmbeddedBackend(context.at)))
+        return await handler(context, leased)
+
+    return handle
 
 
-async def _handle_command(command: Command[Any, Any], context: WorkerContext, leased: LeasedJob) -> bytes:
-    backend = EmbeddedBackend(cast(ServiceHandle, context.at))
-    return value_in(await backend.call(command, command.call_from(leased.arguments), scheduled_options(leased)))
+async def _handle_job(job: Job[Any, Any], context: WorkerContext, leased: LeasedJob) -> bytes:
+    return await run_job(job, leased, None if isinstance(context.at, str | Sequence) else context.at)
+
+
+async def _handle_command(code: Registry, context: WorkerContext, leased: LeasedJob) -> bytes:
+    return value_in(await EmbeddedBackend(cast(ServiceHandle, context.at)).call(*command_call(code, leased)))
 
 
 async def _in_thread(name: str, work: Callable[[], object]) -> object:
@@ -152,18 +227,75 @@ def _start_options(http: Request) -> Options:
     )
 
 
-def _operations(job: Job[Any, Any]) -> list[Operation]:
-    async def start(node: ServiceHandle, http: Request) -> Response:
-        options = _start_options(http)
+def _operations(function: QueuedFunction[Any, Any]) -> list[Operation]:
+    """Return the routes of a job or a workflow."""
+
+    async def respond(
+        node: ServiceHandle, http: Request, call_in: Callable[[bytes], Call], options: Options
+    ) -> Response:
         try:
-            call = job.call_from(await body_of(http) or b"{}")
-            reply = await job.send(node, call, options, deadline_s=deadline_s_of(http))
+            call = call_in(await body_of(http) or b"{}")
+            reply = await function.send(node, call, options, deadline_s=deadline_s_of(http))
             # Idle workers are answered first: they need another exchange before the job starts.
             await asyncio.sleep(0)
-            return response_of(job, reply, "")
+            return response_of(function, reply, "")
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
+    def call_of(kind: type[Call], body_type: type[msgspec.Struct], body: bytes) -> Call:
+        try:
+            return kind(function.name, to_json(msgspec.json.decode(body, type=body_type)))
+        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
+            members = ", ".join(f'"{name}": …' for name in body_type.__struct_fields__)
+            raise bad_request(f"Send {{{members}}}: {error}") from error
+
+    async def start(node: ServiceHandle, http: Request) -> Response:
+        if not isinstance(function, Job) and query_of(http, _StartQuery) != _StartQuery():
+            raise bad_request("A workflow has no priority or delay. Leave them out.")
+        return await respond(node, http, function.call_from, _start_options(http))
+
+    async def result(node: ServiceHandle, http: Request) -> Response:
+        return await respond(node, http, partial(call_of, ResultCall, AwaitResult), Options())
+
+    async def answer(node: ServiceHandle, http: Request) -> Response:
+        options = Options(key=key_of(http), caller=verified_caller(http))
+        return await respond(node, http, partial(call_of, AnswerCall, AnswerRun), options)
+
+    path, post = path_of(function), partial(Operation, method="POST", group=f"{function.noun}s")
+    return [
+        post(
+            path=path,
+            summary=summary_of(function),
+            handler=start,
+            body={JSON: JsonSchema(partial(request_schema, function))},
+            answer={JSON: JobStarted},
+            parameters=(*WRITE_PARAMETERS, *_START_PARAMETERS) if isinstance(function, Job) else WRITE_PARAMETERS,
+            needs=function.needs,
+        ),
+        _batch_operation(function)
+        if isinstance(function, Job)
+        else post(
+            path=f"{path}/answer",
+            summary=f"Answer a wait of {function.name}",
+            handler=answer,
+            body={JSON: AnswerRun},
+            answer={JSON: JobStarted},
+            parameters=WRITE_PARAMETERS,
+            needs="work",
+        ),
+        post(
+            path=f"{path}/result",
+            summary=f"Wait for the result of {function.name}",
+            handler=result,
+            body={JSON: AwaitResult},
+            answer={JSON: JobAwaited},
+            changes=False,
+            needs=function.needs,
+        ),
+    ]
+
+
+def _batch_operation(job: Job[Any, Any]) -> Operation:
     async def start_all(node: ServiceHandle, http: Request) -> Response:
         options = _start_options(http)
         try:
@@ -177,53 +309,14 @@ def _operations(job: Job[Any, Any]) -> list[Operation]:
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
-    async def result(node: ServiceHandle, http: Request) -> Response:
-        try:
-            call = ResultCall(job.name, to_json(msgspec.json.decode(await body_of(http), type=AwaitResult)))
-        except (ValueError, RecursionError, msgspec.MsgspecError) as error:
-            raise bad_request(f'Send {{"id": …, "wait_s": …}}: {error}') from error
-        try:
-            return response_of(job, await job.send(node, call, Options(), deadline_s=deadline_s_of(http)), "")
-        except Refuse as refusal:
-            raise problem_of(refusal) from None
-
-    options = (
-        Parameter("priority", "Higher ones run first.", int),
-        Parameter("after_us", "Delay the job by this many microseconds.", int),
-        Parameter("at_us", "Delay the job until this time, in microseconds since 1970.", int),
+    return Operation(
+        method="POST",
+        path=f"{path_of(job)}/batch",
+        summary=f"Start several runs of {job.name}",
+        handler=start_all,
+        body={JSON: _Starts},
+        answer={JSON: JobsStarted},
+        parameters=(DEADLINE_PARAMETER, *_START_PARAMETERS),
+        group="jobs",
+        needs=job.needs,
     )
-    return [
-        Operation(
-            method="POST",
-            path=path_of(job),
-            summary=summary_of(job),
-            handler=start,
-            body={JSON: JsonSchema(partial(request_schema, job))},
-            answer={JSON: JobStarted},
-            parameters=(*WRITE_PARAMETERS, *options),
-            group="jobs",
-            needs=job.needs,
-        ),
-        Operation(
-            method="POST",
-            path=f"{path_of(job)}/batch",
-            summary=f"Start several runs of {job.name}",
-            handler=start_all,
-            body={JSON: _Starts},
-            answer={JSON: JobsStarted},
-            parameters=(DEADLINE_PARAMETER, *options),
-            group="jobs",
-            needs=job.needs,
-        ),
-        Operation(
-            method="POST",
-            path=f"{path_of(job)}/result",
-            summary=f"Wait for the result of {job.name}",
-            handler=result,
-            body={JSON: AwaitResult},
-            answer={JSON: JobAwaited},
-            group="jobs",
-            changes=False,
-            needs=job.needs,
-        ),
-    ]

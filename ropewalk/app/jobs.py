@@ -15,6 +15,7 @@ import math
 import os
 import re
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
@@ -50,6 +51,9 @@ RESULT_WAIT_S: Final = 5.0
 STARTS_MAX: Final = 256
 """The most starts in one batch. Other calls wait while their arguments are validated."""
 
+COMMAND_STEPS: Final = QueueSettings("workflow-commands")
+"""The queue of the steps that call an internal command. A job's arguments are a `CommandStep`."""
+
 _DELIVERY_POLL_S: Final = 0.005
 
 _TEXT_CHARS_MAX: Final = 255
@@ -63,6 +67,10 @@ _INT_MAX: Final = 2**31 - 1
 
 class ResultCall(Call, frozen=True, gc=False):
     """A long poll for a job's end. Its arguments are an `AwaitResult`, and its result is a `RunOutcome`."""
+
+
+class AnswerCall(Call, frozen=True, gc=False):
+    """An answer to a workflow's wait. Its arguments are a `workflows.AnswerRun`."""
 
 
 class AwaitResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -79,6 +87,13 @@ class KeyedStart(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     arguments: msgspec.Raw
 
 
+class CommandStep(msgspec.Struct, frozen=True):
+    """An internal command's name, and its arguments."""
+
+    command: str
+    arguments: msgspec.Raw
+
+
 class RunOutcome(msgspec.Struct, frozen=True):
     """A job's state. `result` is its return value if it is done, or the code, detail and status of its `Refuse`."""
 
@@ -91,10 +106,78 @@ ON_ITS_WAY: Final = messages.RESULT + to_json(RunOutcome(JobState.WAITING, msgsp
 """The outcome of an unknown run while messages that may start it are undelivered."""
 
 
-class Job(Function[P, R]):
-    """A function that may do I/O, and runs at least once. Made by `@app.job`."""
+class QueuedFunction(Function[P, R], ABC):
+    """Base class of jobs and workflows: functions that a worker runs later, and whose runs have ids."""
 
     may_be_async = True
+    noun: str
+
+    def __call__(self, *_: object, **__: object) -> NoReturn:
+        """Raise AppUsageError: a direct call would bypass the queue and its limits."""
+        raise AppUsageError(
+            f"{self.name} is a {self.noun}. Use `{self.name}.enqueue(…)` in a command, `flow.do({self.name}, …)` in "
+            f"a workflow, and elsewhere `{self.name}.start(…)` or `{self.name}.call(…)`."
+        )
+
+    @property
+    def start(self) -> Callable[P, Coroutine[Any, Any, "JobRun[R]"]]:
+        """Start a run, from outside a command. Raises as a command's `call` does."""
+        self._check_outside()
+        return self._start
+
+    async def _start(self, *args: P.args, **kwargs: P.kwargs) -> "JobRun[R]":
+        return self._started(await self._backend().call(self, self._outgoing(args, kwargs), self._keyed()))
+
+    def start_sync(self, *args: P.args, **kwargs: P.kwargs) -> "JobRun[R]":
+        """Do as `start` does, and block until the run is stored."""
+        return self._started(self._backend().call_sync(self, self._outgoing(args, kwargs), self._keyed()))
+
+    async def _call(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        return await (await self.start(*args, **kwargs)).result()
+
+    def call_sync(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Start a run, and block until it has ended: see `JobRun.result`."""
+        return self.start_sync(*args, **kwargs).result_sync()
+
+    @abstractmethod
+    def run_with_id(self, id: str) -> "JobRun[R]":
+        """Return the run with an id that `enqueue` or `start` has given."""
+
+    @abstractmethod
+    async def send(self, node: ServiceHandle, call: Call, options: Options, *, deadline_s: float) -> bytes:
+        """Make one attempt of a call, and return the encoded reply."""
+
+    @abstractmethod
+    def failure(self, id_: str, error: str) -> Failed:
+        """Return the exception for a run that has failed."""
+
+    def unknown_reply(self) -> bytes:
+        """Return the reply to a call about a run that is unknown, or another function's."""
+        return messages.refusal(Refuse("not_found", f"No run of {self.name} with this id is remembered.", 404))
+
+    def arguments_of_run(self, json: bytes) -> Mapping[str, Any]:
+        """Return a stored job's arguments. A misfit fails the attempt, so that the job stays for other code."""
+        try:
+            return self.arguments_in(json)
+        except Refuse as refusal:
+            raise ValueError(f"The stored arguments no longer fit. {refusal.detail}") from None
+
+    def _check_outside(self) -> None:
+        if CURRENT.get() is not None:
+            raise AppUsageError(f"A command or query can't wait for a {self.noun}. Use `{self.name}.enqueue(…)`.")
+
+    def _keyed(self) -> Options:
+        """Return the options with a key, so that the retries of one start give one run."""
+        return self._options if self._options.key is not None else replace(self._options, key=os.urandom(16).hex())
+
+    def _started(self, reply: bytes) -> "JobRun[R]":
+        return self.run_with_id(msgspec.json.decode(messages.value_in(reply), type=str))
+
+
+class Job(QueuedFunction[P, R]):
+    """A function that may do I/O, and runs at least once. Made by `@app.job`."""
+
+    noun = "job"
 
     def __init__(
         self,
@@ -133,13 +216,6 @@ class Job(Function[P, R]):
         self.timeout_s, self.per, self.priority = timeout_s, per, priority
         self.is_async = inspect.iscoroutinefunction(function)
 
-    def __call__(self, *_: object, **__: object) -> NoReturn:
-        """Raise AppUsageError: a direct call would bypass the queue and its limits."""
-        raise AppUsageError(
-            f"{self.name} is a job. Use `{self.name}.enqueue(…)` in a command, and elsewhere `{self.name}.start(…)` "
-            f"or `{self.name}.call(…)`."
-        )
-
     def using(  # type: ignore[override]
         self,
         *,
@@ -172,26 +248,6 @@ class Job(Function[P, R]):
         _send(transaction, command)
         return command.id
 
-    @property
-    def start(self) -> Callable[P, Coroutine[Any, Any, "JobRun[R]"]]:
-        """Add the job to the queue, from outside a command. Raises as a command's `call` does."""
-        self._check_outside()
-        return self._start
-
-    async def _start(self, *args: P.args, **kwargs: P.kwargs) -> "JobRun[R]":
-        return self._started(await self._backend().call(self, self._outgoing(args, kwargs), self._keyed()))
-
-    def start_sync(self, *args: P.args, **kwargs: P.kwargs) -> "JobRun[R]":
-        """Do as `start` does, and block until the job is stored."""
-        return self._started(self._backend().call_sync(self, self._outgoing(args, kwargs), self._keyed()))
-
-    async def _call(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        return await (await self.start(*args, **kwargs)).result()
-
-    def call_sync(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Start the job, and block until it has ended: see `JobRun.result`."""
-        return self.start_sync(*args, **kwargs).result_sync()
-
     def run_with_id(self, id: str) -> "JobRun[R]":
         """Return the run with an id that `enqueue` or `start` has given."""
         if not is_job_id(id):
@@ -201,17 +257,6 @@ class Job(Function[P, R]):
     def _check_call_options(self) -> None:
         self._check_options("a job", "key", "after", "at", "job_priority", "deadline_s", "caller")
 
-    def _check_outside(self) -> None:
-        if CURRENT.get() is not None:
-            raise AppUsageError(f"A command or query can't wait for a job. Use `{self.name}.enqueue(…)`.")
-
-    def _keyed(self) -> Options:
-        """Return the options with a key, so that the retries of one start give one run."""
-        return self._options if self._options.key is not None else replace(self._options, key=os.urandom(16).hex())
-
-    def _started(self, reply: bytes) -> "JobRun[R]":
-        return JobRun(self, msgspec.json.decode(messages.value_in(reply), type=str))
-
     # The queue's side.
 
     def enqueue_command(self, call: Call, options: Options, *, now_ns: int, id_: str = "") -> Enqueue:
@@ -219,9 +264,6 @@ class Job(Function[P, R]):
         if (size := len(call.arguments)) > JOB_DATA_BYTES_MAX:
             detail = f"The arguments of {self.name} have {size} bytes, over the limit of {JOB_DATA_BYTES_MAX}."
             raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
-        # Random, and not the log's position, which repeats after a restore while other systems remember the key.
-        key = os.urandom(16).hex() if options.key is None else _short(key_text(options.key))
-        owner = "" if options.caller is None else f"~{_short(quote(options.caller.name, safe=''))}"
         due_ns = 0
         if options.after is not None:
             due_ns = now_ns + nanoseconds(options.after)
@@ -229,7 +271,7 @@ class Job(Function[P, R]):
             due_ns = nanoseconds(options.at - EPOCH)
         priority = self.priority if options.job_priority is None else options.job_priority
         return Enqueue(
-            id_ or f"{self.name}{owner}:{key}", self.name, call.arguments, self._lane_of(call), priority,
+            id_ or run_id(self.name, options), self.name, call.arguments, self._lane_of(call), priority,
             min(max(0, due_ns), 2**63 - 1), self.settings,
         )  # fmt: skip
 
@@ -269,17 +311,14 @@ class Job(Function[P, R]):
     def outcome_reply(self, view: JobView | None) -> bytes:
         """Encode a job's state as the reply to a `ResultCall`."""
         if view is None or view.queue != self.name:
-            return messages.refusal(Refuse("not_found", f"No run of {self.name} with this id is remembered.", 404))
+            return self.unknown_reply()
         # As for a command, callers learn only the type of an unexpected exception.
         error = view.error.partition(": ")[2 if view.state is JobState.REJECTED else 0]
         return messages.RESULT + to_json(RunOutcome(view.state, msgspec.Raw(view.result or b"null"), error))
 
-    def arguments_of_run(self, json: bytes) -> Mapping[str, Any]:
-        """Return a stored job's arguments. A misfit fails the attempt, so that the job stays for other code."""
-        try:
-            return self.arguments_in(json)
-        except Refuse as refusal:
-            raise ValueError(f"The stored arguments no longer fit. {refusal.detail}") from None
+    def failure(self, id_: str, error: str) -> Failed:
+        """Return the exception for a dead letter."""
+        return Failed(f"The job {id_} has used its tries, and is a dead letter ({error}).")
 
     def encoded_result(self, result: object) -> bytes:
         """Return a result as JSON. Raises Rejected if it is invalid, since another try would repeat the work."""
@@ -295,11 +334,11 @@ class Job(Function[P, R]):
 class JobRun(Generic[R]):
     """One run of a job. Its `id` is also `this_step().key` inside the job."""
 
-    def __init__(self, job: Job[Any, R], id_: str) -> None:
-        self._job, self.id = job, id_
+    def __init__(self, function: QueuedFunction[Any, R], id_: str) -> None:
+        self._function, self.id = function, id_
 
     def __repr__(self) -> str:
-        return f"<JobRun {self.id}>"
+        return f"<{type(self).__name__} {self.id}>"
 
     async def result(self, *, timeout_s: float | None = None) -> R:
         """Wait until the job has ended, and return its result.
@@ -310,7 +349,7 @@ class JobRun(Generic[R]):
         """
         for call, options in self._polls(timeout_s):
             with self._waiting():
-                outcome = _outcome_in(await self._job._backend().call(self._job, call, options))
+                outcome = outcome_in(await self._function._backend().call(self._function, call, options))
             if outcome.state.has_ended:
                 return self._result_in(outcome)
         raise self._unfinished(timeout_s)
@@ -319,18 +358,18 @@ class JobRun(Generic[R]):
         """Do as `result` does, and block until it is done."""
         for call, options in self._polls(timeout_s):
             with self._waiting():
-                outcome = _outcome_in(self._job._backend().call_sync(self._job, call, options))
+                outcome = outcome_in(self._function._backend().call_sync(self._function, call, options))
             if outcome.state.has_ended:
                 return self._result_in(outcome)
         raise self._unfinished(timeout_s)
 
     def _polls(self, timeout_s: float | None) -> Iterator[tuple[ResultCall, Options]]:
-        self._job._check_outside()
+        self._function._check_outside()
         ends_s = math.inf if timeout_s is None else time.monotonic() + timeout_s
         while True:
             wait_s = max(0.0, min(RESULT_WAIT_S, ends_s - time.monotonic()))
-            call = ResultCall(self._job.name, to_json(AwaitResult(self.id, wait_s)))
-            yield call, Options(deadline_s=self._job._options.deadline_s + wait_s)
+            call = ResultCall(self._function.name, to_json(AwaitResult(self.id, wait_s)))
+            yield call, Options(deadline_s=self._function._options.deadline_s + wait_s)
             if wait_s < RESULT_WAIT_S:
                 return
 
@@ -340,23 +379,33 @@ class JobRun(Generic[R]):
             yield
         except NotAccepted as error:
             raise OutcomeUnknown(
-                f"The job {self.id} goes on, but its state can't be read. {sentence(error)}"
+                f"The {self._function.noun} {self.id} goes on, but its state can't be read. {sentence(error)}"
             ) from error
 
     def _unfinished(self, timeout_s: float | None) -> OutcomeUnknown:
-        return OutcomeUnknown(f"The job {self.id} has not ended within {timeout_s} s, and goes on. Ask again.")
+        return OutcomeUnknown(
+            f"The {self._function.noun} {self.id} has not ended within {timeout_s} s, and goes on. Ask again."
+        )
 
     def _result_in(self, outcome: RunOutcome) -> R:
         match outcome.state:
             case JobState.DONE:
-                return cast(R, self._job.codecs["return"].load(bytes(outcome.result)))
+                return cast(R, self._function.codecs["return"].load(bytes(outcome.result)))
             case JobState.REJECTED:
                 refusal = msgspec.json.decode(outcome.result, type=tuple[str, str, int] | None)
                 raise Rejected(outcome.error) if refusal is None else Refuse(*refusal)
             case JobState.CANCELLED:
-                raise Refuse("cancelled", f"The job {self.id} was cancelled.")
+                raise Refuse("cancelled", f"The {self._function.noun} {self.id} was cancelled.")
             case _:
-                raise Failed(f"The job {self.id} has used its tries, and is a dead letter ({outcome.error}).")
+                raise self._function.failure(self.id, outcome.error)
+
+
+def run_id(name: str, options: Options) -> str:
+    """Return the id of a function's run: its name, its caller if there is one, and its key."""
+    # Random, and not the log's position, which repeats after a restore while other systems remember the key.
+    key = os.urandom(16).hex() if options.key is None else _short(key_text(options.key))
+    owner = "" if options.caller is None else f"~{_short(quote(options.caller.name, safe=''))}"
+    return f"{name}{owner}:{key}"
 
 
 async def has_received(receiver: PartitionHandle, senders: Sequence[PartitionHandle], *, until_s: float) -> bool:
@@ -372,9 +421,14 @@ async def has_received(receiver: PartitionHandle, senders: Sequence[PartitionHan
     return True
 
 
+def scheduled_call(function: Function[Any, Any], due: datetime) -> Call:
+    """Return the call of a function for a schedule's due time."""
+    return Call(function.name, to_json({"due": due} if "due" in function.signature.parameters else {}))
+
+
 def scheduled_job(function: Job[Any, Any] | Command[Any, Any], id_: str, due: datetime) -> Enqueue:
     """Return the job for a schedule's due time. A command has a queue of its own name, whose jobs call it."""
-    call = Call(function.name, to_json({"due": due} if "due" in function.signature.parameters else {}))
+    call = scheduled_call(function, due)
     if isinstance(function, Job):
         return function.enqueue_command(call, Options(), now_ns=0, id_=id_)
     return Enqueue(id_, function.name, call.arguments, settings=QueueSettings(function.name))
@@ -408,7 +462,8 @@ def _send(transaction: Transaction, command: Enqueue | CancelJobs) -> None:
     transaction.sent.append(Message(queue_log(transaction.place.service), msgspec.msgpack.encode(command)))
 
 
-def _outcome_in(reply: bytes) -> RunOutcome:
+def outcome_in(reply: bytes) -> RunOutcome:
+    """Decode the reply to a `ResultCall`, or raise its refusal."""
     return msgspec.json.decode(messages.value_in(reply), type=RunOutcome)
 
 

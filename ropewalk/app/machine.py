@@ -20,7 +20,7 @@ from ropewalk.app.functions import Query
 from ropewalk.app.keys import END, encode_key
 from ropewalk.app.limits import ANSWER_BYTES_MAX
 from ropewalk.app.messages import Results
-from ropewalk.app.registry import JOB_SIGNATURE, Registry
+from ropewalk.app.registry import Registry
 from ropewalk.app.schema import QUEUE, QUEUE_END, SCHEMA, Schema, decode_schema
 from ropewalk.app.transaction import IndexNotReady, Transaction
 from ropewalk.core.callers import Caller
@@ -119,7 +119,7 @@ class AppMachine(StoreMachine):
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Rejected(f"{self.name} can't read this command: {error}") from error
         function = self.code.commands.get(call.name)
-        if function is None or (function.is_internal and not function.is_scheduled):
+        if function is None or (function.is_internal and not function.is_run_by_jobs):
             raise Rejected(f"{self.name} has no command {call.name[:64]!r} that callers may send.")
 
     def evaluate(self, *, time_ns: int, follows: Position) -> AppEvaluation:
@@ -209,8 +209,8 @@ class AppMachine(StoreMachine):
 
     @property
     def has_stored_jobs(self) -> bool:
-        """True if the code that wrote the schema had jobs."""
-        return any(name.startswith(JOB_SIGNATURE) for name in self.schema.commands)
+        """True if the code that wrote the schema had jobs or workflows."""
+        return any(":" in name for name in self.schema.commands)
 
     def only_show(self) -> bool:
         """Go on applying the log without leading. The node passes calls to the leader."""

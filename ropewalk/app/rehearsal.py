@@ -30,8 +30,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     refusals = [
         each for machine in copy.machines for each in migrations.problems(machine.schema, code, machine.store)
     ]
-    if copy.queue is not None:
-        refusals += job_problems(code, copy.partitions, copy.queue)
+    refusals += job_problems(code, copy.partitions, copy.queue, copy.journal)
     if partitions != len(copy.machines):
         refusals.append(
             f"The data has {len(copy.machines)} partitions, but the code has {partitions}. Keep the number, or "

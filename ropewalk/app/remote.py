@@ -26,7 +26,7 @@ from ropewalk.app import messages
 from ropewalk.app.embedded import no_node, retrying
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.functions import Command, Function, Options, key_text
-from ropewalk.app.jobs import RESULT_WAIT_S, STARTS_MAX, Job, KeyedStart, ResultCall
+from ropewalk.app.jobs import RESULT_WAIT_S, STARTS_MAX, AnswerCall, Job, KeyedStart, QueuedFunction, ResultCall
 from ropewalk.app.messages import Call
 from ropewalk.app.queue import EPOCH, nanoseconds
 from ropewalk.app.routes import path_of
@@ -142,12 +142,13 @@ class Connection:
             request = HttpRequest(
                 "POST", path, body=call.arguments, headers=self._headers, changes=False, wait_s=RESULT_WAIT_S
             )
-        elif isinstance(function, Command | Job):
+        elif isinstance(function, Command | QueuedFunction):
             key = os.urandom(16).hex() if options.key is None else key_text(options.key)
             quoted = '"{}"'.format(key.replace("\\", "\\\\").replace('"', '\\"'))
             headers = {**self._headers, PRIORITY: options.priority.name.lower()}
             query = _start_query(options) if isinstance(function, Job) else {}
-            request = HttpRequest("POST", path_of(function), query, call.arguments, quoted, headers)
+            path = f"{path_of(function)}/answer" if isinstance(call, AnswerCall) else path_of(function)
+            request = HttpRequest("POST", path, query, call.arguments, quoted, headers)
             # A traced start keeps its own request, which carries its trace into the job.
             if isinstance(function, Job) and not trace.get_current_span().get_span_context().is_valid:
                 start = _Start(request, KeyedStart(key, msgspec.Raw(call.arguments)))

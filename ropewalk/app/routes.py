@@ -20,7 +20,7 @@ from starlette.responses import Response
 from ropewalk.app.embedded import send
 from ropewalk.app.errors import Refuse
 from ropewalk.app.functions import Command, Function, Options
-from ropewalk.app.jobs import Job
+from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.messages import value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.schemas import request_schema, response_schema, result_member
@@ -44,9 +44,9 @@ def operations_of(code: Registry) -> list[Operation]:
 
 
 def path_of(function: Function[Any, Any]) -> str:
-    """Return the path of a command, query or job."""
-    if isinstance(function, Job):
-        return f"/job-runs/{function.name}"
+    """Return the path of a command, query, job or workflow."""
+    if isinstance(function, QueuedFunction):
+        return f"/{function.noun}-runs/{function.name}"
     return f"/{'commands' if isinstance(function, Command) else 'queries'}/{function.name}"
 
 

@@ -79,8 +79,8 @@ class TableSchema(msgspec.Struct, frozen=True):
 class Schema(msgspec.Struct, frozen=True):
     """A partition's stored schema.
 
-    `commands` has the parameters of each command and job, as text. `garbage` has the key ranges of dropped tables
-    and indexes.
+    `commands` has the parameters of each command, job and workflow, as text. `garbage` has the key ranges of dropped
+    tables and indexes.
     """
 
     tables: dict[str, TableSchema] = {}

@@ -24,26 +24,27 @@ from ropewalk.app.embedded import KEY_REUSED, no_node, request_id_for
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.app.functions import Backend, Command, Function, Options
 from ropewalk.app.io_guard import forbidding_io
-from ropewalk.app.jobs import AwaitResult, Job, ResultCall, start_reply
+from ropewalk.app.jobs import AwaitResult, Job, QueuedFunction, ResultCall, start_reply
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import Call
 from ropewalk.app.queue import EPOCH, nanoseconds
 from ropewalk.app.registry import Registry
 from ropewalk.app.tables import Table
-from ropewalk.coordination.jobs.messages import JobState
+from ropewalk.app.workflows import Workflow
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import Kind, Record, decode_record, encode_record
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.logged_callers import attributed, split_callers
-from ropewalk.core.machine import KERNEL_RULES, NO_ID, Failure, Machine, Request
-from ropewalk.core.mailbox import Delivery, Note, Opening, Receipt, Retention
+from ropewalk.core.machine import KERNEL_RULES, NO_ID, Configured, Failure, Machine, Request
+from ropewalk.core.mailbox import Delivery, Note, Opening, Receipt, Retention, Settings
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, partition_of
 from ropewalk.errors import Failed
+from ropewalk.storage.memory import MemorySegmentStore
 
 if TYPE_CHECKING:
-    from ropewalk.app.inline_worker import InlineWorker
+    from ropewalk.app.inline_worker import InlineWorker, LogAccess
     from ropewalk.coordination.jobs.machine import JobMachine
 
 R = TypeVar("R")
@@ -86,7 +87,8 @@ class AppTest:
         self._places = [PartitionId(name, number, partitions) for number in range(partitions)]
         self._logs: list[list[bytes]] = [[] for _ in self._places]
         self._log_names = [place.log_name for place in self._places]
-        """The names of `_logs` and `_partitions`. The job queue, if there is one, is the last."""
+        """The names of `_logs` and `_partitions`. The job queue and the workflows' journal follow the app's."""
+        self._queue_at, self._journal_at = partitions, partitions + 1
         self._lock = threading.Condition()
         self._worker: InlineWorker | None = None
         self._runs_jobs = work
@@ -111,7 +113,8 @@ class AppTest:
         """Move time on, as in `advance(minutes=10)`. Enqueued commands, jobs and schedules run at their due times.
 
         Raises what an enqueued command raises, including a refusal: in production it would be a dead letter.
-        Raises a job's exception when it has used its tries, and a failed assertion or a scheduled command's at once.
+        Raises a job's exception when it has used its tries, and a failed assertion, a scheduled command's or a
+        workflow's at once.
         """
         by_ns = nanoseconds(duration + timedelta(**units))
         if by_ns < 0:
@@ -135,8 +138,11 @@ class AppTest:
                 from ropewalk.app.job_deploys import check_jobs
 
                 queue = self._recovered_queue()
-                check_jobs(code, partitions, cast("JobMachine", queue.machine))
+                journal = self._recovered_journal(code).machine if len(self._logs) > self._journal_at else None
+                check_jobs(code, partitions, cast("JobMachine", queue.machine), journal)
                 partitions.append(queue)
+            if code.workflows or len(self._logs) > self._journal_at:
+                partitions.append(self._recovered_journal(code))
             if app is not None and code not in self._codes:
                 self.deployed.enter_context(app.using_backend(self))
                 self._codes.append(code)
@@ -144,8 +150,14 @@ class AppTest:
             for number, place in enumerate(self._places):
                 self._append(number, Kind.TERM, [], [Opening(place.partitions, rules=KERNEL_RULES), Retention()])
                 self._write(number)
+            for number in range(self._queue_at, len(partitions)):
+                self._append(
+                    number,
+                    Kind.TERM,
+                    [],
+                    [Opening(1, rules=KERNEL_RULES), Retention(), *_settings(partitions[number].machine)],
+                )
             if self._worker is not None:
-                self._append(-1, Kind.TERM, [], [Opening(1, rules=KERNEL_RULES), Retention()])
                 self._worker.deploy(code)
             self._run_until(self._now_ns)
         self._run_jobs()
@@ -170,8 +182,8 @@ class AppTest:
 
     def call_sync(self, function: Function[Any, Any], call: Call, options: Options) -> bytes:
         """Run a command or query, and then the commands and jobs that it has enqueued for now."""
-        if isinstance(function, Job):
-            return self._call_job(function, call, options)
+        if isinstance(function, QueuedFunction):
+            return self._call_queued(function, call, options)
         number, encoded = partition_of(call.partition_key, len(self._places)), msgspec.msgpack.encode(call)
         with self._lock:
             machine = self._partitions[number].machine
@@ -188,34 +200,40 @@ class AppTest:
         self._run_jobs()
         return reply or KEY_REUSED
 
-    def _call_job(self, job: Job[Any, Any], call: Call, options: Options) -> bytes:
-        if (worker := self._worker) is None:
-            raise AppUsageError(f"{job.name} was defined after the test began. Define jobs at the top of a module.")
+    def _call_queued(self, function: QueuedFunction[Any, Any], call: Call, options: Options) -> bytes:
+        if (worker := self._worker) is None or (
+            isinstance(function, Workflow) and len(self._logs) <= self._journal_at
+        ):
+            mistake = (
+                f"{function.name} was defined after the test began. Define {function.noun}s at the top of a module."
+            )
+            raise AppUsageError(mistake)
         if isinstance(call, ResultCall):
-            return self._await_end(worker, job, msgspec.json.decode(call.arguments, type=AwaitResult))
-        command = job.enqueue_command(call, options, now_ns=self._now_ns)
-        reply = start_reply(command, worker.submit(command))
+            return self._await_end(worker, function, msgspec.json.decode(call.arguments, type=AwaitResult))
+        if isinstance(function, Job):
+            command = function.enqueue_command(call, options, now_ns=self._now_ns)
+            reply = start_reply(command, worker.submit(command))
+        else:
+            reply = worker.call_workflow(cast("Workflow[Any, Any]", function), call, options)
         worker.run_ready()
         return reply
 
-    def _await_end(self, worker: "InlineWorker", job: Job[Any, Any], asked: AwaitResult) -> bytes:
-        """Move time on until a job has ended, unless the caller doesn't wait."""
-
-        def is_not_running() -> bool:
-            return (view := worker.job(asked.id)) is None or view.state is not JobState.RUNNING
-
+    def _await_end(self, worker: "InlineWorker", function: QueuedFunction[Any, Any], asked: AwaitResult) -> bytes:
+        """Move time on until a run has ended, unless the caller doesn't wait."""
         for _ in range(_RECORDS_AT_ONE_TIME_MAX):
             worker.run_ready(is_awaited=True)
             with self._lock:
-                if asked.wait_s and not self._lock.wait_for(is_not_running, _RUNNING_WAIT_S):
+                if asked.wait_s and not self._lock.wait_for(lambda: not worker.is_running(asked.id), _RUNNING_WAIT_S):
                     break
-                view = worker.job(asked.id)
-                if view is None or view.state.has_ended or not asked.wait_s:
-                    return job.outcome_reply(view)
+                reply, has_ended = worker.outcome(function, asked.id)
+                if has_ended or not asked.wait_s:
+                    return reply
                 if not (self._runs_jobs and (due := self._due_times_ns())):
                     break
                 self._run_until(max(self._now_ns, min(due)))
-        raise AppUsageError(f"The job {asked.id} doesn't end in this test. Check `work=`, its delay and its limits.")
+        raise AppUsageError(
+            f"The {function.noun} {asked.id} doesn't end in this test. Check `work=`, its delay and its limits."
+        )
 
     def _run_jobs(self) -> None:
         if self._worker is not None:
@@ -242,13 +260,38 @@ class AppTest:
             self._worker = InlineWorker(
                 self,
                 self._lock,
-                lambda command: self._append(-1, Kind.BATCH, [Request(NO_ID, command)], [])[0] or b"",
-                lambda query: self._partitions[-1].machine.read(query),
+                self._access(self._queue_at),
+                self._access(self._journal_at),
+                lambda: self._run_until(self._now_ns),
                 lambda: self._now_ns,
                 runs_jobs=self._runs_jobs,
             )
             self.deployed.callback(self._worker.close)
-        return self._recovered(JobMachine(self._log_names[-1].partition("/")[0], OrderedStore()), -1)
+        name = self._log_names[self._queue_at].partition("/")[0]
+        return self._recovered(JobMachine(name, OrderedStore()), self._queue_at)
+
+    def _recovered_journal(self, code: Registry) -> Partition:
+        from ropewalk.app.steps import definitions_of
+        from ropewalk.coordination.workflows.service import journal_service
+
+        service = journal_service(self._places[0].service, definitions_of(code))
+        if len(self._logs) == self._journal_at:
+            self._logs.append([])
+            self._log_names.append(service.places[0].log_name)
+        return self._recovered(service.machine(MemorySegmentStore(), service.places[0]), self._journal_at)
+
+    def _access(self, number: int) -> "LogAccess":
+        from ropewalk.app.inline_worker import LogAccess
+
+        def write(command: bytes) -> bytes:
+            with self._lock:
+                return self._append(number, Kind.BATCH, [Request(NO_ID, command)], [])[0] or b""
+
+        def read(query: bytes) -> bytes:
+            with self._lock:
+                return self._partitions[number].machine.read(query)
+
+        return LogAccess(write, read)
 
     def _recovered(self, machine: Machine, number: int) -> Partition:
         partition = Partition(machine)
@@ -308,10 +351,14 @@ class AppTest:
 
     def _append(self, number: int, kind: Kind, requests: list[Request], notes: list[Note]) -> list[Reply]:
         partition, log = self._partitions[number], self._logs[number]
-        term = partition.term + (kind is Kind.TERM)
+        term, version = partition.term + (kind is Kind.TERM), partition.machine.version
         notes = [*notes, *partition.results.unnoted]
-        record = Record(kind, AppMachine.version, term, self._now_ns, partition.head, bytes(16), requests, notes)
+        record = Record(kind, version, term, self._now_ns, partition.head, bytes(16), requests, notes)
         log.append(encode_record(record)[0])
-        stored = decode_record(Position(len(log)), log[-1], machine_version_max=AppMachine.version)
+        stored = decode_record(Position(len(log)), log[-1], machine_version_max=version)
         partition.admit(stored)
         return [None if isinstance(reply, Failure) else reply for reply in partition.apply(stored)]
+
+
+def _settings(machine: Machine) -> list[Settings]:
+    return [Settings(machine.settings)] if isinstance(machine, Configured) and machine.settings else []

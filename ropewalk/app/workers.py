@@ -108,7 +108,7 @@ def _code_of(code: Registry) -> list[object]:
     """Return the definitions that decide an app's behavior, without the lines where they stand."""
     functions = {
         name: (each.function, each.partition_by, each.needs, dict(each.owner))
-        for name, each in {**code.commands, **code.queries, **code.jobs}.items()
+        for name, each in code.functions.items()
     }
     tables = {
         name: (

@@ -45,8 +45,8 @@ def test_a_start_is_refused_while_jobs_wait_that_the_code_cannot_run(tmp_path, o
         app.code.commands["add"].call_sync()
         run = other.using(**options).start_sync("ada")
     for (app, *_), cause in [
-        (version(dropped=["Address"], has_table=False), r"Jobs of other wait \(1\), but .* dropped=\['other'\]"),
-        (version(first, renamed), r"test_job_deploys\.py, line \d+: Jobs of other .* `to` is unknown"),
+        (version(dropped=["Address"], has_table=False), r"job other wait, but .* dropped=\['other'\]"),
+        (version(first, renamed), r"test_job_deploys\.py, line \d+: Runs of the job other .* `to` is unknown"),
     ]:
         with pytest.raises(Rejected, match=cause), app.open(engine):
             pass

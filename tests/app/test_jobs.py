@@ -26,10 +26,13 @@ NOW = datetime(2027, 3, 27, tzinfo=UTC)
 
 
 @contextmanager
-def served(**options):
+def served(app=None, **options):
     @asynccontextmanager
     async def serve():
-        async with mail().app.open("memory:", **options) as node, serving_application(Edge(node), port=0) as url:
+        async with (
+            (app or mail().app).open("memory:", **options) as node,
+            serving_application(Edge(node), port=0) as url,
+        ):
             yield url
 
     thread = BackgroundLoop(serve, name="server")

@@ -1,4 +1,4 @@
-"""`ropewalk work MODULE:APP`: runs an app's jobs for nodes that are elsewhere.
+"""`ropewalk work MODULE:APP`: runs an app's jobs and workflows for nodes that are elsewhere.
 
 Promise:    on SIGTERM or SIGINT it takes no more jobs, and finishes or hands back those that it has.
 Checked by: tests/app/test_jobs.py
@@ -18,7 +18,9 @@ from ropewalk.coordination.jobs.worker import CONCURRENCY, running_jobs
 
 @click.command()
 @click.argument("name", metavar="MODULE:APP")
-@click.option("--only", metavar="NAME", multiple=True, help="Run only this job; repeat the option for several.")
+@click.option(
+    "--only", metavar="NAME", multiple=True, help="Run only this job or workflow; repeat the option for several."
+)
 @click.option(
     "--concurrency",
     type=click.IntRange(1, RUNNING_MAX),
@@ -28,22 +30,22 @@ from ropewalk.coordination.jobs.worker import CONCURRENCY, running_jobs
 )
 @client_options
 def work(*, name: str, only: tuple[str, ...], concurrency: int, url: str, as_json: bool) -> None:
-    """Run an app's jobs in a process of their own, until Ctrl-C.
+    """Run an app's jobs and workflows in a process of their own, until Ctrl-C.
 
     MODULE:APP is the app that the nodes at --url serve, for example mail:app. Its jobs' calls of commands and queries
     go to the same URL. On SIGTERM or Ctrl-C, running jobs get 20 seconds to finish, and the rest are handed back.
     """
     found_service(name)
-    if (app := app_named(name)) is None or not app.code.jobs:
-        raise click.ClickException(f"{name} has no jobs. Define one with @app.job.")
-    if unknown := [each for each in only if each not in app.code.jobs]:
-        advice = f"{name} has no job {unknown[0]!r}. Use one of {', '.join(app.code.jobs)}."
+    if (app := app_named(name)) is None or not app.code.queued:
+        raise click.ClickException(f"{name} has no jobs. Define one with @app.job or @app.workflow.")
+    if unknown := [each for each in only if each not in app.code.queued]:
+        advice = f"{name} has no job or workflow {unknown[0]!r}. Use one of {', '.join(app.code.queued)}."
         raise click.BadParameter(advice, param_hint="--only")
-    names = [each for each in app.code.jobs if each in only or not only]
-    kinds = [each for each in kinds_of(app.code) if each.settings.name in names]
+    names = [each for each in app.code.queued if each in only or not only]
+    kinds = kinds_of(app.code, names)
     # A running worker waits for its nodes however long they are away, so a wrong URL must show now.
     with open_command_client(url) as client:
-        client.post(AWAIT_JOBS.path, {"queues": names}, bool)
+        client.post(AWAIT_JOBS.path, {"queues": [each.settings.name for each in kinds]}, bool)
 
     async def run() -> None:
         stopped = stop_signal()

@@ -39,6 +39,10 @@ class WorkflowUsageError(Exception):
     """A workflow function misused `flow`. The run gets stuck, and nothing is undone."""
 
 
+class GaveUp(Rejected):
+    """A step has used its tries. The message has its last error."""
+
+
 class Child(msgspec.Struct, frozen=True):
     """A run of `workflow` to start as a step. Its `input` is plain data."""
 

@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, cast, get_type_hints
 import msgspec
 
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
-from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, Wait, WorkflowUsageError
+from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.state import JSON, Entry, What, as_json
 from ropewalk.core.codec import checksum, decode_value, encode_value
@@ -303,7 +303,8 @@ class Replay:
             case What.REFUSED if entry.value and self._workflow.decode_refusal is not None:
                 ask.future.set_exception(self._workflow.decode_refusal(as_json(entry.value)))
             case What.REFUSED | What.GAVE_UP:
-                ask.future.set_exception(Rejected(f"{ask.name}: {entry.why}"))
+                kind = GaveUp if entry.what is What.GAVE_UP else Rejected
+                ask.future.set_exception(kind(f"{ask.name}: {entry.why}"))
             case What.SLEPT | What.TIMED_OUT:
                 ask.future.set_result(None)
             case _:

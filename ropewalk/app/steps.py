@@ -1,0 +1,185 @@
+"""What `flow.do` does in an app's workflow, and the workflow as the platform runs it.
+
+    a job                    is enqueued, and keeps its limits
+    a workflow               is started as a child
+    a command                is called under the step's key, so it takes effect once
+    an internal command      likewise, but from a job that only nodes run, since no route leads to it
+    a query, an async def    is called, and its result recorded
+
+Values pass as JSON, through the codecs of the functions' annotations.
+
+Checked by: tests/app/test_workflows.py
+"""
+
+import inspect
+from collections.abc import Awaitable, Callable, Mapping
+from contextvars import ContextVar
+from copy import deepcopy
+from functools import lru_cache, partial
+from typing import Any, Final, cast, get_type_hints
+
+import msgspec
+
+from ropewalk.app.codecs import INVALID, Codec, reason_of, to_json
+from ropewalk.app.embedded import KEY_REUSED
+from ropewalk.app.errors import AppUsageError, Refuse, line_of
+from ropewalk.app.functions import Command, Function, Options
+from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
+from ropewalk.app.messages import Call as AppCall
+from ropewalk.app.messages import value_in
+from ropewalk.app.registry import JOB_BACKEND, Registry
+from ropewalk.app.workflows import Workflow
+from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
+from ropewalk.coordination.jobs.messages import Enqueue
+from ropewalk.coordination.workflows import replay
+from ropewalk.coordination.workflows.flow import Call, Child, Flow, GaveUp, this_step
+from ropewalk.errors import Rejected
+
+MISTAKES: Final[ContextVar[list[BaseException] | None]] = ContextVar("ropewalk_workflow_mistakes", default=None)
+"""In `App.test`: collects the exceptions that the test is to raise, and that a run would only record."""
+
+
+def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
+    """Return an app's workflows as `with_workflows` takes them, by name."""
+    return {
+        name: replay.Workflow(name, partial(_run, code, workflow), dict[str, Any], _encode_refusal, _decode_refusal)
+        for name, workflow in code.workflows.items()
+    }
+
+
+def step_of(function: Function[Any, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call[Any]:
+    """Return the step that calls a command, query, job or workflow."""
+    is_internal = isinstance(function, Command) and function.is_internal
+    if is_internal or isinstance(function, Job | Workflow):
+        running = JOB_BACKEND.get()
+        own = None if running is None else running[0].functions.get(function.name)
+        if own is None or own.function is not function.function:
+            raise AppUsageError(f"{function.name} can be a step only in a workflow of its own app.")
+    allowed = ("at", "job_priority") if isinstance(function, Job) else ()
+    function._check_options("a step", *allowed)
+    call = function._call_of(args, kwargs, is_enqueued=True)
+    target: Enqueue | Child | Callable[[], Awaitable[bytes]]
+    if isinstance(function, Job):
+        options = msgspec.structs.replace(function._options, key="step")
+        target = function.enqueue_command(call, options, now_ns=0)
+    elif isinstance(function, Workflow):
+        target = Child(function.name, function.input_of(call))
+    elif is_internal:
+        arguments = to_json(CommandStep(call.name, msgspec.Raw(call.arguments)))
+        target = Enqueue("step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS)
+    else:
+        target = partial(_call, function, call)
+    return Call(function.name, _fingerprint(call.arguments), target, function.codecs["return"].load)
+
+
+async def _run(code: Registry, workflow: Workflow[Any, Any], flow: Flow, given: dict[str, Any]) -> object:
+    JOB_BACKEND.set((code, None))
+    try:
+        arguments = workflow.arguments_of_run(to_json(given))
+        result = await cast(Any, workflow.function)(_AppFlow(flow.id, flow._asks), **arguments)
+        return msgspec.json.decode(_encoded(workflow.codecs["return"], result, workflow.function))
+    except Exception as error:
+        mistakes = ExceptionGroup("", [error]).split(Rejected)[1]
+        if mistakes is not None:
+            _report(error)
+        elif cancelled := cast(replay.Replay, flow._asks).cancelled:
+            raise Refuse("cancelled", cancelled) from error
+        raise
+
+
+class _AppFlow(Flow):
+    """A `Flow` whose plain steps take and return all types that an app's functions do."""
+
+    __slots__ = ()
+
+    async def do(self, function: Any, *args: Any, undo: Any = None, **options: Any) -> Any:  # type: ignore[override]
+        """Run a step: see `Flow.do`."""
+        return await super().do(_as_step(function), *args, undo=_as_step(undo), **options)
+
+
+def _as_step(function: Any) -> Any:
+    """Wrap an async function. `Flow.do` takes an app's functions as they are, and refuses anything else."""
+    is_plain = not isinstance(function, Function) and hasattr(function, "__name__")
+    return _PlainStep(function) if is_plain and inspect.iscoroutinefunction(inspect.unwrap(function)) else function
+
+
+class _PlainStep:
+    def __init__(self, function: Callable[..., Awaitable[Any]]) -> None:
+        self._function = function
+
+    def as_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call[Any]:
+        name, codec = self._function.__name__, _result_codec(self._function)
+        try:
+            inspect.signature(self._function).bind(*args, **kwargs)
+            fingerprint = _fingerprint(to_json([dict(enumerate(args)), kwargs]))
+        except INVALID as error:
+            raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error
+        return Call(name, fingerprint, partial(self._attempt, codec, deepcopy((args, kwargs))), codec.load)
+
+    async def _attempt(self, codec: Codec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]) -> bytes:
+        args, kwargs = deepcopy(arguments)
+        try:
+            return _encoded(codec, await self._function(*args, **kwargs), self._function)
+        except (AssertionError, AppUsageError) as error:
+            _report(error)
+            raise
+
+
+async def _call(function: Function[Any, Any], call: AppCall) -> bytes:
+    options = Options(key=f"step\0{this_step().call}") if isinstance(function, Command) else Options()
+    try:
+        reply = await function._backend().call(function, call, options)
+    except Exception as error:
+        _report(error)
+        if isinstance(error, Rejected):
+            # Such as a node with older code. Only the function's own refusal may undo the run at once.
+            raise RuntimeError(f"{function.name} can't be called: {error}") from error
+        raise
+    if reply == KEY_REUSED:
+        raise RuntimeError(f"An earlier attempt has called {function.name} with other arguments.")
+    return value_in(reply)
+
+
+@lru_cache(4_096)
+def _result_codec(function: Callable[..., Any]) -> Codec:
+    try:
+        return Codec(get_type_hints(inspect.unwrap(function), include_extras=True).get("return", Any))
+    except (NameError, TypeError) as error:
+        mistake = f"The result of the step {function.__name__} can't be stored: {error}."
+        raise AppUsageError(mistake, where=line_of(function)) from error
+
+
+def _encoded(codec: Codec, result: object, function: Callable[..., Any]) -> bytes:
+    try:
+        codec.load(encoded := codec.dump(result))
+    except INVALID as error:
+        mistake = f"The result of {function.__name__} doesn't fit its return annotation: {reason_of(error)}."
+        raise AppUsageError(mistake, where=line_of(function)) from error
+    return encoded
+
+
+def _fingerprint(json: bytes) -> bytes:
+    """Return JSON with its arrays sorted too, since a set's order differs between the processes that replay a run."""
+
+    def ordered(value: object) -> object:
+        if isinstance(value, dict):
+            return {key: ordered(each) for key, each in sorted(value.items())}
+        return sorted(map(ordered, value), key=to_json) if isinstance(value, list) else value
+
+    return to_json(ordered(msgspec.json.decode(json)))
+
+
+def _report(error: BaseException) -> None:
+    if (mistakes := MISTAKES.get()) is not None:
+        mistakes.append(error)
+
+
+def _encode_refusal(error: Rejected) -> bytes:
+    """Return a refusal for the run's caller, who doesn't learn the exceptions of failed attempts."""
+    text = "A step has used its tries." if isinstance(error, GaveUp) else replay.readable(str(error))
+    return encode_refusal(error) or to_json(text[:ERROR_CHARS_MAX])
+
+
+def _decode_refusal(json: bytes) -> Rejected:
+    refusal = msgspec.json.decode(json, type=tuple[str, str, int] | str)
+    return Rejected(refusal) if isinstance(refusal, str) else Refuse(*refusal)

@@ -1,0 +1,280 @@
+"""An app's workflows: async functions whose steps are recorded, and the ways to start and answer them.
+
+    id = onboard.enqueue("ada")             inside a command: part of its write
+    onboard.answer(id, "approve", True)     likewise
+    run = await onboard.start("ada")        outside; then `await run.answer(…)` and `await run.result()`
+
+A run's input is its arguments by name. Its journal is in the log `APP-workflows/0`, however many partitions the app
+has. `ropewalk.app.steps` has what `flow.do` does.
+
+Checked by: tests/app/test_workflows.py
+"""
+
+import asyncio
+import inspect
+import os
+from collections.abc import Callable, Coroutine
+from contextlib import suppress
+from typing import TYPE_CHECKING, Annotated, Any, Final, ParamSpec, TypeVar, cast
+
+import msgspec
+
+from ropewalk.app import messages
+from ropewalk.app.codecs import INVALID, reason_of, to_json
+from ropewalk.app.embedded import request_id_for
+from ropewalk.app.errors import AppUsageError, Refuse, line_of
+from ropewalk.app.functions import Options
+from ropewalk.app.jobs import (
+    ON_ITS_WAY,
+    AnswerCall,
+    AwaitResult,
+    JobRun,
+    QueuedFunction,
+    ResultCall,
+    RunOutcome,
+    has_received,
+    run_id,
+)
+from ropewalk.app.messages import Call
+from ropewalk.app.transaction import Transaction, current
+from ropewalk.coordination.jobs.messages import JobState
+from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUN_ID_CHARS_MAX, STEP_CHARS_MAX
+from ropewalk.coordination.workflows.messages import Answer, GetSummary, Operate, Start, Summary
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core.codec import checksum, encode_message, encode_value
+from ropewalk.core.machine import NO_ID, Message
+from ropewalk.core.partitioning import log_name
+from ropewalk.core.refusals import Refused
+from ropewalk.errors import Failed, NotAccepted
+from ropewalk.runtime.handles import ServiceHandle
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+_STATES: Final = {
+    State.COMPLETED: JobState.DONE,
+    State.COMPENSATED: JobState.REJECTED,
+    State.STUCK: JobState.FAILED,
+    State.ABANDONED: JobState.FAILED,
+}
+"""How callers see a run that they need not wait for any longer."""
+
+_STATUSES: Final = {"unknown": 404, "answered": 409, "ended": 409, "too_many": 409, "too_large": 413}
+_CODES: Final = {"id_used": "key_reused", "unknown": "not_found"}
+
+
+class AnswerRun(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The value for the `flow.wait(name)` of the run with this id."""
+
+    id: Annotated[str, msgspec.Meta(min_length=1, max_length=RUN_ID_CHARS_MAX)]
+    name: Annotated[str, msgspec.Meta(min_length=1, max_length=STEP_CHARS_MAX)]
+    value: Any
+
+
+class Workflow(QueuedFunction[P, R]):
+    """An async function that survives crashes, since its steps are recorded. Made by `@app.workflow`."""
+
+    noun = "workflow"
+
+    def _signature_of(self, function: Callable[..., Any]) -> inspect.Signature:
+        signature = inspect.signature(function)
+        first, *others = [*signature.parameters.values()] or [None]
+        mistake = ""
+        if not inspect.iscoroutinefunction(inspect.unwrap(function)):
+            mistake = "is not async. Define a workflow with `async def`."
+        elif first is None or first.kind > first.POSITIONAL_OR_KEYWORD or not _is_flow(first):
+            mistake = "must take `flow: Flow` as its first parameter."
+        if mistake:
+            raise AppUsageError(f"{self.name} {mistake}", where=line_of(function))
+        return signature.replace(parameters=cast("list[inspect.Parameter]", others))
+
+    def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> str:
+        """Start a run if and when the calling command counts. Return its id, for `answer` and `App.cancel`."""
+        transaction = current(f"{self.name}.enqueue(…) is called")
+        transaction.check_writable("enqueue workflows")
+        self._check_options("a workflow's `enqueue`", "key")
+        command = self.command_of(self._call_of(args, kwargs, is_enqueued=True), self._options)
+        _send(transaction, command)
+        return command.id
+
+    def answer(self, id: str, name: str, value: object) -> None:
+        """Answer a run's `flow.wait(name)`, if and when the calling command counts.
+
+        Nothing happens if the wait has an answer already, or the run has ended.
+        """
+        transaction = current(f"{self.name}.answer(…) is called")
+        transaction.check_writable("answer workflows")
+        self._check_options("`answer`")
+        _send(transaction, self.command_of(self.answer_call(id, name, value), Options(caller=transaction.caller)))
+
+    def run_with_id(self, id: str) -> "WorkflowRun[R]":
+        """Return the run with an id that `enqueue` or `start` has given, or that `flow.id` has."""
+        return WorkflowRun(self, checked_run_id(id))
+
+    if TYPE_CHECKING:
+
+        @property
+        def start(self) -> Callable[P, Coroutine[Any, Any, "WorkflowRun[R]"]]:
+            """Start a run, from outside a command."""
+
+        def start_sync(self, *args: P.args, **kwargs: P.kwargs) -> "WorkflowRun[R]":
+            """Do as `start` does, and block until the run is stored."""
+
+    def _check_call_options(self) -> None:
+        self._check_options("a workflow", "key", "deadline_s", "caller")
+
+    # The journal's side.
+
+    def answer_call(self, id_: str, name: str, value: object) -> AnswerCall:
+        """Return the call that answers a wait. Raises Refuse if it is invalid."""
+        try:
+            answer = msgspec.json.decode(to_json(AnswerRun(checked_run_id(id_), name, value)), type=AnswerRun)
+        except INVALID as error:
+            raise self._invalid(f"The answer is invalid: {reason_of(error)}.") from error
+        return AnswerCall(self.name, to_json(answer))
+
+    def command_of(self, call: Call, options: Options) -> Start | Answer:
+        """Return the journal's command for a start or an answer. Raises Refuse if it can't be stored."""
+        if isinstance(call, AnswerCall):
+            given = msgspec.json.decode(call.arguments, type=AnswerRun)
+            return Answer(given.id, given.name, self._storable(given.value), getattr(options.caller, "name", ""))
+        id_ = run_id(self.name, options)
+        if len(id_) > RUN_ID_CHARS_MAX or "/" in id_:
+            id_ = f"{self.name}:{checksum(id_.encode()).hex()}"
+        return Start(id_, self.name, self.input_of(call))
+
+    def input_of(self, call: Call) -> object:
+        """Return a call's arguments as a run's input. Raises Refuse if they can't be stored."""
+        return self._storable(msgspec.json.decode(call.arguments))
+
+    def _storable(self, data: object) -> object:
+        try:
+            size = len(encode_value(data))
+        except INVALID as error:
+            raise self._invalid(f"A value can't be stored: {error}.") from error
+        if size > DATA_BYTES_MAX:
+            detail = f"The data for {self.name} has {size} bytes, over the limit of {DATA_BYTES_MAX}."
+            raise Refuse("too_large", f"{detail} Store it, and pass its key.", 413)
+        return data
+
+    async def send(self, node: ServiceHandle, call: Call, options: Options, *, deadline_s: float) -> bytes:
+        """Make one attempt to start a run, answer it or get its outcome, and return the encoded reply."""
+        from ropewalk.coordination.workflows.client import SUFFIX, wait_workflow
+        from ropewalk.http.companions import ask_as, call_companion, companion_of
+        from ropewalk.http.endpoints import CallOptions
+
+        journal, now_s = companion_of(node, SUFFIX, made_by="with_workflows"), asyncio.get_running_loop().time
+        if isinstance(call, ResultCall | AnswerCall):
+            asked = awaited_in(call)
+            ends_s = now_s() + (asked.wait_s if isinstance(call, ResultCall) else deadline_s)
+            summary = await ask_as(journal, GetSummary(asked.id), Summary | None)
+            if summary is None:
+                if not await has_received(journal.partitions[0], node.partitions, until_s=ends_s):
+                    return (
+                        ON_ITS_WAY if isinstance(call, ResultCall) else messages.later("The run may be on its way.")
+                    )
+                summary = await ask_as(journal, GetSummary(asked.id), Summary | None)
+            if not self.has_run(summary):
+                return self.summary_reply(None)
+            if isinstance(call, ResultCall):
+                if summary.state not in _STATES and (left_s := ends_s - now_s()) > 0:
+                    with suppress(NotAccepted):
+                        summary = await wait_workflow(node, asked.id, deadline_s=left_s)
+                return self.summary_reply(summary)
+        command = self.command_of(call, options)
+        request_id = request_id_for(options) if isinstance(command, Answer) else NO_ID
+        return command_reply(command, await call_companion(journal, command, CallOptions(request_id, deadline_s)))
+
+    def has_run(self, summary: Summary | None) -> bool:
+        """Return True if this is the summary of one of this workflow's runs."""
+        return summary is not None and summary.workflow == self.name
+
+    def summary_reply(self, summary: Summary | None) -> bytes:
+        """Encode a run's state as the reply to a `ResultCall`."""
+        if summary is None or not self.has_run(summary):
+            return self.unknown_reply()
+        state = _STATES.get(summary.state, JobState.RUNNING)
+        # Not `why` or `stuck`, which may quote any exception.
+        result, error = summary.result, ""
+        if state is JobState.REJECTED and not isinstance(result, list):
+            result, error = None, str(result or "The run was undone.")
+        elif state is JobState.FAILED:
+            error = summary.state
+        return messages.RESULT + to_json(RunOutcome(state, msgspec.Raw(to_json(result)), error))
+
+    def failure(self, id_: str, error: str) -> Failed:
+        """Return the exception for a run that is stuck or abandoned."""
+        return Failed(f"The workflow {id_} is {error}. `ropewalk workflow show` has the cause.")
+
+
+class WorkflowRun(JobRun[R]):
+    """One run of a workflow. Its `id` is also `flow.id` inside it. `result` raises Failed while it is stuck."""
+
+    _function: Workflow[Any, R]
+
+    async def answer(self, name: str, value: object) -> None:
+        """Answer the run's `flow.wait(name)`, even before it waits.
+
+        Raises Refuse with the code "answered", "ended" or "not_found", and else as a command's `call` does.
+        """
+        messages.value_in(await self._function._backend().call(self._function, *self._answering(name, value)))
+
+    def answer_sync(self, name: str, value: object) -> None:
+        """Do as `answer` does, and block until it is stored."""
+        messages.value_in(self._function._backend().call_sync(self._function, *self._answering(name, value)))
+
+    def _answering(self, name: str, value: object) -> tuple[Call, Options]:
+        workflow = self._function
+        workflow._check_outside()
+        if workflow._options.caller is not None:
+            raise AppUsageError("To answer for a caller, use a command with `needs` or `owner` that answers.")
+        options = Options(key=os.urandom(16).hex(), deadline_s=workflow._options.deadline_s)
+        return workflow.answer_call(self.id, name, value), options
+
+
+def awaited_in(call: ResultCall | AnswerCall) -> AwaitResult:
+    """Return the run that a call is about, and how long it waits for its end."""
+    if isinstance(call, ResultCall):
+        return msgspec.json.decode(call.arguments, type=AwaitResult)
+    return AwaitResult(msgspec.json.decode(call.arguments, type=AnswerRun).id)
+
+
+def command_reply(command: Start | Answer, reply: object) -> bytes:
+    """Encode the journal's reply to a start or an answer as an app's reply."""
+    if not isinstance(reply, Refused):
+        return messages.RESULT + to_json(command.id)
+    if reply.reason == "full":
+        return messages.later(reply.detail)
+    return messages.refusal(
+        Refuse(_CODES.get(reply.reason, reply.reason), reply.detail, _STATUSES.get(reply.reason, 422))
+    )
+
+
+def checked_run_id(id_: object) -> str:
+    """Return a run's id. Raises Refuse if it can't be one."""
+    if not (isinstance(id_, str) and 0 < len(id_) <= RUN_ID_CHARS_MAX and id_.isprintable() and "/" not in id_):
+        raise Refuse("invalid_id", "This is not the id of a workflow's run.", 422)
+    return id_
+
+
+def cancel_run(transaction: Transaction, id_: str) -> None:
+    """Cancel a run if and when the calling command counts."""
+    _send(transaction, Operate(checked_run_id(id_), What.CANCELLED, "a command"))
+
+
+def journal_log(app_name: str) -> str:
+    """Return the log with the journals of an app's runs."""
+    from ropewalk.coordination.workflows.client import SUFFIX
+
+    return log_name(f"{app_name}{SUFFIX}", 0)
+
+
+def _send(transaction: Transaction, command: Start | Answer | Operate) -> None:
+    transaction.sent.append(Message(journal_log(transaction.place.service), encode_message(command)))
+
+
+def _is_flow(parameter: inspect.Parameter) -> bool:
+    # As text, since annotations may not be resolvable yet.
+    if parameter.annotation is parameter.empty:
+        return parameter.name == "flow"
+    return str(parameter.annotation).rstrip("'>").rpartition(".")[2] == "Flow"
