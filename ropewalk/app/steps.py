@@ -42,7 +42,9 @@ MISTAKES: Final[ContextVar[list[BaseException] | None]] = ContextVar("ropewalk_w
 def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
     """Return an app's workflows as `with_workflows` takes them, by name."""
     return {
-        name: replay.Workflow(name, partial(_run, code, workflow), dict[str, Any], _encode_refusal, _decode_refusal)
+        name: replay.Workflow(
+            name, partial(_run, code, workflow, MISTAKES.get()), dict[str, Any], _encode_refusal, _decode_refusal
+        )
         for name, workflow in code.workflows.items()
     }
 
@@ -72,15 +74,22 @@ def step_of(function: Function[Any, Any], args: tuple[Any, ...], kwargs: Mapping
     return Call(function.name, _fingerprint(call.arguments), target, function.codecs["return"].load)
 
 
-async def _run(code: Registry, workflow: Workflow[Any, Any], flow: Flow, given: dict[str, Any]) -> object:
+async def _run(
+    code: Registry,
+    workflow: Workflow[Any, Any],
+    mistakes: list[BaseException] | None,
+    flow: Flow,
+    given: dict[str, Any],
+) -> object:
+    # The function begins with an empty context.
     JOB_BACKEND.set((code, None))
+    MISTAKES.set(mistakes)
     try:
         arguments = workflow.arguments_of_run(to_json(given))
         result = await cast(Any, workflow.function)(_AppFlow(flow.id, flow._asks), **arguments)
         return msgspec.json.decode(_encoded(workflow.codecs["return"], result, workflow.function))
     except Exception as error:
-        mistakes = ExceptionGroup("", [error]).split(Rejected)[1]
-        if mistakes is not None:
+        if ExceptionGroup("", [error]).split(Rejected)[1] is not None:
             _report(error)
         elif cancelled := cast(replay.Replay, flow._asks).cancelled:
             raise Refuse("cancelled", cancelled) from error
@@ -92,7 +101,7 @@ class _AppFlow(Flow):
 
     __slots__ = ()
 
-    async def do(self, function: Any, *args: Any, undo: Any = None, **options: Any) -> Any:  # type: ignore[override]
+    async def do(self, function: Any, *args: Any, undo: Any = None, **options: Any) -> Any:
         """Run a step: see `Flow.do`."""
         return await super().do(_as_step(function), *args, undo=_as_step(undo), **options)
 

@@ -322,10 +322,12 @@ class AppTest:
                 self._append(number, Kind.BATCH, [], [])
 
     def _deliver(self) -> None:
+        """Deliver all messages, including those that they cause."""
         logs = self._log_names
-        for number, sender in enumerate(self._partitions):
-            for receiver in list(sender.mailbox.receivers()):
-                first, letters = sender.mailbox.letters(receiver, after=0, count_max=2**31, bytes_max=2**31)
+        while pairs := [(at, to) for at, each in enumerate(self._partitions) for to in each.mailbox.receivers()]:
+            for number, receiver in pairs:
+                mailbox = self._partitions[number].mailbox
+                first, letters = mailbox.letters(receiver, after=0, count_max=2**31, bytes_max=2**31)
                 self._append(logs.index(receiver), Kind.BATCH, [], [Delivery(logs[number], receiver, first, letters)])
                 self._append(number, Kind.BATCH, [], [Receipt(receiver, first + len(letters) - 1)])
 

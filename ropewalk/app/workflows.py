@@ -15,7 +15,7 @@ import inspect
 import os
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from typing import TYPE_CHECKING, Annotated, Any, Final, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, ParamSpec, TypeVar
 
 import msgspec
 
@@ -78,15 +78,15 @@ class Workflow(QueuedFunction[P, R]):
 
     def _signature_of(self, function: Callable[..., Any]) -> inspect.Signature:
         signature = inspect.signature(function)
-        first, *others = [*signature.parameters.values()] or [None]
+        parameters = [*signature.parameters.values()]
         mistake = ""
         if not inspect.iscoroutinefunction(inspect.unwrap(function)):
             mistake = "is not async. Define a workflow with `async def`."
-        elif first is None or first.kind > first.POSITIONAL_OR_KEYWORD or not _is_flow(first):
+        elif not (parameters and _is_flow(parameters[0])):
             mistake = "must take `flow: Flow` as its first parameter."
         if mistake:
             raise AppUsageError(f"{self.name} {mistake}", where=line_of(function))
-        return signature.replace(parameters=cast("list[inspect.Parameter]", others))
+        return signature.replace(parameters=parameters[1:])
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Start a run if and when the calling command counts. Return its id, for `answer` and `App.cancel`."""
@@ -274,6 +274,8 @@ def _send(transaction: Transaction, command: Start | Answer | Operate) -> None:
 
 
 def _is_flow(parameter: inspect.Parameter) -> bool:
+    if parameter.kind > parameter.POSITIONAL_OR_KEYWORD:
+        return False
     # As text, since annotations may not be resolvable yet.
     if parameter.annotation is parameter.empty:
         return parameter.name == "flow"
