@@ -214,10 +214,9 @@ class Function(Generic[P, R]):
         return inspect.signature(function)
 
     def as_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> "StepCall[R]":
-        """Return the function's call as a workflow's step. `Flow.do` calls this."""
-        from ropewalk.app.steps import step_of
-
-        return step_of(self, args, kwargs)
+        """Give `Flow.do` the result's type. An app's `flow` makes the step itself, so only another one calls this."""
+        del args, kwargs
+        raise AppUsageError(f"{self.name} can be a step only in an @app.workflow.")
 
     @cached_property
     def codecs(self) -> Mapping[str, Codec]:

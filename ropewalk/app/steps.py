@@ -49,31 +49,6 @@ def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
     }
 
 
-def step_of(function: Function[Any, Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call[Any]:
-    """Return the step that calls a command, query, job or workflow."""
-    is_internal = isinstance(function, Command) and function.is_internal
-    if is_internal or isinstance(function, Job | Workflow):
-        running = JOB_BACKEND.get()
-        own = None if running is None else running[0].functions.get(function.name)
-        if own is None or own.function is not function.function:
-            raise AppUsageError(f"{function.name} can be a step only in a workflow of its own app.")
-    allowed = ("at", "job_priority") if isinstance(function, Job) else ()
-    function._check_options("a step", *allowed)
-    call = function._call_of(args, kwargs, is_enqueued=True)
-    target: Enqueue | Child | Callable[[], Awaitable[bytes]]
-    if isinstance(function, Job):
-        options = msgspec.structs.replace(function._options, key="step")
-        target = function.enqueue_command(call, options, now_ns=0)
-    elif isinstance(function, Workflow):
-        target = Child(function.name, function.input_of(call))
-    elif is_internal:
-        arguments = to_json(CommandStep(call.name, msgspec.Raw(call.arguments)))
-        target = Enqueue("step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS)
-    else:
-        target = partial(_call, function, call)
-    return Call(function.name, _fingerprint(call.arguments), target, function.codecs["return"].load)
-
-
 async def _run(
     code: Registry,
     workflow: Workflow[Any, Any],
@@ -97,7 +72,7 @@ async def _run(
 
 
 class _AppFlow(Flow):
-    """A `Flow` whose plain steps take and return all types that an app's functions do."""
+    """A `Flow` whose steps may be an app's functions, and take and return all types that those do."""
 
     __slots__ = ()
 
@@ -107,9 +82,40 @@ class _AppFlow(Flow):
 
 
 def _as_step(function: Any) -> Any:
-    """Wrap an async function. `Flow.do` takes an app's functions as they are, and refuses anything else."""
-    is_plain = not isinstance(function, Function) and hasattr(function, "__name__")
-    return _PlainStep(function) if is_plain and inspect.iscoroutinefunction(inspect.unwrap(function)) else function
+    """Wrap an app's function or an async one. `Flow.do` refuses anything else."""
+    if isinstance(function, Function):
+        return _FunctionStep(function)
+    is_plain = hasattr(function, "__name__") and inspect.iscoroutinefunction(inspect.unwrap(function))
+    return _PlainStep(function) if is_plain else function
+
+
+class _FunctionStep:
+    def __init__(self, function: Function[Any, Any]) -> None:
+        self._function = function
+
+    def as_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call[Any]:
+        function = self._function
+        is_internal = isinstance(function, Command) and function.is_internal
+        if is_internal or isinstance(function, Job | Workflow):
+            running = JOB_BACKEND.get()
+            own = None if running is None else running[0].functions.get(function.name)
+            if own is None or own.function is not function.function:
+                raise AppUsageError(f"{function.name} can be a step only in a workflow of its own app.")
+        allowed = ("at", "job_priority") if isinstance(function, Job) else ()
+        function._check_options("a step", *allowed)
+        call = function._call_of(args, kwargs, is_enqueued=True)
+        target: Enqueue | Child | Callable[[], Awaitable[bytes]]
+        if isinstance(function, Job):
+            options = msgspec.structs.replace(function._options, key="step")
+            target = function.enqueue_command(call, options, now_ns=0)
+        elif isinstance(function, Workflow):
+            target = Child(function.name, function.input_of(call))
+        elif is_internal:
+            arguments = to_json(CommandStep(call.name, msgspec.Raw(call.arguments)))
+            target = Enqueue("step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS)
+        else:
+            target = partial(_call, function, call)
+        return Call(function.name, _fingerprint(call.arguments), target, function.codecs["return"].load)
 
 
 class _PlainStep:
