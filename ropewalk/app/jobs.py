@@ -19,7 +19,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from typing import Annotated, Any, Final, Generic, NoReturn, ParamSpec, Self, TypeVar, cast
+from typing import Annotated, Any, Final, Generic, ParamSpec, Self, TypeVar, cast
 from urllib.parse import quote
 
 import msgspec
@@ -112,7 +112,7 @@ class QueuedFunction(Function[P, R], ABC):
     may_be_async = True
     noun: str
 
-    def __call__(self, *_: object, **__: object) -> NoReturn:
+    def __call__(self, *_: object, **__: object) -> None:  # type: ignore[override]
         """Raise AppUsageError: a direct call would bypass the queue and its limits."""
         raise AppUsageError(
             f"{self.name} is a {self.noun}. Use `{self.name}.enqueue(…)` in a command, `flow.do({self.name}, …)` in "
