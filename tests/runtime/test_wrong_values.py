@@ -246,8 +246,8 @@ async def check_restarts(service: Service, engine: MemoryEngine, before: Mapping
             for position in () if has_snapshots else await snapshots.positions():
                 await snapshots.remove(position)
         async with opened(service, engine) as node:
-            # The first record of workflows after a start says who runs them.
-            after = {name: digest for name, digest in states(node).items() if "-workflows" not in name}
+            # A job queue lists the workers of each start.
+            after = {name: digest for name, digest in states(node).items() if "-jobs" not in name}
             assert after.items() <= before.items()
 
 
