@@ -141,12 +141,13 @@ def _as_backed_up(service: Service, head: Head) -> list[Service]:
     """Return a service and its companions, each with its partition count from the backup."""
     held = {at.service: at.partitions for at in head.partitions.values()}
     together = {each.name: each for each in service.together()}
-    held = {name: each.partitions for name, each in together.items() if MAY_BEGIN_EMPTY.of(each)} | held
-    if set(held) != set(together):
+    added = {name: each.partitions for name, each in together.items() if MAY_BEGIN_EMPTY.of(each)}
+    if set(added | held) != set(together):
         raise Rejected(
             f"The backup has {', '.join(sorted(held))}, but the program has {', '.join(sorted(together))}. "
             "To divide one of them, name the service that has all others as companions."
         )
+    held = added | held
     if service.partitions != held[service.name] and len(together) > 1:
         # What runs beside it was made for that number, and would send messages to where nobody expects them.
         raise Rejected(

@@ -19,8 +19,8 @@ from ropewalk.core.codec import checksum
 QUEUE_PREFIX: Final = "task:"
 JOB_PREFIX: Final = "task/"
 
-PAUSE_S: Final = 1.0
-PAUSE_MAX_S: Final = 30.0
+PAUSE_S: Final = 1
+PAUSE_MAX_S: Final = 30
 """First and longest retry delay after a handler raises. A recovery may go unnoticed for that long."""
 
 _KEY_CHARS_MAX: Final = 400
@@ -59,11 +59,6 @@ def job_of(name: TaskName) -> str:
     return job_id(name.id, name.step, name.tries)
 
 
-def saga_of_job(id_: str) -> str | None:
-    """Return the id of the saga whose task a job is, or None if this is not the id of a task's job."""
-    return id_.split("/")[1] if id_.startswith(JOB_PREFIX) else None
-
-
 def queue_settings(kind: str, limits: TaskLimits | None = None) -> QueueSettings:
     """Return the settings of a kind's queue. Its jobs are retried until their tasks are answered."""
     limits = limits or TaskLimits()
@@ -73,8 +68,8 @@ def queue_settings(kind: str, limits: TaskLimits | None = None) -> QueueSettings
         at_once=limits.at_once,
         rate=limits.rate,
         rate_period_ns=limits.period_s * 10**9 if limits.rate else 0,
-        pause_ns=round(PAUSE_S * 10**9),
-        pause_max_ns=round(PAUSE_MAX_S * 10**9),
+        pause_ns=PAUSE_S * 10**9,
+        pause_max_ns=PAUSE_MAX_S * 10**9,
         # A saga's id may be used again, and then its tasks need new jobs.
         kept_ns=0,
     )
@@ -84,9 +79,3 @@ def enqueue_command(name: TaskName, trace: Mapping[str, str], limits: TaskLimits
     """Return the command that adds a task's job, unless it exists."""
     settings = queue_settings(name.kind, limits)
     return Enqueue(job_of(name), settings.name, msgspec.json.encode(TaskArguments(name, trace)), settings=settings)
-
-
-def pause_s(attempts: int, *, jitter_percent: int = 0) -> float:
-    """Return the retry delay of a task that has failed `attempts` times, for workers that give tasks back."""
-    doubled = PAUSE_S * 2 ** min(attempts - 1, PAUSE_MAX_S)
-    return min(doubled, PAUSE_MAX_S) * (100 + jitter_percent) / 100

@@ -14,7 +14,7 @@ from ropewalk.coordination.sagas import TaskLimits, with_sagas
 from ropewalk.coordination.sagas.client import answer, compensate, resolve, take, wait_saga
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.state import State
-from ropewalk.coordination.sagas.task_jobs import job_id, saga_of_job
+from ropewalk.coordination.sagas.task_jobs import job_id
 from ropewalk.coordination.sagas.worker import working
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node import Node, open_node
@@ -151,5 +151,4 @@ def test_invalid_limits_are_refused_at_definition(options: dict[str, Any]) -> No
 
 def test_a_job_names_its_saga_however_long_the_name_of_its_step_is() -> None:
     ids = {job_id("t1", "s" * 2_000, tries) for tries in (1, 2)}
-    assert [(saga_of_job(each), len(each) < 1_024) for each in ids] == [("t1", True)] * 2
-    assert saga_of_job("mail-1") is None
+    assert [each.startswith("task/t1/") and len(each) < 1_024 for each in ids] == [True, True]
