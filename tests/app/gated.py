@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
 
-from ropewalk import App, Refuse, this_step
+from ropewalk import App, Flow, Refuse, this_step
 from tests.waiting import pause
 
 app = App("gated")
@@ -49,6 +49,14 @@ async def hold(folder: str, name: str) -> int:
 @app.command
 def hold_all(folder: str, count: int) -> list[str]:
     return [hold.enqueue(folder, str(number)) for number in range(count)]
+
+
+@app.workflow
+async def hold_between(flow: Flow, folder: str) -> int:
+    await flow.do(mark, "before")
+    pid = await flow.do(hold, folder, "step")
+    await flow.do(mark, "after", key="again")
+    return pid
 
 
 @app.schedule("* * * * *")

@@ -50,7 +50,7 @@ def test_a_worker_needs_its_role_and_finishes_its_jobs_at_sigterm(tmp_path, monk
 
 
 @pytest.mark.slowest
-def test_at_once_and_schedules_hold_when_the_queue_s_leader_is_killed(one_server, tmp_path):  # noqa: F811
+def test_at_once_schedules_and_workflows_hold_when_the_queue_s_leader_is_killed(one_server, tmp_path):  # noqa: F811
     def node(name, *words):
         engine = f"nats://{one_server.addresses[0]}?folder={tmp_path / name}&replicas=1&name={name}"
         return stack.enter_context(running("serve", APP, "--engine", engine, *words))
@@ -60,15 +60,16 @@ def test_at_once_and_schedules_hold_when_the_queue_s_leader_is_killed(one_server
         stack.enter_context(gated.app.connect(second.url, third.url))
         asked(leader, "move", "gated-jobs/0", "first")
         ids = gated.hold_all.using(deadline_s=60).call_sync(str(tmp_path), 8)
+        run = gated.hold_between.using(deadline_s=60).start_sync(str(tmp_path))
         wait_for_jobs(tmp_path, 2)
         leader.process.kill()
         # The queue has a new leader when this is stored, and it has woken the workers.
         ids.append(gated.hold.using(deadline_s=60).start_sync(str(tmp_path), "8").id)
         asked(second, "schedule", "run", "tick")
         counts = gated.counts.using(deadline_s=60)
-        while not counts.call_sync():
+        while not any(each.startswith("tick") for each in counts.call_sync()):
             pause_thread()
         (tmp_path / "open").touch()
-        pids = {gated.hold.run_with_id(each).result_sync() for each in ids}
+        pids = {run.result_sync(), *(gated.hold.using(deadline_s=60).run_with_id(each).result_sync() for each in ids)}
         assert pids <= {second.process.pid, third.process.pid}
         assert set(counts.call_sync().values()) == {1}
