@@ -63,18 +63,10 @@ def test_clients_start_runs_workers_answer_and_operators_intervene() -> None:
     needs = needs_of(travel()) | needs_of(with_workflows(SHOP, order)) | needs_of(bank(1))
     by_permission = {each: {route for route in needs if needs[route] == each} for each in needs.values()}
     assert by_permission.keys() == {"read", "write", "work", "operate", "monitor"}
-<<<<<<< HEAD
     assert by_permission["write"] == {"POST /sagas", "POST /workflows", "POST /transactions/Move"}
     assert all(route.startswith("GET") for route in by_permission["read"])
     for_workers = ("tasks", "/answer", "/job-leases", "/workflow-")
     assert all(any(part in route for part in for_workers) for route in by_permission["work"])
-=======
-    assert by_permission["monitor"] == {"GET /job-queues"}
-    assert by_permission["write"] == {"POST /sagas", "POST /workflows", "POST /transactions/Move"}
-    assert all(route.startswith("GET") for route in by_permission["read"])
-    of_workers = ("/saga-tasks", "/job-leases", "/workflow-", "/answer")
-    assert all(any(part in route for part in of_workers) for route in by_permission["work"])
->>>>>>> f3fbe27b (sagas: keep the task helpers pure, and expect the queue in the tests of access and restarts)
 
 
 def test_a_saga_does_not_lead_around_the_permission_of_its_services() -> None:
