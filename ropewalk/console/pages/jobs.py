@@ -136,7 +136,7 @@ def _enqueued_ns(row: JobSummary | Listed) -> int:
 def _is_stranded(queue: QueueView, now_ns: int) -> bool:
     if queue.oldest_ns is None:
         return False
-    waited_s = (now_ns - queue.oldest_ns) / 10**9
+    waited_s = (now_ns - queue.oldest_ns) // 10**9
     return is_unserved(queue.name, workers=queue.workers, running=queue.running, waited_s=waited_s)
 
 

@@ -216,7 +216,7 @@ def queues(client: CommandClient, *, as_json: bool) -> None:
 
 def _queue_row(row: Json) -> Json:
     is_stranded = row["oldest_ns"] is not None and is_unserved(
-        row["name"], workers=row["workers"], running=row["running"], waited_s=(now_ns() - row["oldest_ns"]) / 10**9
+        row["name"], workers=row["workers"], running=row["running"], waited_s=(now_ns() - row["oldest_ns"]) // 10**9
     )
     note = "paused" if row["is_paused"] else "nobody can run it" if is_stranded else ""
     failed = row["failed"] + row.get("stuck", 0)

@@ -42,7 +42,7 @@ def hidden_queues(queue: str | None, state: str | None) -> tuple[str, ...]:
     return (WORKFLOW_QUEUES,) if state == "failed" else (WORKFLOW_QUEUES, START_QUEUE)
 
 
-def is_unserved(queue: str, *, workers: int, running: int, waited_s: float) -> bool:
+def is_unserved(queue: str, *, workers: int, running: int, waited_s: int) -> bool:
     """Return True if nobody can run the waiting jobs of a queue. The oldest has waited for `waited_s` seconds.
 
     Programs may take sagas' tasks over HTTP without being listed as workers, so there only a standstill shows it.
