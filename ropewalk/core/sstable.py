@@ -39,6 +39,8 @@ _KEYS_PER_WORD: Final = 5
 _MASK_SHIFT: Final = 20
 """The 12 bits of a key's hash above these select the bits that it sets in its word."""
 
+_RECENT_BLOCKS_MAX: Final = 16
+_RECENT_BLOCK_BYTES_MAX: Final = 65_536
 _SECTION_OVERHEAD_BYTES: Final = 250
 _NAME: Final = re.compile(r".+-(\d{8,})-[0-9a-f]{8}\.sst")
 
@@ -165,11 +167,16 @@ def _bloom_filter(keys: Sequence[bytes]) -> bytes:
 
 
 class IndexCache:
-    """The memory budget for a store's indexes and filters. Blocks are cached only by the operating system."""
+    """The memory budget for a store's indexes and filters.
+
+    Blocks are cached by the operating system. Only the few of the latest lookups stay decoded, for readers such as a
+    queue that get consecutive keys one by one.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
         self._files: dict[Sstable, int] = {}
+        self.blocks: dict[tuple[Sstable, int], Rows] = {}
         self.size = 0
 
     def charge(self, file: "Sstable", size: int) -> None:
@@ -184,6 +191,7 @@ class IndexCache:
     def evict(self, file: "Sstable") -> None:
         """Drop all that a file has cached."""
         self.size -= self._files.pop(file, 0)
+        self.blocks.clear()
         file.forget()
 
 
@@ -210,8 +218,15 @@ class Sstable:
         words, index = self._sections[number] or self._cache_section(number)
         if words[hashed % len(words)] & mask != mask:
             return None
-        firsts, extents = _INDEX.decode(index)
-        keys, values = _BLOCK.decode(self._read(extents, bisect_right(firsts, key) - 1))
+        recent = self._cache.blocks
+        if (rows := recent.get((self, number))) is None or not rows[0][0] <= key <= rows[0][-1]:
+            firsts, extents = _INDEX.decode(index)
+            rows = _BLOCK.decode(content := self._read(extents, bisect_right(firsts, key) - 1))
+            if len(recent) >= _RECENT_BLOCKS_MAX:
+                recent.clear()
+            if len(content) <= _RECENT_BLOCK_BYTES_MAX:
+                recent[self, number] = rows
+        keys, values = rows
         row = bisect_left(keys, key)
         return values[row] if row < len(keys) and keys[row] == key else None
 
