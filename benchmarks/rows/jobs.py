@@ -35,7 +35,7 @@ _PEER_PRODUCERS: Final = 4, _PRODUCERS
 _WARM_UP_JOBS: Final = 500
 _IDLE_JOBS: Final = 100
 _BACKLOG: Final = 1_000_000
-_BACKLOG_ROUND: Final = 30_000
+_BACKLOG_ROUND: Final = 20_000
 
 Ask = Callable[..., list[float]]
 """A function that sends a line to a producer process, and returns its numbers."""
@@ -105,7 +105,7 @@ def _figures(
         rate(0, producers[-1])
         rates = []
         for count in producers:
-            jobs = rate(scale.count(_WARM_UP_JOBS), count) * scale.seconds
+            jobs = rate(scale.count(_WARM_UP_JOBS), count) * scale.seconds * 2 / 3
             rates.append(median(rate(jobs, count) for _ in range(scale.rounds)))
         return Figures(max(rates), delay_s * 1e3)
 
@@ -120,9 +120,8 @@ def run_backlog(setting: Setting) -> Result:
         setting.tell(f"enqueuing {waiting:,} jobs")
         full("fill", waiting)
         empty("fill", 0)
-        rounds = [
-            [ask("backlog", jobs, _PRODUCERS)[0] for ask in (full, empty)] for _ in range(setting.scale.rounds + 2)
-        ]
+        sizes = _WARM_UP_JOBS, *[jobs] * setting.scale.rounds
+        rounds = [[ask("backlog", size, _PRODUCERS)[0] for ask in (full, empty)] for size in sizes]
     # Not the median: checkpoints and compactions fall into only some rounds, and must count.
     full_rate, empty_rate = (jobs * len(took_s) / sum(took_s) for took_s in zip(*rounds[1:], strict=True))
     name = f"jobs: the rate with {waiting:,} jobs waiting, against none"

@@ -134,11 +134,12 @@ def test_what_a_request_costs_does_not_grow_with_the_connections_there_are(monke
     monkeypatch.setattr(httpcore.AsyncHTTPConnection, "is_idle", counted)
 
     async def main() -> None:
-        async with node() as url, service_at(url) as service:
+        # With a login, requests go through httpcore, as they do with TLS.
+        async with node() as url, service_at(url.replace("//", "//a:b@")) as service:
             await asyncio.gather(*[service.send(add(1), deadline=soon(30.0)) for _ in range(60)])
             looked_at.clear()
             await service.send(add(1), deadline=soon())
-            assert len(looked_at) < 20
+            assert 0 < len(looked_at) < 20
 
     asyncio.run(main())
 
