@@ -70,6 +70,8 @@ class StoreSizes(msgspec.Struct, frozen=True):
     runs_merged: int = 16
     step_bytes: int = 64 * 1_024
     """Bytes written between two rounds of flushing and compaction."""
+    recent_blocks: int = 0
+    """Blocks that stay decoded after a lookup. A few help a reader that gets consecutive keys one by one."""
 
 
 class _SavedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -149,7 +151,7 @@ class OrderedStore:
         self._memtable = Memtable()
         self._flushes: list[_Flush] = []
         self._runs: list[_Run] = []
-        self._cache = IndexCache(self._sizes.cache_bytes)
+        self._cache = IndexCache(self._sizes.cache_bytes, self._sizes.recent_blocks)
         self._memtable_bytes = self._unpaid_bytes = 0
         self._last_number: int | None = None
         self._has_frozen = False

@@ -39,7 +39,6 @@ _KEYS_PER_WORD: Final = 5
 _MASK_SHIFT: Final = 20
 """The 12 bits of a key's hash above these select the bits that it sets in its word."""
 
-_RECENT_BLOCKS_MAX: Final = 16
 _RECENT_BLOCK_BYTES_MAX: Final = 65_536
 _SECTION_OVERHEAD_BYTES: Final = 250
 _NAME: Final = re.compile(r".+-(\d{8,})-[0-9a-f]{8}\.sst")
@@ -169,12 +168,11 @@ def _bloom_filter(keys: Sequence[bytes]) -> bytes:
 class IndexCache:
     """The memory budget for a store's indexes and filters.
 
-    Blocks are cached by the operating system. Only the few of the latest lookups stay decoded, for readers such as a
-    queue that get consecutive keys one by one.
+    Blocks are cached by the operating system. Only those of the latest `blocks_max` lookups stay decoded.
     """
 
-    def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
+    def __init__(self, bytes_max: int, blocks_max: int = 0) -> None:
+        self._bytes_max, self.blocks_max = bytes_max, blocks_max
         self._files: dict[Sstable, int] = {}
         self.blocks: dict[tuple[Sstable, int], Rows] = {}
         self.size = 0
@@ -222,9 +220,9 @@ class Sstable:
         if (rows := recent.get((self, number))) is None or not rows[0][0] <= key <= rows[0][-1]:
             firsts, extents = _INDEX.decode(index)
             rows = _BLOCK.decode(content := self._read(extents, bisect_right(firsts, key) - 1))
-            if len(recent) >= _RECENT_BLOCKS_MAX:
-                recent.clear()
-            if len(content) <= _RECENT_BLOCK_BYTES_MAX:
+            if self._cache.blocks_max and len(content) <= _RECENT_BLOCK_BYTES_MAX:
+                if len(recent) == self._cache.blocks_max:
+                    recent.clear()
                 recent[self, number] = rows
         keys, values = rows
         row = bisect_left(keys, key)

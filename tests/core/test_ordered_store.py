@@ -257,3 +257,19 @@ def test_a_rewrite_among_writes_and_compactions_drops_old_values_and_changes_no_
     saved = store.save("rows").finished()
     assert b"secret" not in b"".join([saved.parts["rows"], *(disk.read(name, 0, 10**6) for name in saved.blobs)])
     assert dict(restarted(store, disk).items()) == {key: value for key, value in expected.items() if value}
+
+
+def test_recent_blocks_spare_reads_of_consecutive_keys_and_hide_no_write():
+    def bytes_read(recent_blocks):
+        disk, sizes = Disk(), StoreSizes(inline_bytes=0, block_bytes=300, recent_blocks=recent_blocks)
+        store = restarted(filled(disk, sizes=sizes), disk, sizes)
+        for number in range(300):
+            assert store.get(b"%05d" % number) == b"value %d" % number
+            assert store.get(b"%05d+" % number) is None
+        size = disk.bytes_read
+        store.put(b"00299", b"new")
+        list(store.rewrite())
+        assert store.get(b"00299") == b"new"
+        return size
+
+    assert 5 * bytes_read(2) < bytes_read(0)

@@ -21,6 +21,7 @@ from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
 from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.coordination.jobs.worker import JobKind, running_jobs
 from ropewalk.core.codec import encode_message
+from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
@@ -48,6 +49,9 @@ QUEUE_FEEDERS: Final = ExtensionKey[Sequence[Callable[[Node], Coroutine[object, 
 )
 """Functions that enqueue jobs from other logs. They run on the node that leads the queue."""
 
+_SIZES: Final = StoreSizes(recent_blocks=16)
+"""A backlog is read from disk in the order of its keys."""
+
 _LOOK_S: Final = 1.0
 """How often the scheduler looks again while a due time waits for an earlier run, or for the log's clock."""
 
@@ -74,7 +78,9 @@ def with_jobs(
             raise Rejected(f"Two {what} of {service.name} are named {twice!r}. Rename one.")
     name = f"{service.name}{SUFFIX}"
     if known is None:
-        queue = Service(name, lambda shelf, _: JobMachine(name, open_store(shelf, "jobs")), shows_events=False)
+        queue = Service(
+            name, lambda shelf, _: JobMachine(name, open_store(shelf, "jobs", _SIZES)), shows_events=False
+        )
         queue = extend(queue, MAY_BEGIN_EMPTY.to(True))
         service = with_companions(service, Companion(queue, _lead, on_every_node=_measure_and_work))
         # A service that gains the queue at an upgrade may have a route such as /jobs of its own.
