@@ -168,7 +168,10 @@ class Feed:
         """Restore from a snapshot, including the archive's part, `older`."""
         self.last, kept = msgspec.msgpack.decode(saved, type=tuple[int, list[NumberedEvent]])
         self._kept = deque(kept)
-        self._bytes = sum(numbered.event.size for numbered in kept)
+        # The sum of `Event.size`, in a third of the time.
+        events = [numbered.event for numbered in kept]
+        texts = "".join([each.kind for each in events] + [each.subject for each in events])
+        self._bytes = len(texts.encode()) + sum([len(each.data) for each in events])
         if self.older is not None:
             self.older.load(older)
             unstored = [each.event.size for each in kept if each.number > self.older.last]

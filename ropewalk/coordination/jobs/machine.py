@@ -28,7 +28,7 @@ _QUERIES: Final[msgspec.msgpack.Decoder[Query]] = msgspec.msgpack.Decoder(Query)
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _UNREADABLE: Final = (msgspec.DecodeError, UnicodeError, RecursionError)
 
-_REPLIES_A_SNAPSHOT: Final = 2_500
+_REPLIES_A_SNAPSHOT: Final = 1_000
 """Ended jobs with `reply_to` after which a snapshot is due, so that a start replays little of the workflows' work."""
 
 

@@ -110,8 +110,8 @@ VERSION: Final = 2
 _S: Final = 10**9
 _SUPERSEDED: Final = Refused("superseded", "Another worker runs this workflow now.")
 _ADOPTED_KEYS_MAX: Final = 2_000
-_COMMANDS_A_SNAPSHOT: Final = 5_000
-"""Replaying so many commands takes about a third of a second."""
+_COMMANDS_A_SNAPSHOT: Final = 2_500
+"""Replaying so many commands takes up to a fifth of a second."""
 
 _JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
 _DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
