@@ -77,7 +77,7 @@ def health_of(node: Node) -> Health:
 def _service(node: Node) -> Health:
     beside = [_service(each) for each in node.companions.values()]
     serves = all(each.serves for each in node.replicas) and all(each.serves for each in beside)
-    return Health(node.service.name, serves, [_partition(leader) for leader in node.replicas], beside)
+    return Health(node.service.name, serves, [_partition(leader) for leader in node.local_replicas], beside)
 
 
 def _partition(leader: Leader) -> PartitionHealth:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
+    from ropewalk.runtime.cluster.replica_mover import Placement
     from ropewalk.runtime.extensions import (
         ACCESS_OPERATIONS,
         AFTER_PURGE,
@@ -12,6 +13,7 @@ if TYPE_CHECKING:
         BEFORE_PURGE,
         INTERNAL_EVENTS,
         NOTE_BACKUP,
+        ON_EVERY_NODE,
         SERVERS,
         SITE,
         ExtensionKey,
@@ -60,6 +62,7 @@ __all__ = [
     "KEY_PARAMETER",
     "LEVEL_PARAMETERS",
     "NOTE_BACKUP",
+    "ON_EVERY_NODE",
     "PRIORITY_PARAMETER",
     "RESILIENCE",
     "SERVERS",
@@ -78,6 +81,7 @@ __all__ = [
     "Panel",
     "Parameter",
     "PartitionHandle",
+    "Placement",
     "Reply",
     "Rows",
     "Service",

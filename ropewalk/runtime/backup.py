@@ -21,7 +21,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import Checksum
 from ropewalk.core.consistent_cut import check_cut
 from ropewalk.core.limits import READ_RECORDS_MAX
-from ropewalk.errors import Damaged, RopewalkError
+from ropewalk.errors import Damaged, NotAccepted, RopewalkError
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.node import Node
 from ropewalk.storage.backup_format import (
@@ -53,7 +53,9 @@ async def open_backup(node: Node) -> AsyncIterator["Backup"]:
 
     Raises NotAccepted if a partition has stopped, or has no leader now.
     """
-    partitions = node.cluster.partitions
+    partitions = dict(node.cluster.partitions)
+    if missing := sorted(node.cluster.handles.keys() - partitions.keys()):
+        raise NotAccepted(f"This node has no replica of {', '.join(missing)}.")
     async with AsyncExitStack() as stack:
         for partition in partitions.values():
             await stack.enter_async_context(partition.keeping())

@@ -109,6 +109,9 @@ SITE: Final = ExtensionKey[str]("site", default="")
 AT_SITE: Final = ExtensionKey[Callable[..., Service] | None]("at_site", default=None)
 """The function that configures a multi-site service for one site."""
 
+ON_EVERY_NODE: Final = ExtensionKey[bool]("ropewalk.on_every_node", default=False)
+"""True for a service whose partitions each node of a cluster keeps, however many nodes there are."""
+
 INTERNAL_EVENTS: Final = ExtensionKey[frozenset[str]]("ropewalk.internal_events", default=frozenset())
 """Event kinds that a feature uses internally. Webhooks send them only if requested by name."""
 

@@ -12,10 +12,10 @@ import logging
 import shutil
 import socket
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import msgspec
 
@@ -23,42 +23,43 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.codec import decode_value, encode_message, encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, KEYS_PAGE_DEFAULT, KEYS_PAGE_MAX
 from ropewalk.core.logged_callers import attributed
-from ropewalk.core.machine import NO_ID, Growing, IncompatibleCode, Machine, Request
-from ropewalk.core.mailbox import Delivery, Retention
+from ropewalk.core.machine import NO_ID, Growing, Request
+from ropewalk.core.mailbox import Retention
 from ropewalk.core.partitioning import partition_of
+from ropewalk.core.placement import ServiceSize
 from ropewalk.core.site_messages import REFUSED, check_seen
-from ropewalk.errors import Damaged, NotAccepted, NotDeterministic, OutcomeUnknown, Rejected, RopewalkError, invalid
-from ropewalk.host.retry_loops import schedule
-from ropewalk.host.system import new_writer, now_ns
+from ropewalk.errors import NotDeterministic, OutcomeUnknown, Rejected, RopewalkError, invalid
+from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import ListeningRpcTransport, RpcTransport
 from ropewalk.runtime.arguments import RequestId, as_request_id, as_text, check_deadline, check_level, check_whole
 from ropewalk.runtime.clock_watch import ClockWatch
-from ropewalk.runtime.cluster import Cluster
+from ropewalk.runtime.cluster import Cluster, Placement
 from ropewalk.runtime.extensions import (
     AFTER_PURGE,
     BEFORE_PURGE,
     MAY_BEGIN_EMPTY,
     NOTE_BACKUP,
+    ON_EVERY_NODE,
     PLAN,
     READ_DECIDED,
-    START_CHECK,
+    SITE,
 )
 from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
 from ropewalk.runtime.partition.calls import Bounds
-from ropewalk.runtime.partition.local import LocalPartition, leading
-from ropewalk.runtime.partition.recovery import SnapshotReplaced, check_count, check_none_lost, created_with
-from ropewalk.runtime.partition.writer import Identity
-from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.retention import retention_warnings
 from ropewalk.runtime.rewind import ahead_warnings
 from ropewalk.runtime.scatter_gather import ask_each, list_keys, merge_tokens
 from ropewalk.runtime.service import Companion, NoKey, Service
-from ropewalk.storage.engine import Engine, Storage
+from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.storage.roster import PlacingEngine
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder
@@ -69,9 +70,6 @@ LOG = logging.getLogger("ropewalk")
 
 _FOLLOW_AGAIN_S = 1.0
 _LOOK_S = 0.1
-
-_LEAD_AGAIN_S = (0.1, 0.5, 2.0, 5.0, 15.0)
-"""Delays between attempts to restart a stopped partition. The last delay repeats."""
 
 
 @asynccontextmanager
@@ -85,6 +83,7 @@ async def open_node(
     check: bool | None = None,
     request_ids: Retention | None = None,
     access: "AccessFolder | None" = None,
+    placement: Placement | None = None,
 ) -> AsyncIterator["Node"]:
     """Recover and lead all partitions of `service` until the block ends, then close the engine.
 
@@ -95,7 +94,8 @@ async def open_node(
     NotDeterministic at once. That is the default with the engine `memory:`, and so in tests.
 
     `request_ids` (`keep_request_ids`) says how long retries are recognized. The leader's setting counts.
-    `access` is as in `open_nodes`.
+    `access` is as in `open_nodes`. In a cluster, `placement` says on how many nodes each partition is, and where
+    this one runs.
 
     A forward jump of the system clock is followed only once it is confirmed: see `ropewalk.runtime.guarded_clock`. A
     custom `clock_ns` is followed at once, and so is the system clock with the engine `memory:`.
@@ -109,6 +109,7 @@ async def open_node(
         check=check,
         request_ids=request_ids,
         access=access,
+        placement=placement,
     )
     async with opening as nodes:
         yield nodes[service.name]
@@ -126,6 +127,7 @@ async def open_nodes(
     apart: bool = False,
     request_ids: Retention | None = None,
     access: "AccessFolder | None" = None,
+    placement: Placement | None = None,
 ) -> AsyncIterator[Mapping[str, "Node"]]:
     """Run several services in one process, each with its own partitions and companions, and yield them by name.
 
@@ -145,6 +147,8 @@ async def open_nodes(
                 raise invalid("service", service, "a Service, such as `Service.keyed` returns")
         if not callable(clock_ns) or type(clock_ns()) is not int:
             raise invalid("clock_ns", clock_ns, "a function that returns whole nanoseconds, such as time.time_ns")
+        if placement is not None and not isinstance(placement, Placement):
+            raise invalid("placement", placement, "a Placement")
         if request_ids is not None:
             if not isinstance(request_ids, Retention):
                 raise invalid("request_ids", request_ids, "the result of `keep_request_ids`")
@@ -161,8 +165,11 @@ async def open_nodes(
         process.is_apart = apart
         if apart:
             process.cluster.set_apart()
+        elif isinstance(engine, PlacingEngine):
+            await process.cluster.share_replicas(engine, process.replicas, placement or Placement())
+        await stack.enter_async_context(process.replicas.running())
         nodes = {each.name: await process.run(each) for each in services}
-        for partition in (each for node in process.nodes.values() for each in node.replicas if apart):
+        for partition in process.replicas.local.values() if apart else ():
             partition.metrics.hide()
         coordinators = [each for each in process.nodes.values() if READ_DECIDED.of(each.service) is not None]
         for node in process.nodes.values():
@@ -189,26 +196,28 @@ class _Process:
         opinions: Mapping[str, "DeterminismChecker"],
     ) -> None:
         self.nodes: dict[str, Node] = {}
-        self._engine = engine
         self._stack = stack
-        self._bounds = bounds
         # Data in memory does not outlive a wrong clock, and tests with it set the time on purpose.
         self._now_ns = now_ns if isinstance(engine, MemoryEngine) else guarded(now_ns)
         self._watches_clock = False
-        self._has_older_data = False
         self.is_apart = False
-        self._accept_replay = accept_replay
-        self._opinions = opinions
-        self._post = _Post()
         self._switchboard: RpcTransport | None = getattr(engine, "switchboard", None)
-        self._writer = new_writer()
         name = getattr(engine, "member", None) or socket.gethostname()
-        self.cluster = Cluster(name, lambda: self._post.partitions, self._switchboard)
+        self.cluster = Cluster(name, lambda: self.replicas.local, self._switchboard, lambda: self.replicas.handles)
+        self.replicas: ReplicaSet = ReplicaSet(
+            engine,
+            bounds=bounds,
+            now_ns=self._now_ns,
+            accept_replay=accept_replay,
+            opinions=opinions,
+            older_than=self.cluster.older_than,
+            before_writing=self._watch_clock,
+        )
         self.cluster.unverified = getattr(engine, "unverified", ())
         self.cluster.server = lambda: getattr(engine, "server", "")
         self.cluster.warning_sources.append(partial(ahead_warnings, self.cluster))
         self.cluster.warning_sources.append(
-            lambda: retention_warnings((log, each.partition) for log, each in self._post.partitions.items())
+            lambda: retention_warnings((log, each.partition) for log, each in self.replicas.local.items())
         )
         self.cluster.warning_sources.append(self._machine_warnings)
         self.cluster.warning_sources.append(lambda: getattr(engine, "warnings", ()))
@@ -222,8 +231,13 @@ class _Process:
             if running.service is not service:
                 raise Rejected(f"The node would have two services named {service.name!r}. Rename one.")
             return running
-        node = Node(service, await self._lead_all(service))
+        mover = None if is_on_every_node(service) else self.cluster.mover
+        handles = await self.replicas.start(service, None if mover is None else await mover.first_replicas(service))
+        node = Node(service, cast("list[LocalPartition]", handles))
         node.cluster = self.cluster
+        if mover is not None:
+            node.homes = node.homes or mover.homes_of(service)
+            mover.services[service.name] = ServiceSize(service.partitions, node.homes)
         if (note_backup := NOTE_BACKUP.of(service)) is not None:
             self.cluster.backup_notes.append(partial(note_backup, node))
         self.cluster.purger.hooks_before += [partial(hook, node) for hook in BEFORE_PURGE.of(service)]
@@ -238,9 +252,9 @@ class _Process:
         """Yield the supervisor coroutines, which run for as long as the process does."""
         if self.is_apart and self._switchboard is not None:
             yield self.cluster.leave_to_older_for_ever()
+        if self.cluster.mover is not None:
+            yield self.replicas.watch_remote_leaders()
         for node in self.nodes.values():
-            for partition in node.replicas:
-                yield self._lead_again(node.service, partition)
             for follower in node.service.followers:
                 yield _follow(node, follower, is_shared=self._switchboard is not None)
 
@@ -251,53 +265,6 @@ class _Process:
                 if each.on_every_node is not None:
                     yield _follow(node, Companion(each.service, each.on_every_node), is_shared=False)
 
-    async def _open(self, service: Service, identity: Identity) -> tuple[Machine, Storage]:
-        storage = await self._engine.open(service.name, identity.partition)
-        machine = service.machine(storage.shelf, identity.place)
-        if identity.partition == 0 and service.partitions > 1:
-            # Before a place is made for a partition that the service was not created with.
-            with _named(identity.log_name):
-                check_count(await created_with(storage), machine, identity.place)
-        return machine, storage
-
-    async def _lead_all(self, service: Service) -> list[LocalPartition]:
-        partitions, storages = [], []
-        for number in range(service.partitions):
-            identity = Identity(service.name, number, self._writer, service.partitions)
-            machine, storage = await self._open(service, identity)
-            storages.append(storage)
-            partitions.append(
-                LocalPartition(
-                    machine,
-                    storage,
-                    identity,
-                    now_ns=self._now_ns,
-                    bounds=self._bounds,
-                    transport=self._post,
-                    accept_replay=self._accept_replay,
-                    elsewhere=self._elsewhere(identity.log_name),
-                    announced=None if self._switchboard is None else partial(_announced, self._switchboard),
-                    events_kept=service.events_kept,
-                )
-            )
-        there = [each.partition for each in self._post.partitions.values()]
-        has_older_data = self._has_older_data and not MAY_BEGIN_EMPTY.of(service)
-        await check_none_lost(service.name, storages, beside=there, has_older_data=has_older_data)
-        await self._watch_clock()
-        for partition in partitions:
-            partition.second_opinion = self._opinions.get(service.name)
-            with _named(partition.log_name):
-                await self._recover(service, partition)
-        if (check_start := START_CHECK.of(service)) is not None:
-            await check_start([each.partition for each in partitions], self._engine)
-        # Before they lead: an app writes its schema at once, which is no sign of an earlier run.
-        self._has_older_data |= any(each.partition.applied.position > 1 for each in partitions)
-        # Not before: that one holds more than its terms is to mean that every one has opened its first.
-        for partition in partitions:
-            await self._stack.enter_async_context(leading(partition))
-            self._post.partitions[partition.log_name] = partition
-        return partitions
-
     async def _watch_clock(self) -> None:
         """Start the clock monitor, which first compares clocks before any record is written."""
         if isinstance(self._now_ns, GuardedClock) and not self._watches_clock:
@@ -306,75 +273,10 @@ class _Process:
             self.cluster.warning_sources.append(watch.warnings)
             await self._stack.enter_async_context(watch.running(logs=not self.is_apart))
 
-    async def _recover(self, service: Service, partition: LocalPartition) -> None:
-        """Recover a partition. If this program lacks code that its log was written with, make it read-only."""
-        older = partial(self.cluster.older_than, partition)
-        try:
-            try:
-                await partition.recover(older=older)
-            except SnapshotReplaced:
-                partition.reset(service.machine(partition.replica.storage.shelf, partition.identity.place))
-                await partition.recover(older=older)
-        except IncompatibleCode as error:
-            if not await _show(service, partition, error):
-                raise
-
     def _machine_warnings(self) -> list[str]:
         """Return the warnings of apps about their migrations."""
-        machines = [each.partition.evaluating for each in self._post.partitions.values()]
+        machines = [each.partition.evaluating for each in self.replicas.local.values()]
         return [warning for machine in machines if machine is not None for warning in machine.warnings]
-
-    def _elsewhere(self, log_name: str) -> RemotePartition | None:
-        return None if self._switchboard is None else RemotePartition(log_name, self._switchboard)
-
-    async def _lead_again(self, service: Service, partition: LocalPartition) -> None:
-        """Restart a partition whenever it stops for a reason that may be temporary."""
-        while True:
-            await partition.wait_stopped()
-            if not partition.may_come_back or not await self._recovered(service, partition):
-                return
-            async with leading(partition):
-                try:
-                    await partition.wait_stopped()
-                except asyncio.CancelledError:
-                    # The node closes: the partition answers what it has accepted, and saves its state.
-                    await partition.stop()
-                    raise
-
-    async def _recovered(self, service: Service, partition: LocalPartition) -> bool:
-        """Recover a partition, retrying as often as necessary. Return False if damage prevents it."""
-        name = partition.log_name
-        # What only this program can't do, others go on with meanwhile.
-        first_s = (0.0,) if isinstance(partition.stopped_because, IncompatibleCode) else ()
-        for pause_s in schedule([*first_s, *_LEAD_AGAIN_S]):
-            await asyncio.sleep(pause_s)
-            try:
-                if isinstance(partition.stopped_because, IncompatibleCode):
-                    return await _show(service, partition, partition.stopped_because)
-                await partition.recover_again(*await self._open(service, partition.identity))
-            except Damaged as error:
-                LOG.error("%s stays stopped: %s", name, error)
-                partition.stopped_because = error
-                return False
-            except (RopewalkError, OSError) as error:
-                LOG.warning("%s can't start again yet: %s", name, error)
-            else:
-                LOG.warning("%s has started again", name)
-                return True
-        raise AssertionError("the last pause repeats for ever")
-
-
-def _announced(switchboard: RpcTransport, partition: LocalPartition) -> AbstractAsyncContextManager[AsyncExitStack]:
-    """Serve a partition over RPC while this process leads it."""
-    return RpcServer(partition).reachable(switchboard)
-
-
-async def _show(service: Service, partition: LocalPartition, lacks: IncompatibleCode) -> bool:
-    """Switch a partition to read-only mode with a new machine.
-
-    Return False if the machine does not support that.
-    """
-    return await partition.show(service.machine(partition.replica.storage.shelf, partition.identity.place), lacks)
 
 
 def _opinions(services: Sequence[Service]) -> Mapping[str, "DeterminismChecker"]:
@@ -397,29 +299,6 @@ async def _conclude(opinion: "DeterminismChecker", _: object, error: BaseExcepti
         raise NotDeterministic(str(difference))
 
 
-@contextmanager
-def _named(log_name: str) -> Iterator[None]:
-    """Prefix errors with the partition's name."""
-    try:
-        yield
-    except RopewalkError as error:
-        error.args = (f"{log_name}: {error}",)
-        raise
-
-
-class _Post:
-    """The transport between the partitions of one process."""
-
-    def __init__(self) -> None:
-        self.partitions: dict[str, LocalPartition] = {}
-
-    async def deliver(self, delivery: Delivery) -> int:
-        partition = self.partitions.get(delivery.receiver)
-        if partition is None:
-            raise NotAccepted(f"This node does not lead {delivery.receiver}.")
-        return await partition.deliver(delivery)
-
-
 async def _follow(node: "Node", companion: Companion, *, is_shared: bool) -> None:
     """Supervise a companion's task: log its errors and restart it, without affecting anything else.
 
@@ -431,7 +310,9 @@ async def _follow(node: "Node", companion: Companion, *, is_shared: bool) -> Non
         try:
             if not is_shared:
                 return await companion.follow(node, own)
-            await _act_while_leading(own.replicas[0], lambda: companion.follow(node, own))
+            await _act_while_leading(
+                lambda: cast(LocalPartition, own.partitions[0]).leads, lambda: companion.follow(node, own)
+            )
         except RopewalkError as error:
             LOG.warning("%s: %s (trying again in %s s)", name, error, _FOLLOW_AGAIN_S)
         except Exception:
@@ -439,13 +320,13 @@ async def _follow(node: "Node", companion: Companion, *, is_shared: bool) -> Non
         await asyncio.sleep(_FOLLOW_AGAIN_S)
 
 
-async def _act_while_leading(partition: LocalPartition, act: Callable[[], Coroutine[object, object, None]]) -> None:
+async def _act_while_leading(leads: Callable[[], bool], act: Callable[[], Coroutine[object, object, None]]) -> None:
     """Wait until this process leads a partition, then run `act` until it loses leadership."""
-    while not partition.leads:
+    while not leads():
         await asyncio.sleep(_LOOK_S)
     async with open_tasks() as tasks:
         acting = tasks.create_task(act())
-        while partition.leads:
+        while leads():
             await asyncio.sleep(_LOOK_S)
         acting.cancel()
 
@@ -468,10 +349,10 @@ class Node:
     ) -> None:
         self.service = service
         self._plan = PLAN.of(service)
-        self.replicas = replicas
+        self._partitions: Sequence[PartitionHandle] = replicas
         self.companions = companions or {}
         self.coordinators: Sequence[Node] = ()
-        self.homes = _homes_of(replicas[0])
+        self.homes = _homes_of(self.local_replicas)
         self.cluster = Cluster("", lambda: {each.log_name: each for each in replicas}, None)
 
     @property
@@ -486,8 +367,22 @@ class Node:
 
     @property
     def partitions(self) -> Sequence[PartitionHandle]:
-        """The service's partitions, indexed by number."""
-        return self.replicas
+        """The service's partitions, indexed by number. The handles stay valid when replicas move."""
+        return self._partitions
+
+    @property
+    def replicas(self) -> list[LocalPartition]:
+        """The replicas, indexed by number. Where this node has none, the element raises `NoReplica` for any state."""
+        return [replica_of(each) or cast(LocalPartition, each) for each in self._partitions]
+
+    @replicas.setter
+    def replicas(self, replicas: list[LocalPartition]) -> None:
+        self._partitions = replicas
+
+    @property
+    def local_replicas(self) -> list[LocalPartition]:
+        """The replicas that this process has now. In a cluster of more than three nodes, those are only some."""
+        return [local for each in self._partitions if (local := replica_of(each)) is not None]
 
     def partition_of(self, key: str) -> int:
         """Return the number of the partition that holds `key`."""
@@ -540,7 +435,7 @@ class Node:
             raise Rejected(f"The request id {shown} was used before with another command. Use a new one.")
         if reply.startswith(REFUSED):
             check_seen(reply)
-        token = self.replicas[partition].token(answers.position)
+        token = self._partitions[partition].token(answers.position)
         try:
             return Reply(decode_value(reply, reply_type), token)
         except (ValueError, TypeError, RecursionError) as error:
@@ -602,8 +497,8 @@ class Node:
         priority: Priority = DEFAULT_PRIORITY,
     ) -> Answers:
         """Write encoded requests into one record of a partition, for bulk writes or untyped machines."""
-        check_whole("partition", partition, least=0, most=len(self.replicas) - 1)
-        return await self.replicas[partition].submit(requests, deadline_s=deadline_s, priority=priority)
+        check_whole("partition", partition, least=0, most=len(self._partitions) - 1)
+        return await self._partitions[partition].submit(requests, deadline_s=deadline_s, priority=priority)
 
     @property
     def _types(self) -> Types:
@@ -616,7 +511,7 @@ class Node:
     ) -> Reply:
         check_level(level)
         check_deadline(deadline_s)
-        leader = self.replicas[partition]
+        leader = self._partitions[partition]
         takes_part = self.service.has_holds and self.coordinators
         read_decided = READ_DECIDED.of(self.coordinators[0].service) if takes_part else None
         if level == STRONG and read_decided is not None:
@@ -628,9 +523,13 @@ class Node:
         return Reply(decode_value(read.answer, type_), leader.token(read.position))
 
 
-def _homes_of(partition: LocalPartition) -> int:
-    # A partition that only other processes run has no machine here.
-    machine = partition.partition.machine if isinstance(partition, LocalPartition) else None
+def is_on_every_node(service: Service) -> bool:
+    """Return True if each node of a cluster needs its own replicas of a service."""
+    return ON_EVERY_NODE.of(service) or bool(SITE.of(service))
+
+
+def _homes_of(replicas: Sequence[LocalPartition]) -> int:
+    machine = replicas[0].partition.machine if replicas else None
     return machine.homes if isinstance(machine, Growing) else 0
 
 

@@ -356,6 +356,8 @@ class RemotePartition:
         """The timeout of each pending request, with the leader that it was sent to."""
         self._silent = b""
         """The leader that did not answer the last ping."""
+        self._long_polls: set[asyncio.Timeout] = set()
+        self._seen: set[asyncio.Timeout] = set()
 
     @property
     def log_name(self) -> str:
@@ -444,6 +446,11 @@ class RemotePartition:
             raise
         await self._end_waits(leader=self._leader)
         self._silent = b""
+
+    def is_slow(self) -> bool:
+        """Return True if a request, other than a long poll, was already pending at the last call of this method."""
+        before, self._seen = self._seen, self._waiting.keys() - self._long_polls
+        return not before.isdisjoint(self._seen)
 
     async def position(self) -> Position:
         """Return a log position that includes every write acknowledged before this call."""
@@ -542,6 +549,8 @@ class RemotePartition:
         try:
             async with asyncio.timeout(None) as wait:
                 self._waiting[wait] = of or self._leader
+                if isinstance(question, _ReadEvents):
+                    self._long_polls.add(wait)
                 try:
                     asked = msgspec.msgpack.encode(question)
                     if of and self._direct is not None:
@@ -550,6 +559,7 @@ class RemotePartition:
                         told = await self._switchboard.ask(name, asked, deadline_s=deadline_s)
                 finally:
                     del self._waiting[wait]
+                    self._long_polls.discard(wait)
         except TimeoutError:
             raise OutcomeUnknown(f"The leader of {self._log_name} ended before it answered.") from None
         except Blocked:

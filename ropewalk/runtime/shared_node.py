@@ -143,7 +143,7 @@ class SharedNode(Node):
     @property
     def leads(self) -> bool:
         """True while this process runs the partitions."""
-        return self.replicas is not self._forwarded
+        return self.partitions is not self._forwarded
 
     def use(self, local: Node | None) -> None:
         """Send further calls to the partitions of a node in this process, or with None to the leader's."""

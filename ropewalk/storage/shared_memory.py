@@ -10,7 +10,7 @@ Checked by: tests/storage/test_shared_memory.py
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from itertools import count
 from typing import Final
@@ -33,6 +33,7 @@ class SharedMemory:
         self.logs: dict[Place, CommonLog] = {}
         self.storages: dict[Place, dict[object, Storage]] = {}
         self.switchboard = MemoryRpcTransport()
+        self.roster: dict[str, bytes] = {}
         self.numbers = count(1)
 
     def engine(self) -> "SharedMemoryEngine":
@@ -78,7 +79,7 @@ class SharedMemoryLog:
     async def trim(self, *, through: Position) -> None:
         """Release this process's hold on the records up to `through`, and delete those that no process needs."""
         not_needed = self._common.not_needed
-        not_needed[self._owner] = max(through, not_needed[self._owner])
+        not_needed[self._owner] = max(through, not_needed.get(self._owner, START))
         await self._common.trim(through=min(not_needed.values()))
 
     async def skip(self, *, through: Position) -> None:
@@ -103,10 +104,36 @@ class SharedMemoryEngine:
         common = self._shared.logs.setdefault((service, partition), CommonLog())
         storages = self._shared.storages.setdefault((service, partition), {})
         if self not in storages:
-            others = [StoredSnapshots(each.snapshots, each.shelf) for each in storages.values()]
-            log = SharedMemoryLog(common, self)
-            storages[self] = Storage(log, MemorySnapshots(), MemorySegmentStore(), others=others)
+            storages[self] = Storage(SharedMemoryLog(common, self), MemorySnapshots(), MemorySegmentStore())
+        common.not_needed.setdefault(self, START)
+        others = [each for owner, each in storages.items() if owner is not self]
+        storages[self].others = [StoredSnapshots(each.snapshots, each.shelf) for each in others]
         return storages[self]
+
+    async def read_roster(self) -> Mapping[str, bytes]:
+        """Return each node's roster entry by its name."""
+        return dict(self._shared.roster)
+
+    async def write_roster_entry(self, entry: bytes) -> None:
+        """Store this node's roster entry."""
+        self._shared.roster[self.member] = entry
+
+    async def remove_member(self, member: str) -> None:
+        """Delete another node's roster entry, and its holds on all logs."""
+        self._shared.roster.pop(member, None)
+        for common in self._shared.logs.values():
+            for owner in [each for each in common.not_needed if getattr(each, "member", None) == member]:
+                del common.not_needed[owner]
+
+    def has_replica(self, service: str, partition: int) -> bool:
+        """Return True if this engine has opened a partition, and not dropped it since."""
+        return self in self._shared.storages.get((service, partition), {})
+
+    async def drop_replica(self, service: str, partition: int) -> None:
+        """Release this engine's hold on a partition's log, and delete its snapshots and blobs."""
+        if self.has_replica(service, partition):
+            del self._shared.storages[service, partition][self]
+            self._shared.logs[service, partition].not_needed.pop(self, None)
 
     async def close(self) -> None:
         """Do nothing: an in-memory engine has no resources to release."""

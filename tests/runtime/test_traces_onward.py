@@ -115,7 +115,7 @@ def test_a_trace_goes_on_after_a_crash(tmp_path: Path, monkeypatch: pytest.Monke
     collected().clear()
     with monkeypatch.context() as patch:
         # The parcel is still on its way at the crash. What is replayed afterwards leaves no span.
-        patch.setattr("ropewalk.runtime.node._Post.deliver", deliver_nothing)
+        patch.setattr("ropewalk.runtime.replica_set.ReplicaSet.deliver", deliver_nothing)
         with pytest.raises(_Killed):
             asyncio.run(begin())
     assert {span.name for span in spans()} >= {"caller", "apply"}

@@ -28,7 +28,7 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.traces import told_headers, traces_all
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.operations import DEADLINE_PARAMETER
-from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import replica_of
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 SUFFIX: Final = "-jobs"
@@ -112,7 +112,7 @@ async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:
 
 async def _with_traces(node: ServiceHandle, polled: Polled) -> Polled:
     """Add to each leased job the trace of its cause, which the partition keeps under the job's number."""
-    if not isinstance(local := queue_of(node), LocalPartition):
+    if (local := replica_of(queue_of(node))) is None:
         return polled
     if traces_all() and not local.leads:
         # A follower may not have applied the newest jobs yet.

@@ -109,8 +109,10 @@ async def _measure_and_work(node: Node, own: Node) -> None:
 
 
 def _depths(own: Node) -> list[QueueDepth]:
-    """Return the depths of the queues in this node's replica."""
-    local = own.replicas[0]
+    """Return the depths of the queues in this node's replica, if it has one."""
+    if not own.local_replicas:
+        return []
+    [local] = own.local_replicas
     now_ns = local.clock_ns()
     answer = local.partition.machine.read(encode_message(messages.ListQueues(now_ns)))
     return [

@@ -4,8 +4,9 @@
     await cluster.move("bank/2", "host-b")         another process leads it from now on
     await cluster.drain("host-a")                  it hands over all that it leads, and takes no more leadership
 
-There is no membership list and no lease: every process that responds is a member. A process that leads more than its
-share gives partitions away. One that stops hands over first, so callers need not wait for failure detection.
+There is no lease: every process that responds is a member. The roster only decides where replicas are. A process that
+leads more than its share gives partitions away. One that stops hands over first, so callers need not wait for failure
+detection.
 
 `Cluster`, in `handle`, joins one object for each job:
 
@@ -14,6 +15,7 @@ share gives partitions away. One that stops hands over first, so callers need no
     balancer            evening out leadership, and draining
     upgrades            who may lead during a rolling update
     log_placement       keeping a log's leader off the machine that leads its partition
+    replica_mover       adding and dropping replicas, so that each partition is on three nodes
     replica_comparison  comparing replicas, and checking logs for damage
 
 Checked by: tests/runtime/test_cluster.py
@@ -23,5 +25,6 @@ from ropewalk.runtime.cluster.balancer import BALANCE_S
 from ropewalk.runtime.cluster.handle import Cluster
 from ropewalk.runtime.cluster.membership import Member, PartitionAt, Silent
 from ropewalk.runtime.cluster.replica_comparison import Verified
+from ropewalk.runtime.cluster.replica_mover import Placement
 
-__all__ = ["BALANCE_S", "Cluster", "Member", "PartitionAt", "Silent", "Verified"]
+__all__ = ["BALANCE_S", "Cluster", "Member", "PartitionAt", "Placement", "Silent", "Verified"]

@@ -48,12 +48,16 @@ class Balancer:
     async def balance(self) -> None:
         """Hand one partition over if another node leads at least two fewer than this one."""
         own = self._membership.describe().leading
-        others = await self._others()
+        others = [
+            member
+            for member in await self._others()
+            if any(self._can_give(log, member, to_newer=True) for log in own)
+        ]
         fewest = min([len(member.leading) for member in others], default=len(own))
         if fewest <= len(own) - 2:
             least = [member for member in others if len(member.leading) == fewest]
             able = [log for log in own if any(self._can_give(log, member, to_newer=False) for member in least)]
-            await self._give(able[-1:], least)
+            await self.give(able[-1:], least)
 
     def set_drained(self, drained: bool) -> None:
         """Forbid or allow this node to take leadership. It keeps its partitions until `hand_over`."""
@@ -70,7 +74,7 @@ class Balancer:
             others = await self._others()
             if not others and self._membership.candidates(self._membership.known.values()):
                 others = await self._others(wait_s=BUSY_S)
-            await self._give(leading, others)
+            await self.give(leading, others)
 
     async def leave(self) -> None:
         """Drain this node before it stops, and hand its partitions over within a timeout."""
@@ -84,7 +88,7 @@ class Balancer:
         """Return the other nodes that respond and are not drained."""
         return self._membership.candidates(await self._membership.members(wait_s=wait_s))
 
-    async def _give(self, logs: Sequence[str], others: Sequence[Member]) -> None:
+    async def give(self, logs: Sequence[str], others: Sequence[Member]) -> None:
         """Hand each partition to the node that leads the fewest, among those that can lead it."""
         leads = {member.name: len(member.leading) for member in others}
         room = asyncio.Semaphore(MOVED_AT_ONCE)
@@ -95,7 +99,8 @@ class Balancer:
                 for to in able:
                     try:
                         await self._rpc.request(to, NodeRequest(lead=[log]))
-                        await self._partitions()[log].wait_deposed()
+                        if (partition := self._partitions().get(log)) is not None:
+                            await partition.wait_deposed()
                     except RopewalkError as error:
                         LOG.warning("Can't hand %s over to %s: %s", log, to, error)
                     else:
@@ -111,10 +116,15 @@ class Balancer:
                     tasks.create_task(give(log, able))
 
     def _can_give(self, log: str, member: Member, *, to_newer: bool) -> bool:
-        """Return True if `member` can lead a partition. One that runs newer code qualifies only with `to_newer`."""
-        own = self._partitions()[log].program
+        """Return True if `member` can lead a partition.
+
+        One that runs newer code, or means to drop the partition, qualifies only with `to_newer`.
+        """
+        own = self._partitions().get(log)
         there = [each for each in member.partitions if each.log == log and not each.only_shows and not each.has_ended]
-        return any(to_newer or not each.program.is_newer_than(own) for each in there)
+        return own is not None and any(
+            to_newer or not (each.program.is_newer_than(own.program) or each.is_surplus) for each in there
+        )
 
 
 # Log placement, which keeps a log's leading server and its partition's leader on separate machines.

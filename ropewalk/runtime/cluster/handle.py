@@ -10,6 +10,7 @@ from typing import Any
 
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.core.machine import Program
+from ropewalk.core.replica_moves import Moves
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
 from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
@@ -17,10 +18,13 @@ from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer, LogPlacer
 from ropewalk.runtime.cluster.membership import Member, Membership, PartitionAt, Silent, describe_partition
 from ropewalk.runtime.cluster.purge import PATIENCE_S, PurgedLog, Purger, purges_at
 from ropewalk.runtime.cluster.replica_comparison import ReplicaComparer, Verified
+from ropewalk.runtime.cluster.replica_mover import Placement, ReplicaMover
 from ropewalk.runtime.cluster.rpc import FIRST_S, ClusterRpc, NodeReply, NodeRequest
 from ropewalk.runtime.consistent_cut import PauseHandler, look_at_once, pauses_at, take_cut
-from ropewalk.runtime.handles import EventReader
+from ropewalk.runtime.handles import EventReader, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.storage.roster import PlacingEngine
 
 
 class Cluster:
@@ -30,9 +34,17 @@ class Cluster:
     """
 
     def __init__(
-        self, name: str, partitions: Callable[[], Mapping[str, LocalPartition]], switchboard: RpcTransport | None
+        self,
+        name: str,
+        partitions: Callable[[], Mapping[str, LocalPartition]],
+        switchboard: RpcTransport | None,
+        handles: Callable[[], Mapping[str, PartitionHandle]] | None = None,
     ) -> None:
         self.name = name
+        self.mover: ReplicaMover | None = None
+        """The task that adds and drops this node's replicas, if its engine can share them out."""
+        self._replicas: ReplicaSet | None = None
+        self._handles = handles or partitions
         self.url: str | None = None
         self.unverified: Sequence[str] = ()
         self.region = ""
@@ -54,8 +66,13 @@ class Cluster:
 
     @property
     def partitions(self) -> Mapping[str, LocalPartition]:
-        """This process's partitions of all services, by log name."""
+        """This process's replicas of all services, by log name. On more than three nodes, those are only some."""
         return self._partitions()
+
+    @property
+    def handles(self) -> Mapping[str, PartitionHandle]:
+        """The partitions of all services, by log name, whichever nodes have their replicas."""
+        return self._handles()
 
     @property
     def warnings(self) -> list[str]:
@@ -101,7 +118,7 @@ class Cluster:
         """
         if self._rpc.transport is None:
             return look_at_once(self.partitions)
-        return await take_cut(list(self.partitions), self._rpc.transport, self._names)
+        return await take_cut(list(self.handles), self._rpc.transport, self._names)
 
     async def _names(self) -> list[str]:
         return [member.name for member in await self.members()]
@@ -125,10 +142,24 @@ class Cluster:
             raise Rejected(f"{to} has no partition {log}. Its partitions are {', '.join(logs)}.")
         await self._rpc.request(to, NodeRequest(lead=[log]))
 
-    async def drain(self, name: str, *, drained: bool = True) -> None:
-        """Make a process hand over all its partitions and take no leadership. `drained=False` reverses that."""
+    async def drain(self, name: str, *, drained: bool = True, empty: bool = False) -> None:
+        """Make a process hand over all its partitions and take no leadership. `drained=False` reverses that.
+
+        With `empty`, it also begins to give up its replicas, and stays empty after a restart.
+        """
         await self._membership.find(name)
-        await self._rpc.request(name, NodeRequest(drain=drained))
+        await self._rpc.request(name, NodeRequest(drain=drained, empty=empty if empty or not drained else None))
+        if empty and not (await self._membership.find(name)).emptied:
+            raise Rejected(f"{name} is drained, but its release or engine can't give up replicas.")
+
+    async def share_replicas(self, engine: PlacingEngine, replicas: ReplicaSet, settings: Placement) -> None:
+        """Take part in the placement of replicas. Call it before any service starts."""
+        self.region, self._replicas = settings.region, replicas
+        self.mover = mover = ReplicaMover(engine, replicas, settings, self._membership, self._rpc, self._balancer)
+        self.warning_sources.append(
+            lambda: [f"{self.name} can't add a replica of {log}. {why}" for log, why in mover.failures.items()]
+        )
+        await mover.load()
 
     async def leave_to_older(self) -> None:
         """Defer leadership to nodes with an older program, since they can't read newer records.
@@ -207,12 +238,15 @@ class Cluster:
             pausing = PauseHandler(self._partitions)
             await stack.enter_async_context(self._rpc.transport.answering(pauses_at(self.name), pausing.answer))
             await stack.enter_async_context(self._rpc.transport.answering(purges_at(self.name), self.purger.answer))
+            if self.mover is not None and self.mover.is_emptied:
+                self._set_drained(True)
             try:
                 async with background_tasks(
                     self._balance_for_ever(),
                     self._placer.run(),
                     self._comparer.scrubber.run(),
                     self._rpc.look_for_namesakes(),
+                    *([] if self.mover is None else [self.mover.run()]),
                 ):
                     yield
             finally:
@@ -232,7 +266,8 @@ class Cluster:
                 await (self.hand_over() if self.is_drained else self.balance())
 
     def _describe(self) -> Member:
-        partitions = [describe_partition(log, each) for log, each in self._partitions().items()]
+        own, moves = self._partitions(), Moves() if self.mover is None else self.mover.moves
+        partitions = [describe_partition(log, each, is_surplus=log in moves.surplus) for log, each in own.items()]
         return Member(
             self.name,
             self.url,
@@ -242,7 +277,14 @@ class Cluster:
             self.region,
             self.server(),
             self.warnings,
+            [log for log in moves.missing if log not in own],
+            self.mover is not None and self.mover.is_emptied,
         )
+
+    def _set_drained(self, drained: bool) -> None:
+        self._balancer.set_drained(drained)
+        if self._replicas is not None:
+            self._replicas.may_lead = not drained
 
     async def _handle(self, request: NodeRequest) -> NodeReply:
         if request.digest is not None:
@@ -252,8 +294,10 @@ class Cluster:
         if request.lead and self.is_drained:
             raise NotAccepted(f"{self.name} is drained and takes no lead.")
         await self._upgrades.take_lead(request.lead)
+        if request.empty is not None and self.mover is not None and request.empty != self.mover.is_emptied:
+            await self.mover.set_emptied(request.empty)
         if request.drain is not None:
-            self._balancer.set_drained(request.drain)
+            self._set_drained(request.drain)
             if request.drain:
                 await self.hand_over()
         return NodeReply()

@@ -34,6 +34,7 @@ class PartitionAt(msgspec.Struct, frozen=True):
     - `program`: the versions of the records that it would write.
     - `copies`: on the leader, the servers that hold each stream of the log.
     - `write_failure` and `snapshot_failure`: why the node can't write its log or its snapshots.
+    - `is_surplus`: the partition is placed on other nodes, and this one drops it when they have caught up.
     """
 
     log: str
@@ -47,6 +48,7 @@ class PartitionAt(msgspec.Struct, frozen=True):
     has_ended: bool = False
     write_failure: str | None = None
     snapshot_failure: str | None = None
+    is_surplus: bool = False
 
 
 class Member(msgspec.Struct, frozen=True):
@@ -54,7 +56,8 @@ class Member(msgspec.Struct, frozen=True):
 
     `unverified` lists settings that its engine needs but can't read from the servers. `region` is its configured
     region, if any. `server` is the engine's server on the same machine. `warnings` need an operator's attention, such
-    as nearly full storage.
+    as nearly full storage. `adding` are the partitions that are placed on it and not loaded yet. If it is `emptied`,
+    it gives up all its replicas.
     """
 
     name: str
@@ -65,6 +68,8 @@ class Member(msgspec.Struct, frozen=True):
     region: str = ""
     server: str = ""
     warnings: Sequence[str] = ()
+    adding: Sequence[str] = ()
+    emptied: bool = False
 
     @property
     def leading(self) -> list[str]:
@@ -162,7 +167,7 @@ class Membership:
         return [member for member in members if member.name != self._rpc.name and not member.drained]
 
 
-def describe_partition(log: str, local: LocalPartition) -> PartitionAt:
+def describe_partition(log: str, local: LocalPartition, *, is_surplus: bool = False) -> PartitionAt:
     """Return the state of one of this node's partitions, as it is reported to the others."""
     return PartitionAt(
         log,
@@ -176,6 +181,7 @@ def describe_partition(log: str, local: LocalPartition) -> PartitionAt:
         local.has_ended,
         str(local.write_failure) if local.leads and local.write_failure else None,
         str(local.snapshot_failure) if local.snapshot_failure else None,
+        is_surplus,
     )
 
 

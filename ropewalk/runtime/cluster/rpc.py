@@ -40,7 +40,7 @@ MOVE_S: Final = 10.0
 
 
 class NodeRequest(msgspec.Struct, frozen=True):
-    """A request to another node: lead partitions, drain, report a state's digest, or check a log for damage."""
+    """A request to another node: lead partitions, drain, empty, report a state's digest, or check a log."""
 
     lead: Sequence[str] = ()
     drain: bool | None = None
@@ -48,6 +48,7 @@ class NodeRequest(msgspec.Struct, frozen=True):
     read: str = ""
     polls: bool = False
     """Whether the sender repeats a request for a digest while the reply `is_pending`. Releases up to 0.2.0 don't."""
+    empty: bool | None = None
 
 
 class NodeReply(msgspec.Struct, frozen=True):

@@ -340,8 +340,8 @@ class PartitionLifecycle:
         # A snapshot may still be written, or an append repeated: both would meet a log that was closed.
         await self._tasks.wait_ended()
 
-    async def stop(self) -> None:
-        """Stop accepting calls, answer the accepted ones, and write a snapshot."""
+    async def stop(self, *, saves: bool = True) -> None:
+        """Stop accepting calls, answer the accepted ones, and write a snapshot unless `saves` is false."""
         self._step(ElectionEvent.STOP_REQUESTED)
         self._leader.stop()
         await self._ended.wait()
@@ -349,7 +349,7 @@ class PartitionLifecycle:
         is_drained = self._election.role is Role.STOPPED
         if not is_drained or checkpoints.is_saving or self.partition.results.has_unnoted_failures:
             return
-        if self._lacks is not None:
+        if self._lacks is not None or not saves:
             # The state is one for readers only.
             return
         if self.partition.applied.position > checkpoints.newest:

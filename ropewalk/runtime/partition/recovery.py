@@ -421,6 +421,15 @@ async def check_none_lost(
         )
 
 
+async def check_none_empty(storages: Mapping[str, Storage]) -> None:
+    """Raise Damaged if one of these logs is empty, although other nodes have started their service."""
+    if lost := await _still_empty({name: each for name, each in storages.items() if await _is_empty(each)}):
+        raise Damaged(
+            f"The log of {', '.join(lost)} is empty, but other nodes have run it before. No record was written "
+            "there. Restore the service from a backup."
+        )
+
+
 async def _still_empty(storages: Mapping[str, Storage]) -> list[str]:
     """Return the sorted names of the partitions that have no first record.
 

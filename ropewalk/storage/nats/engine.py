@@ -22,7 +22,8 @@ Checked by: tests/storage/nats/test_engine.py, tests/storage/nats/test_capacity.
 import asyncio
 import logging
 import re
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
@@ -51,6 +52,7 @@ from ropewalk.storage.nats.retention import Members
 from ropewalk.storage.nats.rpc import NatsRpcTransport
 from ropewalk.storage.nats.security import OPTIONS, Security
 from ropewalk.storage.nats.streams import TooFewServers
+from ropewalk.storage.roster import delete_replica_folder, replica_folder
 from ropewalk.storage.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
 from ropewalk.storage.snapshots import StoredSnapshots
 
@@ -132,6 +134,8 @@ class NatsEngine:
         self._lock = lock_folder(folder, namespace)
         self._connection: Connection | None = None
         self._answering = AsyncExitStack()
+        self._opened: defaultdict[tuple[str, int], AsyncExitStack] = defaultdict(AsyncExitStack)
+        """The subscriptions of each open partition."""
         self._has_opened = False
         self.member = name or member_of(folder)
         self._first_start = FirstStart(folder, self.member, f"NATS at {addresses_of(servers)}", namespace)
@@ -186,12 +190,12 @@ class NatsEngine:
             await check_name(self.switchboard, f"{names.stream}/{self.member}", member=self.member)
             self._has_opened = True
         log = await self._open_log(connection, names)
-        folder = self._folder / service / f"{partition:04}"
+        opened = self._opened[service, partition]
+        opened.push_async_callback(log.close)
+        folder = replica_folder(self._folder, service, partition)
         snapshots, shelf = FileSnapshots(folder / "snapshots"), FileSegmentStore(folder / "shelf")
         giving = SnapshotServer(StoredSnapshots(snapshots, shelf))
-        await self._answering.enter_async_context(
-            self.switchboard.answering(f"{names.stream}/{self.member}", giving.answer)
-        )
+        await opened.enter_async_context(self.switchboard.answering(f"{names.stream}/{self.member}", giving.answer))
         # Before anything is read: from now on no other member trims what this one has yet to read.
         oldest = min(await snapshots.positions(), default=START)
         archive = self._archive(connection, names)
@@ -213,6 +217,33 @@ class NatsEngine:
             full=capacity.full,
         )
 
+    async def read_roster(self) -> Mapping[str, bytes]:
+        """Return each node's roster entry by its name."""
+        await self._connected()
+        try:
+            return await _patiently(self._members.roster)
+        except (NotAccepted, OutcomeUnknown) as error:
+            error.args = (" ".join([str(error), *self.warnings]),)
+            raise
+
+    async def write_roster_entry(self, entry: bytes) -> None:
+        """Store this node's roster entry."""
+        await self._members.write_roster_entry(entry)
+
+    async def remove_member(self, member: str) -> None:
+        """Delete another node's roster entry, and its holds on all logs."""
+        await self._members.forget(member=member)
+
+    def has_replica(self, service: str, partition: int) -> bool:
+        """Return True if this node has opened a partition, and not dropped it since."""
+        return replica_folder(self._folder, service, partition).exists()
+
+    async def drop_replica(self, service: str, partition: int) -> None:
+        """Close a partition's storage, release this node's hold on its log, and delete its local files."""
+        await self._opened.pop((service, partition), AsyncExitStack()).aclose()
+        await _patiently(partial(self._members.forget, names_of(service, partition, self._prefix).stream))
+        await asyncio.to_thread(delete_replica_folder, replica_folder(self._folder, service, partition))
+
     def _archive(self, connection: Connection, names: Names) -> CheckpointArchive | None:
         if not self._holds_checkpoints:
             return None
@@ -232,6 +263,8 @@ class NatsEngine:
     async def close(self) -> None:
         """Close the connection, and release the folder lock."""
         try:
+            while self._opened:
+                await self._opened.popitem()[1].aclose()
             await self._answering.aclose()
             await self._reports.close()
             if self._connection is not None:

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 import msgspec
 from nats.aio.msg import Msg
+from nats.aio.subscription import Subscription
 from nats.errors import Error
 
 from ropewalk.core.chain import START, Position
@@ -184,11 +185,14 @@ class NatsLog:
         self._abandoned: set[int] = set()
         """The chunks of this process's definitely failed appends, until they are purged."""
         self._servers: Sequence[str] = ()
+        self._subscription: Subscription | None = None
 
     async def open(self) -> None:
         """Create the stream if it is new, and verify that its settings can't lose records."""
         self._last = await self._create(self._stream, self._subject)
-        await self._connection.client.subscribe(self._news_subject, cb=self._hear)
+        self._subscription = self._subscription or await self._connection.client.subscribe(
+            self._news_subject, cb=self._hear
+        )
 
     async def append(self, payload: bytes) -> Position:
         """Append a record and return its position once most replicas have it on disk."""
@@ -327,7 +331,11 @@ class NatsLog:
             await asyncio.sleep(_HEARD_AGAIN_S)
 
     async def close(self) -> None:
-        """Do nothing: the engine owns the connection."""
+        """Stop receiving the announcements of new records. The engine owns the connection."""
+        subscription, self._subscription = self._subscription, None
+        if subscription is not None:
+            with suppress(Error):
+                await subscription.unsubscribe()
 
     @property
     def _message_bytes_max(self) -> int:

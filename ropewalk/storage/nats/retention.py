@@ -31,6 +31,11 @@ from ropewalk.storage.snapshot_transfer import snapshots_of
 
 _GONE_S: Final = 86_400
 
+_ROSTER: Final = "roster"
+"""The subject token of roster entries. The stream names of logs all contain an underscore."""
+
+_NO_MESSAGE: Final = 10037
+
 _ANSWER_S: Final = 2.0
 """How long a member may take to answer before it counts as absent."""
 
@@ -129,6 +134,30 @@ class Members:
             return Position(min([through, *(each for each in asked if each is not None)]))
         return Position(min([through, *holds.values()]))
 
+    async def forget(self, log: str = "*", member: str = "") -> None:
+        """Delete a member's retention positions: by default this member's, and for all logs and the roster."""
+        connection = await self._connected()
+        async with self._holding[log]:
+            self._unstored.pop(log, None)
+            subjects = f"{self._subject}.{log}.{member or self._member}"
+            await connection.api(f"STREAM.PURGE.{self._stream}", {"filter": subjects})
+
+    async def roster(self) -> dict[str, bytes]:
+        """Return each member's roster entry. They are stored like the retention positions of one more log."""
+        connection = await self._connected()
+        await self._create(connection)
+        subjects = await self._subjects(connection, _ROSTER)
+        entries = await asyncio.gather(*(self._last(connection, subject) for subject in subjects))
+        return {subject.rpartition(".")[2]: entry for subject, entry in zip(subjects, entries, strict=True) if entry}
+
+    async def write_roster_entry(self, entry: bytes) -> None:
+        """Store this member's roster entry."""
+        connection = await self._connected()
+        await self._create(connection)
+        answer = await connection.request(f"{self._subject}.{_ROSTER}.{self._member}", entry)
+        if error := msgspec.json.decode(answer.data).get("error"):
+            raise NotAccepted(f"NATS does not store this node's entry in the roster: {error['description']}")
+
     async def servers(self) -> RaftGroup:
         """Return the Raft group of the stream that stores the retention positions."""
         info = await (await self._connected()).api(f"STREAM.INFO.{self._stream}")
@@ -155,8 +184,18 @@ class Members:
         return sorted(told["state"].get("subjects") or {})
 
     async def _needs(self, connection: Connection, subject: str) -> _Needs:
-        told = await connection.api(f"STREAM.MSG.GET.{self._stream}", {"last_by_subj": subject})
-        return msgspec.json.decode(base64.b64decode(told["message"]["data"]), type=_Needs)
+        stored = await self._last(connection, subject)
+        return msgspec.json.decode(stored, type=_Needs) if stored else _Needs(START, said_s=0.0)
+
+    async def _last(self, connection: Connection, subject: str) -> bytes:
+        """Return a subject's message, or empty bytes if it was deleted since it was listed."""
+        try:
+            found = await connection.api(f"STREAM.MSG.GET.{self._stream}", {"last_by_subj": subject})
+        except Refused as error:
+            if error.error.err_code != _NO_MESSAGE:
+                raise
+            return b""
+        return base64.b64decode(found["message"]["data"])
 
     async def _create(self, connection: Connection) -> None:
         if self._is_there:

@@ -11,6 +11,7 @@ Checked by: tests/storage/postgresql/
 
 import asyncio
 import re
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
@@ -34,6 +35,7 @@ from ropewalk.storage.postgresql.connections import Connection, Connections, ans
 from ropewalk.storage.postgresql.log import PostgresqlLog, number_of
 from ropewalk.storage.postgresql.rpc import PostgresqlRpcTransport
 from ropewalk.storage.postgresql.session import Session
+from ropewalk.storage.roster import delete_replica_folder, replica_folder
 from ropewalk.storage.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
 from ropewalk.storage.snapshots import StoredSnapshots
 
@@ -57,8 +59,18 @@ ON CONFLICT (log, member) DO UPDATE SET through = excluded.through, said = exclu
 """
 _RELEASED: Final = "SELECT min(through) FROM ropewalk.needs WHERE log = %s AND said > now() - interval '1 day'"
 _OTHERS: Final = "SELECT member FROM ropewalk.needs WHERE log = %s AND member <> %s ORDER BY member"
+_FORGET: Final = "DELETE FROM ropewalk.needs WHERE log = %s AND member = %s"
 
-_FOUND: Final = "SELECT to_regnamespace(%s) IS NOT NULL, to_regclass(%s) IS NOT NULL, to_regclass(%s) IS NOT NULL"
+_ROSTER_TABLE: Final = "CREATE TABLE IF NOT EXISTS ropewalk.roster (member text PRIMARY KEY, entry bytea NOT NULL);"
+_ROSTER: Final = "SELECT member, entry FROM ropewalk.roster"
+_ENTER: Final = (
+    "INSERT INTO ropewalk.roster VALUES (%s, %b) ON CONFLICT (member) DO UPDATE SET entry = excluded.entry"
+)
+_REMOVE: Final = """
+WITH holds AS (DELETE FROM ropewalk.needs WHERE member = %s) DELETE FROM ropewalk.roster WHERE member = %s
+"""
+
+_FOUND: Final = "SELECT to_regnamespace(%s) IS NOT NULL" + 3 * ", to_regclass(%s) IS NOT NULL"
 _ONE_AT_A_TIME: Final = "SELECT pg_advisory_xact_lock(5392197);"
 
 _NAME: Final = re.compile(r"[A-Za-z0-9-]+")
@@ -89,7 +101,8 @@ class PostgresqlEngine:
         self._session = Session(self._connections, entered=self._nodes.entered, left=self._nodes.left)
         self._starting = asyncio.Lock()
         self._is_started = False
-        self._answering = AsyncExitStack()
+        self._opened: defaultdict[tuple[str, int], AsyncExitStack] = defaultdict(AsyncExitStack)
+        """The RPC registrations of each open partition."""
         self._has_opened = False
 
     @property
@@ -107,7 +120,7 @@ class PostgresqlEngine:
         log = PostgresqlLog(
             self._connections, self._session, number, f"The log of {name}", release=partial(self._release, number)
         )
-        folder = self._folder / service / f"{partition:04}"
+        folder = replica_folder(self._folder, service, partition)
         snapshots, shelf = FileSnapshots(folder / "snapshots"), FileSegmentStore(folder / "shelf")
         oldest, archive = min(await snapshots.positions(), default=START), None
         if self._holds_checkpoints:
@@ -120,15 +133,40 @@ class PostgresqlEngine:
         self._first_start.report(service, partition, members)
         others = [RemoteSnapshots(self.switchboard, f"snapshots/{name}/{member}") for member in members]
         giving = SnapshotServer(StoredSnapshots(snapshots, shelf))
-        await self._answering.enter_async_context(
+        await self._opened[service, partition].enter_async_context(
             self.switchboard.answering(f"snapshots/{name}/{self.member}", giving.answer)
         )
         return Storage(log, snapshots, shelf, others=others, archive=archive)
 
+    async def read_roster(self) -> Mapping[str, bytes]:
+        """Return each node's roster entry by its name."""
+        await self._start()
+        return {member: bytes(entry) for member, entry in await self._connections.run(_ROSTER)}
+
+    async def write_roster_entry(self, entry: bytes) -> None:
+        """Store this node's roster entry."""
+        await self._connections.run(_ENTER, (self.member, entry))
+
+    async def remove_member(self, member: str) -> None:
+        """Delete another node's roster entry, and its holds on all logs."""
+        await self._connections.run(_REMOVE, (member, member))
+
+    def has_replica(self, service: str, partition: int) -> bool:
+        """Return True if this node has opened a partition, and not dropped it since."""
+        return replica_folder(self._folder, service, partition).exists()
+
+    async def drop_replica(self, service: str, partition: int) -> None:
+        """Close a partition's storage, release this node's hold on its log, and delete its local files."""
+        await self._opened.pop((service, partition), AsyncExitStack()).aclose()
+        number = await number_of(self._connections, service, partition)
+        await self._connections.run(_FORGET, (number, self.member))
+        await asyncio.to_thread(delete_replica_folder, replica_folder(self._folder, service, partition))
+
     async def close(self) -> None:
         """Close the connections, and release the folder lock."""
         try:
-            await self._answering.aclose()
+            while self._opened:
+                await self._opened.popitem()[1].aclose()
             await self._nodes.close()
             await self._session.close()
             await self._connections.close()
@@ -145,14 +183,18 @@ class PostgresqlEngine:
 
     async def _create(self, connection: Connection) -> None:
         schema = self._connections.schema
-        last_tables = (f"{schema}.needs", f"{schema}.checkpoint_chunks")
-        [(has_schema, has_tables, has_chunks)] = await answered(connection, _FOUND, (schema, *last_tables))
+        last_tables = (f"{schema}.needs", f"{schema}.checkpoint_chunks", f"{schema}.roster")
+        [(has_schema, has_tables, has_chunks, has_roster)] = await answered(
+            connection, _FOUND, (schema, *last_tables)
+        )
         if not has_tables:
             create_schema = "" if has_schema else f"CREATE SCHEMA IF NOT EXISTS {schema};"
             script = (_ONE_AT_A_TIME, create_schema, log.TABLES, rpc.TABLES, _TABLES)
             await connection.execute(self._connections.in_schema("".join(script)))
         if self._holds_checkpoints and not has_chunks:
             await connection.execute(self._connections.in_schema(_ONE_AT_A_TIME + chunk_store.TABLES))
+        if not has_roster:
+            await connection.execute(self._connections.in_schema(_ONE_AT_A_TIME + _ROSTER_TABLE))
 
     async def _release(self, log: int, through: Position) -> Position:
         """Release this member's hold on a log up to `through`, and return how far it can be trimmed."""

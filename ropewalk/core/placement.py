@@ -1,0 +1,111 @@
+"""Replica placement: the nodes that should have each partition, as a function of the cluster's roster.
+
+    roster     a  b  c  d  e  f           every node computes the same table from the same roster
+    bank/0     ●     ●     ●
+    bank/1        ●     ●     ●
+
+It is rendezvous hashing with bounded loads (Mirrokni, Thorup and Zadimoghaddam, 2016). Each pair of a partition and a
+node has a score. Pairs are taken best first, as long as the node has less than its share of the service, and the
+partition's replicas stay spread over regions and machines.
+
+Pure:       no I/O, clock or randomness.
+Promise:    each partition gets `replicas` nodes, or all if there are fewer; they are in as many regions, and then on
+            as many machines, as possible. A node that joins or leaves moves about its own share.
+Not given:  equal load where regions differ in size, or partitions do. Nor safety: the chain decides which records
+            count, wherever the replicas are.
+Checked by: tests/core/test_placement.py
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+
+from ropewalk.core.codec import checksum
+from ropewalk.core.partitioning import log_name
+
+REPLICAS: Final = 3
+"""The default number of nodes that have a partition. Then two are left while one is replaced."""
+
+_LOAD_PERCENT_MAX: Final = 108
+"""A node's largest load, against the average. Without this slack, a join moves half as much again."""
+
+
+class ServiceSize(msgspec.Struct, frozen=True):
+    """A service's number of partitions. `homes` of them hold keys if it grew without moving keys, else 0."""
+
+    partitions: int
+    homes: int = 0
+
+
+class RosterEntry(msgspec.Struct, frozen=True):
+    """A node's entry in the roster, which the engine stores. A node writes it once it has started.
+
+    A node that `is_emptied` gets no replicas. `heartbeat` changes regularly while the node runs.
+    """
+
+    services: Mapping[str, ServiceSize]
+    region: str = ""
+    machine: str = ""
+    replicas: int = REPLICAS
+    is_emptied: bool = False
+    heartbeat: int = 0
+
+
+Roster = Mapping[str, RosterEntry]
+"""The nodes of a cluster by name, including those that are down for now."""
+
+
+def nodes_of(roster: Roster, service: str, partitions: int) -> Roster:
+    """Return the nodes that can take replicas of a service."""
+    return {
+        name: entry
+        for name, entry in roster.items()
+        if not entry.is_emptied and service in entry.services and entry.services[service].partitions == partitions
+    }
+
+
+def place(roster: Roster, service: str, partitions: int) -> Mapping[str, Sequence[str]]:
+    """Return the nodes that should have each partition of a service, by log name.
+
+    If the nodes' settings differ, the highest number of replicas counts.
+    """
+    nodes = nodes_of(roster, service, partitions)
+    logs = [log_name(service, number) for number in range(partitions)]
+    replicas = max([entry.replicas for entry in nodes.values()], default=0)
+    if len(nodes) <= replicas:
+        return dict.fromkeys(logs, sorted(nodes))
+    total = partitions * replicas
+    share = max(-(-total // len(nodes)), total * _LOAD_PERCENT_MAX // (100 * len(nodes)))
+    regions = {entry.region for entry in nodes.values()}
+    machines = {(entry.region, entry.machine) for entry in nodes.values()}
+    placed: dict[str, list[str]] = {log: [] for log in logs}
+    loads: Counter[str] = Counter()
+
+    def crowding(log: str, name: str) -> tuple[int, int]:
+        """Count the partition's replicas that are in a node's region, and those on its machine."""
+        nearby = [nodes[each] for each in placed[log] if nodes[each].region == nodes[name].region]
+        return len(nearby), sum(each.machine == nodes[name].machine for each in nearby)
+
+    def is_least_crowded(log: str, name: str) -> bool:
+        found = crowding(log, name)
+        best = len(placed[log]) // len(regions), len(placed[log]) // len(machines)
+        return found <= best or found <= min(crowding(log, each) for each in nodes if each not in placed[log])
+
+    for _, log, name in sorted((score(log, name), log, name) for log in logs for name in nodes):
+        if len(placed[log]) < replicas and loads[name] < share and is_least_crowded(log, name):
+            placed[log].append(name)
+            loads[name] += 1
+    for log, chosen in placed.items():
+        while len(chosen) < replicas:
+            free = [name for name in nodes if name not in chosen]
+            *_, name = min((crowding(log, name), loads[name], score(log, name), name) for name in free)
+            chosen.append(name)
+            loads[name] += 1
+    return {log: sorted(chosen) for log, chosen in placed.items()}
+
+
+def score(log: str, node: str) -> bytes:
+    """Return a node's rank for a partition. Lower is better."""
+    return checksum(f"{log}\n{node}".encode())

@@ -1,0 +1,274 @@
+"""The task that keeps a node's replicas where the placement wants them, and its entry in the roster.
+
+    roster ──► placement ──► moves ──► add a replica, or hand over its leadership and drop it
+
+`ropewalk.core.placement` and `ropewalk.core.replica_moves` decide. This module does their I/O.
+
+Promise:    while the roster has no more nodes than a partition has replicas, every node has every partition.
+Checked by: tests/runtime/test_placement.py
+"""
+
+import asyncio
+import logging
+import math
+import socket
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ropewalk.core.partitioning import log_name
+from ropewalk.core.placement import REPLICAS, Roster, RosterEntry, ServiceSize, nodes_of, place
+from ropewalk.core.replica_moves import MovePlanner, Moves, ReplicaReport
+from ropewalk.errors import Rejected, RopewalkError, invalid
+from ropewalk.host.tasks import is_set_within
+from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer
+from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership
+from ropewalk.runtime.cluster.rpc import ClusterRpc
+from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.runtime.service import Service
+from ropewalk.storage.roster import PlacingEngine
+
+LOG = logging.getLogger("ropewalk")
+
+REPLACE_AFTER_S: Final = 300.0
+"""How long a node may be silent before others take its replicas. A reboot or an update takes less."""
+
+_ROSTER_CHANGED: Final = "roster"
+_MOVING_S: Final = 0.25
+"""The first pause between two rounds while replicas move. It doubles while nothing can be done."""
+
+_SMALL_S: Final = 30.0
+"""The pause between two rounds while every node has every partition. A node that joins ends it."""
+
+_HEARTBEATS: Final = 5
+"""Heartbeats in the time after which a node is replaced."""
+
+
+class Placement(msgspec.Struct, frozen=True):
+    """The settings by which the nodes of a cluster share out partitions.
+
+    Each partition is on `replicas` nodes, in different regions and on different machines as far as possible.
+    `machine` is by default the host's name. A node that is silent for `replace_after_s` seconds is replaced.
+    """
+
+    replicas: int = REPLICAS
+    region: str = ""
+    machine: str = ""
+    replace_after_s: float = REPLACE_AFTER_S
+
+    def __post_init__(self) -> None:
+        if type(self.replicas) is not int or self.replicas < 1:
+            raise invalid("replicas", self.replicas, "a whole number from 1")
+        if not isinstance(self.replace_after_s, int | float) or not 1 <= self.replace_after_s <= 10**9:
+            raise invalid("replace_after_s", self.replace_after_s, "at least 1 second")
+
+
+class ReplicaMover:
+    """One node's part in placement. `moves` is its latest plan, and `failures` why replicas can't be added."""
+
+    def __init__(
+        self,
+        engine: PlacingEngine,
+        replicas: ReplicaSet,
+        settings: Placement,
+        membership: Membership,
+        rpc: ClusterRpc,
+        balancer: Balancer,
+    ) -> None:
+        self._engine, self._replicas, self._settings = engine, replicas, settings
+        self._membership, self._rpc, self._balancer = membership, rpc, balancer
+        self._planner = MovePlanner(rpc.name, replace_after_ns=round(settings.replace_after_s * 1e9))
+        self._now_s = asyncio.get_running_loop().time
+        self.roster: Roster = {}
+        self.services: dict[str, ServiceSize] = {}
+        """The services that this node runs, and whose replicas may move."""
+        self.moves = Moves()
+        self.failures: dict[str, str] = {}
+        self.is_emptied = False
+        self._written_s = -math.inf
+        """When this process last wrote its entry. A restart is a sign of life too."""
+        self._woken = asyncio.Event()
+        self._turn = asyncio.Lock()
+        self._running: Sequence[Member] | None = None
+        rpc.note_handlers[_ROSTER_CHANGED] = self._wake
+
+    @property
+    def placement(self) -> Mapping[str, Sequence[str]]:
+        """The nodes that should have each partition, by log name."""
+        return self._planner.placement
+
+    async def load(self) -> None:
+        """Read the roster before the node's services start."""
+        await self._read()
+        own = self.roster.get(self._rpc.name)
+        self.is_emptied = own is not None and own.is_emptied
+
+    async def first_replicas(self, service: Service) -> Collection[int]:
+        """Return the partitions that this node recovers at its start. It takes the rest of its share later.
+
+        The first nodes of a service take them all. So every partition has opened its first term before any takes a
+        request, which is how a lost log is told from a new one.
+        """
+        name, numbers = self._rpc.name, range(service.partitions)
+        others = {*nodes_of(self.roster, service.name, service.partitions)} - {name}
+        if len(others) >= self._settings.replicas and name not in self.roster:
+            # It may replace a node that is lost, but still in the roster.
+            if self._running is None:
+                self._running = await self._membership.members(wait_s=BUSY_S)
+            others &= {member.name for member in self._running}
+        if len(others) < self._settings.replicas and not self.is_emptied:
+            return numbers
+        placed = place(self.roster, service.name, service.partitions)
+        return [
+            number
+            for number in numbers
+            if name in placed[log_name(service.name, number)] or self._engine.has_replica(service.name, number)
+        ]
+
+    def homes_of(self, service: Service) -> int:
+        """Return a service's `homes`, as other nodes have read it from their replicas."""
+        nodes = nodes_of(self.roster, service.name, service.partitions)
+        return max([entry.services[service.name].homes for entry in nodes.values()], default=0)
+
+    async def set_emptied(self, is_emptied: bool) -> None:
+        """Give up all replicas, also after a restart, or take a share again.
+
+        Raises Rejected if no other node could take them.
+        """
+        async with self._turn:
+            await self._read()
+            for service, size in self.services.items() if is_emptied else ():
+                if not {*nodes_of(self.roster, service, size.partitions)} - {self._rpc.name}:
+                    raise Rejected(f"No other node can take the partitions of {service}. Start one first.")
+            self.is_emptied = is_emptied
+            await self._register()
+        self._woken.set()
+
+    async def run(self) -> None:
+        """Move replicas until cancelled."""
+        pause_s = _MOVING_S
+        while True:
+            self._woken.clear()
+            try:
+                has_moved = await self.step()
+            except (RopewalkError, OSError) as error:
+                LOG.debug("The placement of replicas can't be checked now: %s", error)
+                has_moved, longest_s = False, BALANCE_S
+            else:
+                longest_s = _SMALL_S if self._is_small else min(BALANCE_S, self._heartbeat_s)
+                if not (self.moves.missing or self.moves.surplus):
+                    pause_s = longest_s
+            is_woken = has_moved or await is_set_within(self._woken, pause_s)
+            pause_s = _MOVING_S if is_woken else min(2 * pause_s, longest_s)
+
+    async def step(self) -> bool:
+        """Read the roster, and make the next moves. Return True if a replica was added or dropped."""
+        async with self._turn:
+            await self._read()
+            await self._register()
+            roster = self.roster
+        is_small = self._is_small
+        members = [] if is_small else await self._membership.members()
+        own = {log: each.partition.applied.position for log, each in self._replicas.local.items()}
+        others = {name: {} for name in roster} if is_small else _reports(members)
+        others.pop(self._rpc.name, None)
+        moves = self._planner.plan(roster, own, others, round(self._now_s() * 1e9))
+        self.moves = moves
+        self.failures = {log: why for log, why in self.failures.items() if log in moves.missing}
+        for name in moves.remove:
+            LOG.warning(
+                "%s was silent for %g s. Other nodes take its replicas.", name, self._settings.replace_after_s
+            )
+            await self._engine.remove_member(name)
+            await self._announce()
+        # One that keeps failing must not hold up the others.
+        add = sorted(moves.missing, key=lambda log: log in self.failures)[: len(moves.add)]
+        moved = await asyncio.gather(*map(self._add, add), *(self._drop(log, members) for log in moves.drop))
+        if any(moved[: len(add)]) and not is_small:
+            await self._announce()
+        return any(moved)
+
+    @property
+    def _is_small(self) -> bool:
+        """True if every node has every partition, so that there is no need to look at the others."""
+        nodes = [entry for entry in self.roster.values() if not entry.is_emptied]
+        return len(nodes) <= self._settings.replicas and not self.is_emptied and not self.moves.surplus
+
+    @property
+    def _heartbeat_s(self) -> float:
+        return self._settings.replace_after_s / _HEARTBEATS
+
+    async def _read(self) -> None:
+        stored = await self._engine.read_roster()
+        self.roster = {name: msgspec.json.decode(entry, type=RosterEntry) for name, entry in stored.items()}
+
+    async def _register(self) -> None:
+        """Write this node's roster entry if it is missing, has changed, or needs a new heartbeat."""
+        settings, stored = self._settings, self.roster.get(self._rpc.name)
+        entry = RosterEntry(
+            dict(self.services),
+            self._membership.describe().region,
+            settings.machine or socket.gethostname(),
+            settings.replicas,
+            self.is_emptied,
+            0 if stored is None else stored.heartbeat,
+        )
+        is_beat_due = not self._is_small and self._now_s() - self._written_s >= self._heartbeat_s
+        if entry == stored and not is_beat_due:
+            return
+        written = replace(entry, heartbeat=entry.heartbeat + 1)
+        await self._engine.write_roster_entry(msgspec.json.encode(written))
+        self.roster, self._written_s = {**self.roster, self._rpc.name: written}, self._now_s()
+        if entry != stored and len(self.roster) > 1:
+            await self._announce()
+
+    async def _announce(self) -> None:
+        """Have the other nodes plan again now."""
+        with suppress(RopewalkError):
+            await self._rpc.notes(_ROSTER_CHANGED, self._rpc.name.encode())
+
+    def _wake(self, sender: bytes) -> bytes:
+        if sender != self._rpc.name.encode():
+            self._woken.set()
+        return b""
+
+    async def _add(self, log: str) -> bool:
+        try:
+            await self._replicas.add(log)
+        except (RopewalkError, OSError) as error:
+            if self.failures.get(log) != str(error):
+                LOG.warning("Can't add a replica of %s: %s", log, error)
+            self.failures[log] = str(error)
+            return False
+        self.failures.pop(log, None)
+        LOG.info("Added a replica of %s.", log)
+        return True
+
+    async def _drop(self, log: str, members: Sequence[Member]) -> bool:
+        partition = self._replicas.local[log]
+        if partition.leads:
+            await self._balancer.give([log], self._membership.candidates(members))
+        # A backup or a comparison may be reading its files.
+        if partition.leads or partition.replica.checkpoints.is_read:
+            return False
+        try:
+            await self._replicas.drop(log)
+        except RopewalkError as error:
+            LOG.warning("The files of %s stay until this node's next start: %s", log, error)
+        else:
+            LOG.info("Dropped the replica of %s.", log)
+        return True
+
+
+def _reports(members: Sequence[Member]) -> dict[str, dict[str, ReplicaReport]]:
+    return {
+        member.name: {
+            each.log: ReplicaReport(each.position, each.is_surplus)
+            for each in member.partitions
+            if not each.has_ended and not each.only_shows
+        }
+        for member in members
+    }

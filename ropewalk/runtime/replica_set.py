@@ -1,0 +1,303 @@
+"""The replicas that one process runs: it recovers them, restarts them after failures, adds and drops them.
+
+Promise:    no partition of a new service takes a request before all have opened their first term; a replica is never
+            added on a log that has been lost.
+Checked by: tests/runtime/test_node.py, tests/runtime/test_placement.py
+"""
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final, cast
+
+from ropewalk.core.machine import IncompatibleCode, Machine
+from ropewalk.core.mailbox import Delivery
+from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, RopewalkError
+from ropewalk.host.retry_loops import schedule
+from ropewalk.host.system import new_writer
+from ropewalk.host.tasks import Tasks, open_tasks
+from ropewalk.net.rpc import RpcTransport
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, START_CHECK
+from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.partition.calls import Bounds
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.partition.recovery import (
+    SnapshotReplaced,
+    check_count,
+    check_none_empty,
+    check_none_lost,
+    created_with,
+)
+from ropewalk.runtime.partition.writer import Identity
+from ropewalk.runtime.placed_partition import PlacedPartition
+from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
+from ropewalk.runtime.service import Service
+from ropewalk.storage.engine import Engine, Storage
+from ropewalk.storage.roster import PlacingEngine
+
+if TYPE_CHECKING:
+    from ropewalk.runtime.determinism_check import DeterminismChecker
+
+LOG = logging.getLogger("ropewalk")
+
+_RESTART_S: Final = (0.1, 0.5, 2.0, 5.0, 15.0)
+"""Delays between attempts to restart a stopped partition. The last delay repeats."""
+
+_WATCH_S: Final = 0.1
+"""How often a node checks on the leaders of partitions that it lacks, while calls to them are pending."""
+
+
+class ReplicaSet:
+    """One process's replicas of all its services. It also carries the messages between partitions.
+
+    `older_than` returns the nodes with an older program that should lead a partition. `before_writing` is awaited
+    before the first record can be written.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        *,
+        bounds: Bounds,
+        now_ns: Callable[[], int],
+        accept_replay: bool,
+        opinions: Mapping[str, "DeterminismChecker"],
+        older_than: Callable[[LocalPartition], Awaitable[Sequence[str]]],
+        before_writing: Callable[[], Awaitable[None]],
+    ) -> None:
+        self.local: dict[str, LocalPartition] = {}
+        """The replicas that run here, by log name."""
+        self.handles: dict[str, PartitionHandle] = {}
+        """The handles of all partitions, by log name. They stay valid when replicas move."""
+        self.services: dict[str, Service] = {}
+        self.may_lead = True
+        """False if replicas that are added must take no leadership."""
+        self._engine = engine
+        self._bounds, self._now_ns, self._accept_replay, self._opinions = bounds, now_ns, accept_replay, opinions
+        self._older_than, self._before_writing = older_than, before_writing
+        self._switchboard: RpcTransport | None = getattr(engine, "switchboard", None)
+        self._writer = new_writer()
+        self._has_older_data = False
+        self._supervisors: dict[LocalPartition, asyncio.Task[None]] = {}
+        self._stopping: set[LocalPartition] = set()
+        self._tasks: Tasks
+
+    @asynccontextmanager
+    async def running(self) -> AsyncIterator[None]:
+        """Run replicas until the block ends. They then answer what they have accepted, and save their state.
+
+        An error or cancellation in the block stops them as a crash would.
+        """
+        async with open_tasks() as self._tasks:
+            yield
+            self._stopping.update(self._supervisors)
+            for partition in reversed([*self._supervisors]):
+                await self._stop(partition)
+
+    async def start(self, service: Service, numbers: Collection[int] | None = None) -> list[PartitionHandle]:
+        """Recover and run a service's partitions, and return the handles of all.
+
+        With `numbers`, only those get a replica now, and replicas can be added and dropped later.
+        """
+        identities = [
+            Identity(service.name, each, self._writer, service.partitions) for each in range(service.partitions)
+        ]
+        placed = {} if numbers is None else {each.log_name: self._placed(each) for each in identities}
+        self.handles.update(placed)
+        partitions = [
+            await self._open(service, each) for each in identities if numbers is None or each.partition in numbers
+        ]
+        if len(partitions) == service.partitions:
+            await check_none_lost(
+                service.name,
+                [each.replica.storage for each in partitions],
+                beside=[each.partition for each in self.local.values()],
+                has_older_data=self._has_older_data and not MAY_BEGIN_EMPTY.of(service),
+            )
+        else:
+            await check_none_empty({each.log_name: each.replica.storage for each in partitions})
+        await self._before_writing()
+        for partition in partitions:
+            await self._recover(service, partition)
+        if (check_start := START_CHECK.of(service)) is not None:
+            await check_start([each.partition for each in partitions], self._engine)
+        # Before they lead: an app writes its schema at once, which is no sign of an earlier run.
+        self._has_older_data |= any(each.partition.applied.position > 1 for each in partitions)
+        self.services[service.name] = service
+        for partition in partitions:
+            await self._run(service, partition)
+        return [self.handles[each.log_name] for each in identities]
+
+    async def add(self, log: str) -> None:
+        """Load a replica of a partition, and use it for calls once it has caught up."""
+        identity = cast(PlacedPartition, self.handles[log]).identity
+        service = self.services[identity.service]
+        try:
+            partition = await self._open(service, identity)
+            await check_none_empty({log: partition.replica.storage})
+            partition.may_lead = self.may_lead
+            await self._recover(service, partition)
+        except (RopewalkError, OSError):
+            # Or its hold would keep the log from being trimmed.
+            await cast(PlacingEngine, self._engine).drop_replica(identity.service, identity.partition)
+            raise
+        await self._run(service, partition)
+
+    async def drop(self, log: str) -> None:
+        """Send a partition's calls to its leader from now on, and delete its replica here."""
+        placed, partition = cast(PlacedPartition, self.handles[log]), self.local.pop(log)
+        placed.local = None
+        placed.remote.missed = lambda: None
+        self._stopping.add(partition)
+        await self._stop(partition, saves=False)
+        self._stopping.discard(partition)
+        partition.metrics.hide()
+        await cast(PlacingEngine, self._engine).drop_replica(placed.identity.service, placed.identity.partition)
+
+    async def deliver(self, delivery: Delivery) -> int:
+        """Pass messages to their partition: see `ropewalk.net.transport.Transport`."""
+        partition = self.handles.get(delivery.receiver)
+        if partition is None:
+            raise NotAccepted(f"This node does not lead {delivery.receiver}.")
+        return await partition.deliver(delivery)
+
+    async def watch_remote_leaders(self) -> None:
+        """Release the calls that wait for a dead leader of a partition without a replica here, until cancelled.
+
+        A follower does this with its own pings.
+        """
+
+        async def ping(remote: RemotePartition) -> None:
+            with suppress(NotAccepted, OutcomeUnknown):
+                await remote.ping()
+
+        pings: dict[str, asyncio.Task[None]] = {}
+        async with open_tasks() as tasks:
+            while True:
+                await asyncio.sleep(_WATCH_S if len(self.local) < len(self.handles) else 10 * _WATCH_S)
+                for log, handle in self.handles.items():
+                    is_due = isinstance(handle, PlacedPartition) and handle.local is None and handle.remote.is_slow()
+                    if is_due and (log not in pings or pings[log].done()):
+                        pings[log] = tasks.create_task(ping(cast(PlacedPartition, handle).remote))
+
+    def _placed(self, identity: Identity) -> PlacedPartition:
+        remote = RemotePartition(identity.log_name, cast(RpcTransport, self._switchboard))
+        return PlacedPartition(identity, remote, self._now_ns)
+
+    async def _open(self, service: Service, identity: Identity) -> LocalPartition:
+        machine, storage = await self._open_storage(service, identity)
+        placed, rpc = self.handles.get(identity.log_name), self._switchboard
+        if isinstance(placed, PlacedPartition):
+            elsewhere: RemotePartition | None = placed.remote
+        else:
+            elsewhere = None if rpc is None else RemotePartition(identity.log_name, rpc)
+        partition = LocalPartition(
+            machine,
+            storage,
+            identity,
+            now_ns=self._now_ns,
+            bounds=self._bounds,
+            transport=self,
+            accept_replay=self._accept_replay,
+            elsewhere=elsewhere,
+            announced=None if rpc is None else partial(_announced, rpc),
+            events_kept=service.events_kept,
+        )
+        partition.second_opinion = self._opinions.get(service.name)
+        return partition
+
+    async def _open_storage(self, service: Service, identity: Identity) -> tuple[Machine, Storage]:
+        storage = await self._engine.open(service.name, identity.partition)
+        machine = service.machine(storage.shelf, identity.place)
+        if identity.partition == 0 and service.partitions > 1:
+            # Before a place is made for a partition that the service was not created with.
+            with _named(identity.log_name):
+                check_count(await created_with(storage), machine, identity.place)
+        return machine, storage
+
+    async def _recover(self, service: Service, partition: LocalPartition) -> None:
+        """Recover a partition. If this program lacks code that its log was written with, make it read-only."""
+        older = partial(self._older_than, partition)
+        with _named(partition.log_name):
+            try:
+                try:
+                    await partition.recover(older=older)
+                except SnapshotReplaced:
+                    partition.reset(service.machine(partition.replica.storage.shelf, partition.identity.place))
+                    await partition.recover(older=older)
+            except IncompatibleCode as error:
+                if not await _show(service, partition, error):
+                    raise
+
+    async def _run(self, service: Service, partition: LocalPartition) -> None:
+        """Start a recovered partition, and send calls to it once it is ready."""
+        self._supervisors[partition] = self._tasks.create_task(self._supervise(service, partition))
+        await partition.wait_ready()
+        self.local[partition.log_name] = partition
+        handle = self.handles.setdefault(partition.log_name, partition)
+        if isinstance(handle, PlacedPartition):
+            handle.local = partition
+
+    async def _stop(self, partition: LocalPartition, *, saves: bool = True) -> None:
+        supervisor = self._supervisors[partition]
+        if partition.has_ended:
+            await partition.wait_stopped()
+            supervisor.cancel()
+        else:
+            await partition.stop(saves=saves)
+        await asyncio.wait([supervisor])
+        del self._supervisors[partition]
+
+    async def _supervise(self, service: Service, partition: LocalPartition) -> None:
+        """Run a partition, and restart it whenever it stops for a reason that may be temporary."""
+        while True:
+            async with open_tasks() as tasks:
+                tasks.create_task(partition.run(tasks))
+            if partition in self._stopping or not partition.may_come_back:
+                return
+            if not await self._recover_again(service, partition):
+                return
+
+    async def _recover_again(self, service: Service, partition: LocalPartition) -> bool:
+        """Recover a partition, retrying as often as necessary. Return False if damage prevents it."""
+        name = partition.log_name
+        # What only this program can't do, others go on with meanwhile.
+        first_s = (0.0,) if isinstance(partition.stopped_because, IncompatibleCode) else ()
+        for pause_s in schedule([*first_s, *_RESTART_S]):
+            await asyncio.sleep(pause_s)
+            try:
+                if isinstance(partition.stopped_because, IncompatibleCode):
+                    return await _show(service, partition, partition.stopped_because)
+                await partition.recover_again(*await self._open_storage(service, partition.identity))
+            except Damaged as error:
+                LOG.error("%s stays stopped: %s", name, error)
+                partition.stopped_because = error
+                return False
+            except (RopewalkError, OSError) as error:
+                LOG.warning("%s can't start again yet: %s", name, error)
+            else:
+                LOG.warning("%s has started again", name)
+                return True
+        raise AssertionError("the last pause repeats for ever")
+
+
+def _announced(switchboard: RpcTransport, partition: LocalPartition) -> AbstractAsyncContextManager[AsyncExitStack]:
+    """Serve a partition over RPC while this process leads it."""
+    return RpcServer(partition).reachable(switchboard)
+
+
+async def _show(service: Service, partition: LocalPartition, lacks: IncompatibleCode) -> bool:
+    """Switch a partition to read-only mode with a new machine. Return False if the machine does not support that."""
+    return await partition.show(service.machine(partition.replica.storage.shelf, partition.identity.place), lacks)
+
+
+@contextmanager
+def _named(log_name: str) -> Iterator[None]:
+    """Prefix errors with the partition's name."""
+    try:
+        yield
+    except RopewalkError as error:
+        error.args = (f"{log_name}: {error}",)
+        raise

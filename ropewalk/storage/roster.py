@@ -1,0 +1,56 @@
+"""The port of an engine whose nodes share out the partitions: the roster, and dropping a replica.
+
+The roster has one register for each node. It needs no order between writes: `ropewalk.core.replica_moves` copes with
+nodes that read different rosters.
+
+Checked by: tests/storage/test_roster.py, on every shared engine
+"""
+
+import shutil
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final, Protocol, runtime_checkable
+
+from ropewalk.storage.files import usable
+
+_DROPPED: Final = ".dropped"
+
+
+@runtime_checkable
+class PlacingEngine(Protocol):
+    """An engine with shared logs, on which a node may have only some of the partitions."""
+
+    async def read_roster(self) -> Mapping[str, bytes]:
+        """Return each node's entry by its name. Raises NotAccepted if the engine can't be reached."""
+        ...
+
+    async def write_roster_entry(self, entry: bytes) -> None:
+        """Store this node's entry."""
+        ...
+
+    async def remove_member(self, member: str) -> None:
+        """Delete another node's entry, and its holds on all logs."""
+        ...
+
+    def has_replica(self, service: str, partition: int) -> bool:
+        """Return True if this node has opened a partition, and not dropped it since."""
+        ...
+
+    async def drop_replica(self, service: str, partition: int) -> None:
+        """Close a partition's storage, release this node's hold on its log, and delete its local files."""
+        ...
+
+
+def replica_folder(folder: Path, service: str, partition: int) -> Path:
+    """Return the folder of one replica within a node's folder."""
+    return folder / service / f"{partition:04}"
+
+
+def delete_replica_folder(folder: Path) -> None:
+    """Delete a replica's folder. It is renamed first, so that a crash leaves no snapshot without its files."""
+    dropped = folder.with_name(f"{_DROPPED}-{folder.name}")
+    with usable(folder.parent):
+        shutil.rmtree(dropped, ignore_errors=True)
+        if folder.exists():
+            folder.rename(dropped)
+            shutil.rmtree(dropped)
