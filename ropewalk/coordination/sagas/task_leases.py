@@ -26,7 +26,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.http.companions import ANYBODY
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.node import Node
-from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import replica_of
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 IsGone = Callable[[], Awaitable[bool]]
@@ -94,7 +94,7 @@ async def lease_tasks(
 async def _catch_up(node: ServiceHandle, own: ServiceHandle) -> list[NotAccepted]:
     """Enqueue the newest tasks if this node mirrors them, so that a caller finds the one it has just caused."""
     queue, failures = queue_of(node), []
-    if isinstance(node, Node) and isinstance(queue, LocalPartition) and queue.leads:
+    if isinstance(node, Node) and (local := replica_of(queue)) is not None and local.leads:
         for mirror in mirrors_of(node, own):
             try:
                 await mirror.catch_up(queue)
