@@ -37,6 +37,7 @@ from ropewalk.net.urls import without_password
 from ropewalk.observability.logs import TextFormatter, exported_logs
 from ropewalk.observability.metrics_export import send_metrics
 from ropewalk.observability.traces import exported_traces
+from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.extensions import SERVERS
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.service import Service
@@ -60,6 +61,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
 
     Idle connections stay open for `idle_s` seconds. `region` is shown by `ropewalk status` and the console. Links
     begin with `public_url`, if it is given. `access` is the access folder, or empty without access control.
+    `placement` applies in a cluster, with `region` as its region.
     """
 
     engine: str
@@ -72,6 +74,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     public_url: str = ""
     request_ids: Retention | None = None
     access: str = ""
+    placement: Placement = Placement()
 
 
 class Started(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -159,9 +162,9 @@ async def _serve(
                 accept_replay=place.accept_replay,
                 check=place.check,
                 request_ids=place.request_ids,
+                placement=msgspec.structs.replace(place.placement, region=place.region),
             )
         )
-        nodes[services[0].name].cluster.region = place.region
         await prepare(nodes[services[0].name])
         is_shown = has_console() and not takes(nodes, ROOT.removeprefix("/"))
         console = await stack.enter_async_context(console_on(nodes, engine)) if is_shown else None

@@ -126,8 +126,12 @@ def node_name(number: int) -> str:
 
 
 def node_engine(servers: "LocalServers", number: int, folder: Path) -> str:
-    """Return the engine URL of a node that keeps its snapshots in `folder`. It lists the node's own server first."""
+    """Return the engine URL of a node that keeps its snapshots in `folder`. It lists the node's own server first.
+
+    If there are more nodes than servers, they use the servers in turn.
+    """
     addresses = servers.addresses
-    hosts = ",".join([*addresses[number:], *addresses[:number]])
-    options = f"replicas={min(len(addresses), 3)}&name={node_name(number)}&monitor={servers.monitors[number]}"
+    own = number % len(addresses)
+    hosts = ",".join([*addresses[own:], *addresses[:own]])
+    options = f"replicas={min(len(addresses), 3)}&name={node_name(number)}&monitor={servers.monitors[own]}"
     return f"nats://{hosts}?folder={folder}&{options}"

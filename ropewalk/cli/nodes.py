@@ -1,10 +1,11 @@
-"""`--nodes 3`: runs a service on several local nodes, each with a NATS server, and shows live status.
+"""`--nodes 3`: runs a service on several local nodes and NATS servers, and shows live status.
 
     FOLDER/ports.json            ports, reused at every start
     FOLDER/server-0/             a NATS server's streams and log
     FOLDER/node-0/, node-0.log   a node's snapshots and its log output
 
-A node that exits is restarted, so you can kill one and watch the others take over.
+A node that exits is restarted, so you can kill one and watch the others take over. A folder keeps its
+servers, and can start with another number of nodes.
 
 Checked by: tests/cli/test_nodes.py
 """
@@ -39,6 +40,8 @@ F = TypeVar("F", bound=Callable[..., object])
 
 FOLDER: Final = "ropewalk-cluster"
 
+NODES_MAX: Final = 9
+
 _REPLACED: Final = frozenset({"nodes", "folder", "engine", "port", "as_json"})
 _PORTS_OF_THEIR_OWN: Final = frozenset({"cards_port"})
 _LOOK_S: Final = 0.5
@@ -63,6 +66,8 @@ def clustered(command: F) -> F:
             return command(*args, **options)
         if context.get_parameter_source("engine") is click.core.ParameterSource.COMMANDLINE:
             raise click.UsageError("--nodes brings its own NATS servers. Leave out --engine, or --nodes.")
+        if options.get("machine"):
+            raise click.UsageError("--nodes runs all nodes on this machine. Leave out --machine, or --nodes.")
         words = words_of(context)
         with reporting():
             access, port = access_of(options), cast(int, options["port"])
@@ -79,11 +84,10 @@ def clustered(command: F) -> F:
         ),
         click.option(
             "--nodes",
-            type=click.Choice(["1", "3", "5"]),
-            default="1",
+            type=click.IntRange(1, NODES_MAX),
+            default=1,
             show_default=True,
-            callback=lambda _, __, value: int(value),
-            help="Number of nodes on this machine, each with a NATS server. Any of them may die.",
+            help="Number of nodes on this machine, with 3 NATS servers (5 from five nodes). Any one process may die.",
         ),
     )(cast(F, one_or_more))
 
@@ -234,17 +238,31 @@ def _ports(folder: Path, count: int, port: int) -> _Ports:
     kept = folder / "ports.json"
     if kept.exists():
         ports = msgspec.json.decode(kept.read_bytes(), type=_Ports)
-        if len(ports.servers) != count:
-            raise click.ClickException(
-                f"{folder} has {len(ports.servers)} nodes. Use --nodes {len(ports.servers)}, or another --folder."
+        if absent := ", ".join(map(node_name, range(count, len(ports.nodes)))):
+            say(
+                f"Warning: {folder} had {len(ports.nodes)} nodes, and starts without {absent}. Unless they were "
+                "emptied with `ropewalk drain --empty`, partitions have fewer replicas until --replace-after ends.",
+                err=True,
             )
     else:
         # All at once: a port that is released is free for the next to ask.
-        free = iter(free_ports(4 * count))
-        ports = _Ports([(next(free), next(free), next(free)) for _ in range(count)], [*free])
+        servers = _servers_for(count)
+        free = iter(free_ports(3 * servers + count))
+        ports = _Ports([(next(free), next(free), next(free)) for _ in range(servers)], [*free])
     if port:
         ports.nodes = [port + number for number in range(count)]
     elif kept.exists():
-        ports.nodes = free_ports(count)
+        # The servers don't run yet, so their ports look free.
+        taken = {each for server in ports.servers for each in server}
+        ports.nodes = [each for each in free_ports(count + len(taken)) if each not in taken][:count]
     kept.write_bytes(msgspec.json.encode(ports))
     return ports
+
+
+def _servers_for(nodes: int) -> int:
+    """Return the number of NATS servers for a new folder.
+
+    Two servers have no majority once one has died, so two nodes get three. Each stream is on three servers, so more
+    than five add nothing on one machine.
+    """
+    return 3 if nodes < 5 else 5

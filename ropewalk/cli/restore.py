@@ -16,7 +16,7 @@ import msgspec
 from rich.progress import Progress
 
 from ropewalk.cli.backup import read_whole, services_in, told
-from ropewalk.cli.nodes import FOLDER, engine_in
+from ropewalk.cli.nodes import FOLDER, NODES_MAX, engine_in
 from ropewalk.cli.repartition import Program, next_step, to_divide
 from ropewalk.cli.tables import moment
 from ropewalk.cli.terminal import error_console, say
@@ -49,8 +49,7 @@ class Restored(msgspec.Struct, frozen=True):
 )
 @click.option(
     "--nodes",
-    type=click.Choice(["3", "5"]),
-    callback=lambda _, __, value: None if value is None else int(value),
+    type=click.IntRange(2, NODES_MAX),
     help="In place of --engine: so many nodes of this machine, for a start with the same --nodes and --folder.",
 )
 @click.option(

@@ -24,13 +24,16 @@ from ropewalk.cli.nodes import clustered
 from ropewalk.cli.options import Seconds, as_region, stacked
 from ropewalk.cli.reloader import reloading
 from ropewalk.core.limits import REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
+from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http.limits import IDLE_S
 from ropewalk.http.public_urls import parse_public_url
 from ropewalk.http.server import DEFAULT_HOST, PORT
+from ropewalk.runtime.cluster.replica_mover import REPLACE_AFTER_S, Placement
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.retention import PERIOD_MAX_S, keep_request_ids
 from ropewalk.runtime.service import Service
+from ropewalk.storage.urls import is_shared
 
 PORTS: Final = click.IntRange(0, 65_535)
 
@@ -114,6 +117,46 @@ _remembering: Final = stacked(
 )
 
 
+_placing: Final = stacked(
+    click.option(
+        "--replace-after",
+        type=Seconds(1, 10**9),
+        default=REPLACE_AFTER_S,
+        show_default=True,
+        help="In a cluster: how long a node may be down before the others take its replicas.",
+    ),
+    click.option(
+        "--state-replicas",
+        type=click.IntRange(1, 1_000),
+        default=REPLICAS,
+        show_default=True,
+        help="In a cluster: how many nodes hold each partition's state. The engine replicates the logs itself.",
+    ),
+    click.option(
+        "--machine",
+        metavar="NAME",
+        default="",
+        help="In a cluster: this node's machine (default: its host name). Replicas go to different ones.",
+    ),
+    click.option(
+        "--region",
+        default="",
+        callback=as_region,
+        help="In a cluster: this node's region. A partition's replicas go to different ones.",
+    ),
+)
+
+
+def _check_in_cluster(engine: str) -> None:
+    """Raise UsageError if an option for clusters is given with an engine that has one node."""
+    source = click.get_current_context().get_parameter_source
+    for name in ("state_replicas", "machine", "replace_after"):
+        if source(name) is click.core.ParameterSource.COMMANDLINE and not is_shared(engine):
+            raise click.UsageError(
+                f"--{name.replace('_', '-')} needs a cluster. Use --nodes, or --engine nats:// or postgresql://."
+            )
+
+
 def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..., None]]:
     """Return a decorator that adds the storage and listening options to a command that runs services.
 
@@ -130,12 +173,16 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             idle_s: float,
             accept_replay: bool,
             region: str,
+            machine: str,
+            state_replicas: int,
+            replace_after: float,
             public_url: str,
             request_ids_for: float,
             request_ids_mib: int,
             access: str,
             **options: object,
         ) -> None:
+            _check_in_cluster(engine)
             place = ServeOptions(
                 engine,
                 host,
@@ -146,6 +193,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
                 public_url=public_url,
                 request_ids=keep_request_ids(request_ids_for, request_ids_mib * _MIB),
                 access=access,
+                placement=Placement(state_replicas, region, machine, replace_after),
             )
             command(place=place, **options)
 
@@ -156,13 +204,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             help="Where to keep the data: sqlite:FOLDER, nats://HOST,HOST,HOST, postgresql://HOST/DATABASE, or "
             "memory: to lose it on exit.",
         )
-        there = click.option(
-            "--region",
-            default="",
-            callback=as_region,
-            help="In a cluster: the region where this node runs, as `ropewalk status` shows it.",
-        )
-        return kept(there(listening(access_option(replaying(_remembering(clustered(run_there)))))))
+        return kept(_placing(listening(access_option(replaying(_remembering(clustered(run_there)))))))
 
     return add
 

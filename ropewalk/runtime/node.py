@@ -163,6 +163,7 @@ async def open_nodes(
             engine, stack, bounds=bounds or Bounds(), now_ns=clock_ns, accept_replay=accept_replay, opinions=opinions
         )
         process.is_apart = apart
+        process.cluster.region = placement.region if placement else ""
         if apart:
             process.cluster.set_apart()
         elif isinstance(engine, PlacingEngine):

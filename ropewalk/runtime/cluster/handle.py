@@ -154,7 +154,7 @@ class Cluster:
 
     async def share_replicas(self, engine: PlacingEngine, replicas: ReplicaSet, settings: Placement) -> None:
         """Take part in the placement of replicas. Call it before any service starts."""
-        self.region, self._replicas = settings.region, replicas
+        self._replicas = replicas
         self.mover = mover = ReplicaMover(engine, replicas, settings, self._membership, self._rpc, self._balancer)
         self.warning_sources.append(
             lambda: [f"{self.name} can't add a replica of {log}. {why}" for log, why in mover.failures.items()]
