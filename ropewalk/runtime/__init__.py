@@ -19,7 +19,7 @@ if TYPE_CHECKING:
         ExtensionKey,
         extend,
     )
-    from ropewalk.runtime.handles import EventWatch, FeedPage, PartitionHandle, Reply, ServiceHandle
+    from ropewalk.runtime.handles import EventWatch, FeedPage, PartitionHandle, Queries, Reply, ServiceHandle
     from ropewalk.runtime.node import Node, open_node, open_nodes
     from ropewalk.runtime.operations import (
         BYTES,
@@ -82,6 +82,7 @@ __all__ = [
     "Parameter",
     "PartitionHandle",
     "Placement",
+    "Queries",
     "Reply",
     "Rows",
     "Service",

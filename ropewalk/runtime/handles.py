@@ -74,6 +74,19 @@ class ReadAnswer(msgspec.Struct, frozen=True, gc=False):
     position: Position
 
 
+class Queries(msgspec.Struct, frozen=True):
+    """A `look` for `read_snapshot` that returns the answers to encoded queries, and the last event's number.
+
+    On a node without a replica it takes one round trip, where a function takes one for each query.
+    """
+
+    queries: Sequence[bytes]
+
+    def __call__(self, answer: Callable[[bytes], bytes], last: int) -> tuple[list[bytes], int]:
+        """Answer all queries from one state."""
+        return [answer(each) for each in self.queries], last
+
+
 class FeedPage(msgspec.Struct, frozen=True):
     """A page of a partition's events, with the retained range: from `oldest` to `last`.
 

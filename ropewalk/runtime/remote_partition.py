@@ -10,7 +10,7 @@ Checked by: tests/runtime/test_remote_partition.py
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import Any, Final, NoReturn, TypeVar, cast
@@ -32,7 +32,7 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked, DirectRpcTransport, RpcTransport
 from ropewalk.observability.traces import contexts_of, continued, headers_of
-from ropewalk.runtime.handles import Answers, FeedPage, PartitionHandle, ReadAnswer
+from ropewalk.runtime.handles import Answers, FeedPage, PartitionHandle, Queries, ReadAnswer
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
@@ -64,6 +64,9 @@ _AGAIN_S: Final = 0.02
 
 _HOP_S: Final = 0.5
 """How much longer the caller waits than the leader, so that the leader's own response arrives first."""
+
+INSPECTIONS: Final[dict[str, Callable[[LocalPartition, bytes], Awaitable[bytes]]]] = {}
+"""The functions that other nodes may run on a replica, by name: see `ropewalk.runtime.inspections`."""
 
 
 class _Level(msgspec.Struct, frozen=True, array_like=True):
@@ -150,6 +153,11 @@ class _Looked(msgspec.Struct, frozen=True, array_like=True):
     last: int
 
 
+class _Inspect(_Question, frozen=True):
+    name: str
+    question: bytes
+
+
 class _Where(_Question, frozen=True):
     """A request for the leader's current position."""
 
@@ -178,6 +186,7 @@ _QUESTIONS: Final = msgspec.msgpack.Decoder(
     | _ForgetBefore
     | _ReadEvents
     | _Look
+    | _Inspect
     | _Where
     | _Ping
 )
@@ -331,6 +340,10 @@ async def _answered(partition: PartitionHandle, asked: _Question) -> object:
                 lambda answer, last: _Looked([answer(each) for each in queries], last),
                 level=_level_of(partition, level),
             )
+        case _Inspect(name, question):
+            if name not in INSPECTIONS:
+                raise Rejected(f"Its leader does not offer {name}. Give all nodes the same release and settings.")
+            return await INSPECTIONS[name](cast(LocalPartition, partition), question)
         case _Where():
             return await partition.position()
         case _:
@@ -431,6 +444,10 @@ class RemotePartition:
                 return page
             after = page.last if after is None else after
 
+    async def inspect(self, name: str, question: bytes, *, deadline_s: float) -> bytes:
+        """Run an inspection on the leader's replica, and return its encoded result."""
+        return await self._ask(_Inspect(name, question), bytes, wait_s=deadline_s)
+
     async def ping(self) -> None:
         """Ping the leader. Raises Unreachable if there is none, and OutcomeUnknown if it is silent.
 
@@ -464,7 +481,7 @@ class RemotePartition:
         Its queries are known only when it runs. So it runs until it makes a new query, and is then restarted with the
         responses to all its queries so far, taken from one later state.
         """
-        queries: list[bytes] = []
+        queries = list(look.queries) if isinstance(look, Queries) else []
         while True:
             looked = await self._ask(_Look(queries, self._level(level)), _Looked)
             known = dict(zip(queries, looked.answers, strict=True))
