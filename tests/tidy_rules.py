@@ -64,6 +64,8 @@ SUPERVISORS = {
     "ropewalk/console/monitor.py::_kept_up",
     "ropewalk/runtime/cluster/purge.py::Purger._do",
     "ropewalk/runtime/remote_partition.py::RpcServer._answer",
+    "ropewalk/runtime/remote_partition.py::RpcServer._enqueue",
+    "ropewalk/net/request_batcher.py::RequestBatcher._flush",
     "ropewalk/runtime/service_loader.py::make_again",
     "ropewalk/runtime/determinism_check.py::_applied",
     "ropewalk/runtime/purity.py::PurityCheck._outcome",

@@ -2,6 +2,8 @@
 
     RemotePartition ──request──► RPC transport ──► RpcServer.answer ──► the leader's own handle
 
+Concurrent writes share an RPC for their first attempt. Each keeps its own id, so any retry is sent alone.
+
 Promise:    this returns or raises what the leader's handle does; a lost response is OutcomeUnknown; a refusal counts
             only if it came from the current leader.
 Checked by: tests/runtime/test_remote_partition.py
@@ -10,9 +12,12 @@ Checked by: tests/runtime/test_remote_partition.py
 import asyncio
 import logging
 import os
+from collections import OrderedDict, deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
+from itertools import count
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 import msgspec
@@ -27,7 +32,9 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Callers, Delivery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.host.tasks import open_tasks
 from ropewalk.net.disconnects import CALLER, ClientConnection
+from ropewalk.net.request_batcher import BATCH_BYTES_MAX, RequestBatcher
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked, DirectRpcTransport, RpcTransport
@@ -54,7 +61,13 @@ Each retry doubles it.
 """
 
 _KEPT_S: Final = 60.0
-"""How long a response is cached for a caller that retries."""
+"""How long a response is cached for a caller that retries, unless the caller acknowledges it first."""
+
+_SWEEP_S: Final = 5.0
+"""The minimum interval between two removals of expired responses."""
+
+_ACKNOWLEDGED_MAX: Final = 2_048
+"""How many acknowledgements wait for the next batch. The responses of older ones expire instead."""
 
 _STAYS_S: Final = 0.1
 """Minimum time that a former leader stays reachable, so that others learn of the handover."""
@@ -99,6 +112,17 @@ class _SubmitAs(_Submit, frozen=True):
     """A submit request with callers. It has its own tag, so that a leader that would drop them refuses it."""
 
     callers: Sequence[Callers] = ()
+
+
+class _SubmitBatch(_Question, frozen=True):
+    """The encoded first attempts of several submit requests, sent only to a leader that `takes_batches`.
+
+    The result has an encoded response for each. An empty one did not fit, and its caller must ask again.
+    `acknowledged` has the ids of earlier calls that were sent once and have succeeded, so they never come again.
+    """
+
+    calls: Sequence[bytes]
+    acknowledged: Sequence[bytes]
 
 
 class _Read(_Question, frozen=True):
@@ -177,6 +201,7 @@ class _Raised(msgspec.Struct, frozen=True):
 _QUESTIONS: Final = msgspec.msgpack.Decoder(
     _Submit
     | _SubmitAs
+    | _SubmitBatch
     | _Read
     | _Keys
     | _Deliver
@@ -198,6 +223,12 @@ class _Answer(msgspec.Struct, frozen=True):
     value: msgspec.Raw = msgspec.Raw(b"\xc0")
     raised: _Raised | None = None
     leader: bytes = b""
+    takes_batches: bool = False
+
+
+_ANSWERS: Final = msgspec.msgpack.Decoder(_Answer)
+
+_encode: Final = msgspec.msgpack.Encoder().encode
 
 
 @dataclass(slots=True)
@@ -230,6 +261,10 @@ class RpcServer:
         self._partition = partition
         self._id = os.urandom(_ID_BYTES)
         self._calls: dict[bytes, tuple[asyncio.Future[bytes], ClientConnection]] = {}
+        """The submit requests in progress, by id."""
+        self._responses: OrderedDict[bytes, tuple[float, bytes]] = OrderedDict()
+        """The expiry time and the response of each finished submit request, oldest first."""
+        self._sweep: asyncio.TimerHandle | None = None
         self._deposed_s: float | None = None
 
     @asynccontextmanager
@@ -267,8 +302,12 @@ class RpcServer:
                     f"This node can't read the request of another node ({error}). Update both to the same release."
                 )
             )
+        if isinstance(asked, _SubmitBatch):
+            return await self._answer_batch(asked)
         if not isinstance(asked, _Submit):
             return await self._answer(asked)
+        if (cached := self._responses.get(asked.id)) is not None:
+            return cached[1]
         if (known := self._calls.get(asked.id)) is not None:
             told, connection = known
             # The connection over which it was asked first may be lost.
@@ -286,38 +325,116 @@ class RpcServer:
             told.cancel()
             del self._calls[asked.id]
             raise
-        told.set_result(answer)
-        asyncio.get_running_loop().call_later(_KEPT_S, self._calls.pop, asked.id, None)
+        self._finish(asked.id, answer)
         return answer
+
+    async def _answer_batch(self, batch: _SubmitBatch) -> bytes:
+        for call_id in batch.acknowledged:
+            self._responses.pop(call_id, None)
+        # A process that calls itself has the span of the batch's first caller here.
+        with trace.use_span(trace.INVALID_SPAN), ClientConnection().behind(CALLER.get()):
+            pending = self._enqueue(batch.calls)
+            if pending is None:
+                async with open_tasks() as tasks:
+                    pending = [tasks.create_task(self.answer(each)) for each in batch.calls]
+            responses, room = [], BATCH_BYTES_MAX
+            for future in pending:
+                response = future.result() if future.done() else await asyncio.shield(future)
+                if len(response) > room:
+                    response = b""
+                room -= len(response)
+                responses.append(response)
+        return self._returned(responses)
+
+    def _enqueue(self, encoded: Sequence[bytes]) -> "list[asyncio.Future[bytes]] | None":
+        """Queue a batch's calls without a task for each, and return the futures of their responses.
+
+        Return None, and do nothing, if one of them needs more: it is traced, unreadable, or was retried already.
+        """
+        partition, calls = self._partition, []
+        if not isinstance(partition, LocalPartition) or self._deposed_s is not None:
+            return None
+        for each in encoded:
+            try:
+                call = _QUESTIONS.decode(each)
+            except msgspec.DecodeError:
+                return None
+            if not isinstance(call, _Submit) or call.trace or call.id in self._calls or call.id in self._responses:
+                return None
+            calls.append(call)
+        loop, connection, pending = asyncio.get_running_loop(), cast(ClientConnection, CALLER.get()), []
+        for call in calls:
+            response: asyncio.Future[bytes] = loop.create_future()
+            pending.append(response)
+            self._calls[call.id] = response, connection
+            try:
+                answers = partition.enqueue_here(
+                    _requests_of(call), deadline_s=call.deadline_s, priority=call.priority
+                )
+            except Exception as error:  # noqa: BLE001 - it is the response
+                self._finish(call.id, self._failed(error))
+            else:
+                answers.add_done_callback(partial(self._finish_enqueued, call.id))
+        return pending
+
+    def _finish_enqueued(self, call_id: bytes, answers: "asyncio.Future[Answers]") -> None:
+        error = answers.exception()
+        self._finish(call_id, self._returned(answers.result()) if error is None else self._failed(error))
+
+    def _finish(self, call_id: bytes, response: bytes) -> None:
+        """Pass a submit request's response to those that wait for it, and cache it for retries."""
+        loop = asyncio.get_running_loop()
+        self._calls.pop(call_id)[0].set_result(response)
+        self._responses[call_id] = loop.time() + _KEPT_S, response
+        self._sweep = self._sweep or loop.call_later(_KEPT_S, self._expire_responses)
+
+    def _expire_responses(self) -> None:
+        loop, self._sweep = asyncio.get_running_loop(), None
+        while self._responses:
+            left_s = next(iter(self._responses.values()))[0] - loop.time()
+            if left_s > 0:
+                self._sweep = loop.call_later(max(left_s, _SWEEP_S), self._expire_responses)
+                return
+            self._responses.popitem(last=False)
 
     async def _answer(self, asked: _Question) -> bytes:
         if self._deposed_s is not None:
             return self._raised(NotLeading(f"Another process leads {self._partition.log_name} now."))
         try:
             value = await _answered(self._partition, asked)
-        except RopewalkError as error:
-            return self._raised(error)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - it is the response
             # The supervisor: what one question raises is its caller's answer, and stops nobody else.
-            LOG.exception("Another node's request to %s failed", self._partition.log_name)
-            return self._raised(OutcomeUnknown(f"Internal error ({type(error).__name__})"))
-        return msgspec.msgpack.encode(_Answer(msgspec.Raw(msgspec.msgpack.encode(value)), leader=self._id))
+            return self._failed(error)
+        return self._returned(value)
+
+    def _returned(self, value: object) -> bytes:
+        return _encode(_Answer(msgspec.Raw(_encode(value)), None, self._id, takes_batches=True))
+
+    def _failed(self, error: BaseException) -> bytes:
+        if isinstance(error, RopewalkError):
+            return self._raised(error)
+        LOG.error("Another node's request to %s failed", self._partition.log_name, exc_info=error)
+        return self._raised(OutcomeUnknown(f"Internal error ({type(error).__name__})"))
 
     def _raised(self, error: RopewalkError) -> bytes:
         retry_after_s = error.retry_after_s if isinstance(error, NotAccepted) else 0.0
         raised = _Raised(_name_of(error), str(error), retry_after_s)
-        return msgspec.msgpack.encode(_Answer(raised=raised, leader=self._id))
+        return _encode(_Answer(raised=raised, leader=self._id, takes_batches=True))
+
+
+def _requests_of(call: _Submit) -> Sequence[Request]:
+    return join_callers(call.requests, call.callers) if isinstance(call, _SubmitAs) else call.requests
 
 
 async def _answered(partition: PartitionHandle, asked: _Question) -> object:
     match asked:
-        case _Submit(requests, deadline_s, priority, trace=context):
-            if isinstance(asked, _SubmitAs):
-                requests = join_callers(requests, asked.callers)
+        case _Submit(_, deadline_s, priority, trace=context):
             # If leadership is lost meanwhile, the caller finds the next leader. It is not passed on from here.
             submit = partition.submit_here if isinstance(partition, LocalPartition) else partition.submit
+            if not context:
+                return await submit(_requests_of(asked), deadline_s=deadline_s, priority=priority)
             with continued("submit", headers_of(context), log=partition.log_name):
-                return await submit(requests, deadline_s=deadline_s, priority=priority)
+                return await submit(_requests_of(asked), deadline_s=deadline_s, priority=priority)
         case _Read(query, level, deadline_s):
             return await partition.read(query, level=_level_of(partition, level), deadline_s=deadline_s)
         case _Keys(after, limit, level, deadline_s):
@@ -371,6 +488,11 @@ class RemotePartition:
         """The leader that did not answer the last ping."""
         self._long_polls: set[asyncio.Timeout] = set()
         self._seen: set[asyncio.Timeout] = set()
+        self._id_prefix, self._numbers = os.urandom(_ID_BYTES), count()
+        self._submitting = 0
+        self._batches: tuple[bytes, RequestBatcher] | None = None
+        """The id of the last leader that took batches, and the batcher of the calls to it."""
+        self._acknowledged: deque[bytes] = deque(maxlen=_ACKNOWLEDGED_MAX)
 
     @property
     def log_name(self) -> str:
@@ -389,9 +511,14 @@ class RemotePartition:
         if not self._leader:
             await self._ask(_Ping(), type(None), wait_s=deadline_s)
         requests, callers = split_callers(requests)
-        fields = requests, deadline_s, priority, context, os.urandom(_ID_BYTES), self._leader
+        call_id = self._id_prefix + next(self._numbers).to_bytes(8)
+        fields = requests, deadline_s, priority, context, call_id, self._leader
         question = _SubmitAs(*fields, callers=callers) if callers else _Submit(*fields)
-        return await self._ask(question, Answers, wait_s=deadline_s)
+        self._submitting += 1
+        try:
+            return await self._ask(question, Answers, wait_s=deadline_s)
+        finally:
+            self._submitting -= 1
 
     async def read(
         self, query: bytes, *, level: ReadLevel = STRONG, deadline_s: float = DEADLINE_DEFAULT_S
@@ -505,7 +632,7 @@ class RemotePartition:
         began_s = asyncio.get_running_loop().time()
         within_s = min(within_s, _PING_S / 2 if self._silent else _PING_S)
         told = await self._switchboard.ask(self._log_name, msgspec.msgpack.encode(_Ping()), deadline_s=within_s)
-        leader = msgspec.msgpack.decode(told, type=_Answer).leader
+        leader = self._decoded(told).leader
         self._found = began_s, leader
         return leader
 
@@ -556,7 +683,36 @@ class RemotePartition:
             return not is_replaced
         return True
 
-    async def _answer(self, question: _Question, *, deadline_s: float, of: bytes) -> _Answer:
+    async def _answer(self, call: _Call, *, deadline_s: float, of: bytes) -> _Answer:
+        """Make one attempt, in a batch if other writes are in progress. Raises as `_exchange` does."""
+        question, batches = call.question, self._batches
+        encoded = _encode(question)
+        if self._submitting > 1 and batches is not None and batches[0] == of and _may_share(call):
+            response = await batches[1].add(encoded)
+            if not response:
+                raise OutcomeUnknown(f"The response of {self._log_name} did not fit its batch.")
+        else:
+            is_long_poll = isinstance(question, _ReadEvents)
+            response = await self._exchange(encoded, deadline_s=deadline_s, of=of, is_long_poll=is_long_poll)
+        return self._decoded(response)
+
+    def _decoded(self, response: bytes) -> _Answer:
+        """Decode a response, and note whether its sender takes batches."""
+        answer = _ANSWERS.decode(response)
+        if answer.takes_batches and (self._batches is None or self._batches[0] != answer.leader):
+            self._batches = answer.leader, RequestBatcher(partial(self._send_batch, answer.leader))
+        return answer
+
+    async def _send_batch(self, leader: bytes, calls: Sequence[bytes]) -> Sequence[bytes]:
+        if len(calls) == 1:
+            return [await self._exchange(calls[0], deadline_s=_ATTEMPT_S, of=leader)]
+        batch = _encode(_SubmitBatch(calls, [*self._acknowledged]))
+        self._acknowledged.clear()
+        response = await self._exchange(batch, deadline_s=_ATTEMPT_S, of=leader)
+        answer = _ANSWERS.decode(response)
+        return [response] * len(calls) if answer.raised else msgspec.msgpack.decode(answer.value, type=list[bytes])
+
+    async def _exchange(self, asked: bytes, *, deadline_s: float, of: bytes, is_long_poll: bool = False) -> bytes:
         """Send a request to the process with the id `of`, or to the leader if that is empty, and return the response.
 
         Raises OutcomeUnknown if none comes in time, or the process has ended. A process addressed by its own name may
@@ -566,10 +722,9 @@ class RemotePartition:
         try:
             async with asyncio.timeout(None) as wait:
                 self._waiting[wait] = of or self._leader
-                if isinstance(question, _ReadEvents):
+                if is_long_poll:
                     self._long_polls.add(wait)
                 try:
-                    asked = msgspec.msgpack.encode(question)
                     if of and self._direct is not None:
                         told = await self._direct.ask_directly(name, asked, deadline_s=deadline_s)
                     if told is None:
@@ -585,7 +740,7 @@ class RemotePartition:
             pass
         if not told:
             raise _Unanswered(f"No node leads {self._log_name}.")
-        return msgspec.msgpack.decode(told, type=_Answer)
+        return told
 
     async def _readdress(self, call: _Call) -> None:
         """Choose the recipient of a call's next attempt.
@@ -618,10 +773,10 @@ class RemotePartition:
         if not call.lost:
             call.holder = call.recipient if _lacks_id(call.question) else b""
         attempt_s = min(max(call.ends_s - now_s(), 0.0) + _HOP_S, _ATTEMPT_S * 2**call.lost)
-        answer = await self._answer(call.question, deadline_s=attempt_s, of=call.recipient)
+        answer = await self._answer(call, deadline_s=attempt_s, of=call.recipient)
         is_held_elsewhere = call.lost and call.holder not in (b"", answer.leader)
         if is_held_elsewhere and await self._may_answer(call.holder, is_replaced=True):
-            answer = await self._answer(call.question, deadline_s=attempt_s, of=call.holder)
+            answer = await self._answer(call, deadline_s=attempt_s, of=call.holder)
         if answer.raised is not None and answer.raised.error == Unreachable.__name__:
             if call.holder and answer.leader == call.holder:
                 # The only process that could have accepted the call did not.
@@ -676,7 +831,20 @@ class RemotePartition:
                 lost = f"An earlier answer of {self._log_name} was lost. The request may have taken effect."
                 raise OutcomeUnknown(f"{answer.raised.message} {lost}")
             _raise(answer.raised)
+        if attempts == 1 and isinstance(question, _Submit):
+            self._acknowledged.append(question.id)
         return msgspec.msgpack.decode(answer.value, type=type_)
+
+
+def _may_share(call: _Call) -> bool:
+    """Return True for a write that may go in a batch.
+
+    A batch is answered when its slowest call is. After `_ATTEMPT_S` each caller asks for its own response, so its
+    deadline must be later than that.
+    """
+    if call.lost or not isinstance(call.question, _Submit):
+        return False
+    return call.ends_s - asyncio.get_running_loop().time() >= _ATTEMPT_S + _HOP_S
 
 
 def _may_have_reached_another(call: _Call, answer: _Answer) -> bool:

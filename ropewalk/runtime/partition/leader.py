@@ -185,6 +185,12 @@ class Leader:
 
     async def submit(self, requests: Sequence[Request], *, deadline_s: float, priority: Priority) -> Answers:
         """Write requests into one record: see `ropewalk.runtime.handles.PartitionHandle.submit`."""
+        return await self.enqueue(requests, deadline_s=deadline_s, priority=priority)
+
+    def enqueue(
+        self, requests: Sequence[Request], *, deadline_s: float, priority: Priority
+    ) -> "asyncio.Future[Answers]":
+        """Queue requests for one record, and return the future of their replies."""
         self._check_serves()
         try:
             if self._partition.mailbox.waiting:
@@ -194,7 +200,7 @@ class Leader:
             self._metrics.not_accepted.inc(len(requests))
             raise
         self._sweep = self._sweep or self._loop.call_later(_SWEEP_S, self._expire_overdue)
-        return await call.answers
+        return call.answers
 
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float) -> Position:
         """Retry the dead letters with these numbers, once."""

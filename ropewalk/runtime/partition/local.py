@@ -129,6 +129,12 @@ class LocalPartition(PartitionLifecycle):
         """Submit without forwarding: raises NotLeading if another process takes over first."""
         return await self._leader.submit(requests, deadline_s=deadline_s, priority=priority)
 
+    def enqueue_here(
+        self, requests: Sequence[Request], *, deadline_s: float, priority: Priority
+    ) -> "asyncio.Future[Answers]":
+        """Queue requests as `submit_here` does, and return the future of their replies."""
+        return self._leader.enqueue(requests, deadline_s=deadline_s, priority=priority)
+
     async def _wait_applied(self, position: Position, *, ends_s: float) -> None:
         """Wait until the local replica has applied a record that the remote leader wrote."""
         try:
