@@ -55,6 +55,7 @@ from ropewalk.core.renamed_fields import Renamed, renamed_in
 from ropewalk.core.schema_fingerprint import fields_of, fingerprint, is_immutable, module_of
 from ropewalk.core.sstable import Rows
 from ropewalk.core.state import (
+    CachedTable,
     InGroups,
     InMemory,
     InTable,
@@ -234,6 +235,9 @@ class KeyedMachine(Generic[V, C, Q]):
     snapshot writes only what changed. With `on_disk` the values are only there, and not also in a dict.
     """
 
+    _caches_values = False
+    """True in a subclass whose `exact` values are never changed in place. On disk they are then cached, unchecked."""
+
     def __init__(
         self,
         name: str,
@@ -310,7 +314,11 @@ class KeyedMachine(Generic[V, C, Q]):
             self._in_memory = TrackedInMemory() if group is None else TrackedInGroups(group)
         else:
             self._in_memory = InMemory() if group is None else InGroups(group)
+        is_cached = exact and self._caches_values
+        self._cached = CachedTable(table, self._values) if is_cached and isinstance(table, StoredTable) else None
         self._state = self._in_memory if table is None else InTable(table, self._values)
+        if self._cached is not None:
+            self._state = self._cached
         self._listed: Mapping[str, object] = self._state if table is None else table
         # Values with fields that this program doesn't know, as they are stored. A table has them itself.
         self._unread: dict[str, bytes] = {}
@@ -484,7 +492,11 @@ class KeyedMachine(Generic[V, C, Q]):
         if isinstance(self._table, SelfPersistingTable):
             table, blobs = self._table.save()
             return Saved({"table": table}, blobs)
-        items = [(key, self._stored(key) or encode_value(self._state[key])) for key in sorted(self._state)]
+        if isinstance(self._table, StoredTable):
+            # UTF-8 sorts as code points do.
+            items = [(key.decode(), value) for key, value in self._table.store.items()]
+        else:
+            items = [(key, self._stored(key) or encode_value(self._state[key])) for key in sorted(self._state)]
         return Saved({"items": encode_value(items)})
 
     def _saved_items_in_pieces(self) -> Saved | None:
@@ -936,7 +948,7 @@ class KeyedMachine(Generic[V, C, Q]):
                 encoded = self._with_unread(stored, encoded)
             if len(encoded) > FLAT_BYTES:
                 ANYTHING.decode(LEVELS_LEFT + encoded)
-            return encoded, self._values.decode(encoded)
+            return encoded, self._values.decode(encoded) if self._cached is None else value
         except UNWRITABLE as error:
             details = f"{self._place.log_name} can't store its new value of {key!r} as {self._value_name} ({error})."
             if self._rules < VALUES_CHECKED:
@@ -952,7 +964,9 @@ class KeyedMachine(Generic[V, C, Q]):
         """Change one value of the state; None removes it."""
         self._written.append(key.encode())
         self._written.append(encoded)
-        if value is None:
+        if self._cached is not None:
+            self._cached.put(key, encoded, value)
+        elif value is None:
             self._state.drop(key)
             self._unread.pop(key, None)
         elif self._table is not None:

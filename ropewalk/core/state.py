@@ -36,6 +36,9 @@ _REFUSED: Any = _refuse
 
 _RECENT_KEYS_MAX: Final = 4_096
 
+_CACHED_BYTES_MAX: Final = 1_024
+"""The encoded size up to which a value on disk is also cached, so that the cache holds a few megabytes."""
+
 _FEW: Final = 32
 """Up to this many changed keys are merged one by one. Beyond it, a pass over all keys is as fast."""
 
@@ -300,6 +303,55 @@ class InTable(Mapping[str, V]):
         self._table.clear()
 
     __setitem__ = __delitem__ = __ior__ = clear = pop = popitem = setdefault = update = _REFUSED
+
+
+class CachedTable(InTable[V]):
+    """Values on disk, with the recently used ones also decoded in memory. No value may be changed in place."""
+
+    def __init__(self, table: StoredTable, values: "msgspec.msgpack.Decoder[V]") -> None:
+        super().__init__(table, values)
+        self._stored = table
+        self._recent: dict[str, V | None] = {}
+
+    def __getitem__(self, key: str) -> V:
+        if (value := self.get(key)) is None:
+            raise KeyError(key)
+        return value
+
+    def get(self, key: str, default: Any = None, /) -> Any:
+        """Return the value of a key, or `default`."""
+        if key in self._recent:
+            value = self._recent[key]
+        else:
+            encoded = self._stored.store.get(_encoded(key)) or b""
+            value = self._values.decode(encoded) if encoded else None
+            self._remember(key, encoded, value)
+        return default if value is None else value
+
+    def put(self, key: str, encoded: bytes, value: V | None) -> None:
+        """Write a value and its encoding. None, with empty bytes, removes it."""
+        existed = (self._recent[key] if key in self._recent else self.get(key)) is not None
+        if existed or encoded:
+            self._stored.count += (value is not None) - existed
+            self._remember(key, encoded, value)
+            self._stored.store.put(key.encode(), encoded)
+
+    def drop(self, key: str) -> None:
+        """Remove a value, if there is one."""
+        self.put(key, b"", None)
+
+    def forget_all(self) -> None:
+        """Remove all values."""
+        self._recent.clear()
+        super().forget_all()
+
+    def _remember(self, key: str, encoded: bytes, value: V | None) -> None:
+        if len(encoded) > _CACHED_BYTES_MAX:
+            self._recent.pop(key, None)
+            return
+        if len(self._recent) >= _RECENT_KEYS_MAX:
+            self._recent.clear()
+        self._recent[key] = value
 
 
 class LockTrackingState(Mapping[str, V]):

@@ -73,6 +73,8 @@ _LINGER_MAX_S: Final = 30.0
 _End = tuple[What, bytes, str]
 """A step's outcome, its encoded result, and the reason if it did not succeed."""
 
+_NO_FAILURES: Final = Failures()
+_PAUSING: Final = (What.PAUSED, What.RESUMED, What.CANCELLED)
 _UNDER_WAY: Final = (State.RUNNING, State.PAUSED, State.COMPENSATING)
 
 
@@ -261,7 +263,7 @@ class _Run:
         self._entries[entry.number] = entry
         while self._received + 1 in self._entries:
             self._received += 1
-        if entry.what in (What.PAUSED, What.RESUMED, What.CANCELLED) and entry.number > self._pause_number:
+        if entry.what in _PAUSING and entry.number > self._pause_number:
             self._pause_number = entry.number
             self._is_paused = entry.what is What.PAUSED
         self._call()
@@ -318,7 +320,10 @@ class _Run:
         value: bytes = b"",
         digest: bytes = b"",
         why: str = "",
-        **others: Any,
+        wait_ns: int = 0,
+        serial: int = 0,
+        job: Enqueue | None = None,
+        child: str = "",
     ) -> None:
         """Write a journal entry, feed it to the workflow function, and then call `then`."""
 
@@ -338,8 +343,11 @@ class _Run:
 
         if not self._is_gone:
             self._notes += 1
-            token = {"began_ns": self._activation.began_ns, "attempt": self._attempt, **others}
-            self._journal.add(Note(self._id, self._activation.number, what, step, value, digest, why, **token), noted)
+            note = Note(
+                self._id, self._activation.number, what, step, value, digest, why, wait_ns=wait_ns,
+                began_ns=self._activation.began_ns, attempt=self._attempt, serial=serial, job=job, child=child,
+            )  # fmt: skip
+            self._journal.add(note, noted)
 
     async def _noted(self, what: What, step: str = "", **fields: Any) -> None:
         """Add an entry as `_note` does, and wait until it is in the journal."""
@@ -425,7 +433,7 @@ class _Run:
         key = f"{self._id}/{ask.name}"
         call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
         STEP.set(Step(key, cast(ServiceHandle, self._node), call))
-        before = self._replay.failures.get((ask.name, undoes), Failures())
+        before = self._replay.failures.get((ask.name, undoes), _NO_FAILURES)
         failure = f"Failed {before.attempts} times: {before.why}" if before.attempts else ""
         # The log's time may have been set back, or this activation was enqueued before the failure.
         passed_s = (self._activation.time_ns - before.time_ns) / 1e9

@@ -13,8 +13,9 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import islice
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NoReturn
 
+import msgspec
 from opentelemetry import trace
 
 from ropewalk.coordination.workflows.messages import Note
@@ -30,7 +31,7 @@ _TOGETHER_BYTES: Final = 524_288
 """The size in bytes at which a batch of journal notes is full."""
 
 
-class _Waiting(NamedTuple):
+class _Waiting(msgspec.Struct, frozen=True):
     """A queued note, the callback that receives its number, and the span that its job or child continues."""
 
     note: Note
@@ -87,9 +88,10 @@ class JournalWriter:
         """Return the next batch. A call has one trace, so notes of different traces are in different batches."""
         notes: list[Note] = []
         size, first_span = 0, self._waiting[0].span
-        for note, _, span in islice(self._waiting, count_max):
+        for waiting in islice(self._waiting, count_max):
+            note = waiting.note
             size += len(note.value) + len(note.step) + len(note.why) + (len(note.job.arguments) if note.job else 0)
-            if notes and (size > _TOGETHER_BYTES or span is not first_span):
+            if notes and (size > _TOGETHER_BYTES or waiting.span is not first_span):
                 break
             notes.append(note)
         return notes

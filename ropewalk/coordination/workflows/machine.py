@@ -110,11 +110,12 @@ VERSION: Final = 2
 _S: Final = 10**9
 _SUPERSEDED: Final = Refused("superseded", "Another worker runs this workflow now.")
 _ADOPTED_KEYS_MAX: Final = 2_000
-_COMMANDS_A_SNAPSHOT: Final = 2_500
+_COMMANDS_A_SNAPSHOT: Final = 4_000
 """Replaying so many commands takes up to a fifth of a second."""
 
 _JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
 _DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
+_CHANGING_STATE: Final = frozenset({What.STUCK, What.COMPENSATING, What.COMPLETED, What.COMPENSATED})
 
 _SLOTS: Final = {
     What.STARTED: "start",
@@ -144,6 +145,11 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
         return _changed(state, entry, None)
     command, settings = entry.command, dispatch.settings_in(entry.settings)
     match command:
+        case Note():
+            id_, applied = command.id, _note(state, command, entry.time_ns, settings)
+            if command.what not in _CHANGING_STATE:
+                # Only an active run takes notes, so nothing follows from these.
+                return applied
         case Lead():
             return Applied(_SUPERSEDED)
         case Adopt():
@@ -208,6 +214,7 @@ def _changed(
 class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query]):
     """The keyed machine of workflows. It asks for snapshots often, so that a start replays few commands."""
 
+    _caches_values = True
     _unsaved = 0
 
     def apply(self, batch: Batch) -> Outcome:
@@ -385,9 +392,11 @@ def _job_ended(
     if not run.is_active or role != str(run.activation):
         return id_, Applied(None)
     after, effects = dispatch.parked(id_, run, ended, now_ns)
-    if ended.state is not JobState.FAILED or run.entries > run.seen or run.stuck:
+    if ended.state not in (JobState.FAILED, JobState.REJECTED) or run.entries > run.seen or run.stuck:
         return id_, Applied(None, {id_: after}, effects)
     why = f"{ACTIVATION_TRIES} workers in a row failed on this run, which may be what kills them: {error}"
+    if ended.state is JobState.REJECTED:
+        why = f"A worker has refused this run: {error}"
     why = why[:WORDS_CHARS_MAX]
     writes, told = _told(
         state, id_, _written(id_, after, What.STUCK, now_ns, why=why, changes={"stuck": why}), kept_s=0
@@ -446,9 +455,12 @@ def _note(
     if run.ended_ns is not None:
         return _refused("ended", f"The run is {run.state}.")
     is_told = True
+    changes: dict[str, object]
     match what:
+        case What.DONE:
+            changes, is_told = {}, False
         case What.STUCK:
-            changes: dict[str, object] = {"stuck": command.why}
+            changes = {"stuck": command.why}
         case What.COMPENSATING:
             changes = {"is_turned_back": True, "why": command.why}
         case What.COMPLETED | What.COMPENSATED:

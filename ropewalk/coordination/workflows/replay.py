@@ -147,6 +147,12 @@ class Replay:
         if self.misfit:
             return
         match entry.what:
+            case What.DONE | What.REFUSED | What.GAVE_UP | What.SLEPT:
+                if ask := self._found(entry):
+                    ask.ended = entry.what
+                    # A step without `undo` has no entry for its beginning. Newer code may have an `undo` for it.
+                    ask.begun = ask.begun or entry.number
+                    self._resolve(ask, entry)
             case What.STARTED:
                 self._start(entry.value)
             case What.BEGUN | What.SLEEPING | What.WAITING:
@@ -172,12 +178,6 @@ class Replay:
             case What.STUCK:
                 # After a retry, steps have all their tries again.
                 self.failures.clear()
-            case What.DONE | What.REFUSED | What.GAVE_UP | What.SLEPT:
-                if ask := self._found(entry):
-                    ask.ended = entry.what
-                    # A step without `undo` has no entry for its beginning. Newer code may have an `undo` for it.
-                    ask.begun = ask.begun or entry.number
-                    self._resolve(ask, entry)
             case What.ANSWERED | What.TIMED_OUT:
                 waiting = self.asked.get(entry.step)
                 if waiting is not None and waiting.begun and isinstance(waiting.what, Wait):

@@ -1,7 +1,7 @@
 """An executor that runs non-blocking steps in one shared task.
 
 A step that blocks keeps the task, and a new task continues with the rest. Creating and ending a task costs more than
-a short step.
+a short step, so one task also stays for the steps to come.
 
 Promise:    a step has its own context, and no other step uses its task while it waits.
 Checked by: tests/coordination/workflows/test_step_executor.py
@@ -26,12 +26,12 @@ _TOGETHER_MAX: Final = 100
 
 
 class StepExecutor:
-    """Runs steps concurrently in a task group."""
+    """Runs steps concurrently in a task group. Call `close` before leaving the group."""
 
     def __init__(self, tasks: Tasks) -> None:
         self._tasks = tasks
         self._waiting: deque[Callable[[], Step]] = deque()
-        self._number = 0
+        self._idle: asyncio.Future[None] | None = None
         self._is_due = False
         self._is_closed = False
 
@@ -54,9 +54,7 @@ class StepExecutor:
     def add(self, begin: Callable[[], Step]) -> None:
         """Queue a step. `begin` creates its coroutine when its turn comes."""
         self._waiting.append(begin)
-        if not self._is_due:
-            self._is_due = True
-            asyncio.get_running_loop().call_soon(self._go_on)
+        self._wake()
 
     async def call(self, function: Callable[..., Awaitable[T]], *args: object) -> T:
         """Await a function, and uncancel the current task if the function cancelled it.
@@ -73,22 +71,43 @@ class StepExecutor:
                     pass
                 await _settled(own)
 
-    def _go_on(self) -> None:
-        """Start a task for the queued steps, and schedule another check in case one of them blocks it."""
-        self._number += 1
-        self._is_due = bool(self._waiting) and self.start(self._work(self._number))
+    def _wake(self) -> None:
+        """Have a task take the queued steps: the idle one, or a new one."""
         if self._is_due:
-            asyncio.get_running_loop().call_soon(self._go_on)
-        else:
+            return
+        idle, self._idle = self._idle, None
+        if idle is not None and not idle.done():
+            idle.set_result(None)
+        elif not self.start(self._work()):
             self._waiting.clear()
+            return
+        self._is_due = True
 
-    async def _work(self, number: int) -> None:
+    async def _work(self) -> None:
         own = cast("asyncio.Task[object]", asyncio.current_task())
-        for _ in range(_TOGETHER_MAX):
-            # A step that has cancelled its own task must not take the next one with it.
-            if not self._waiting or number != self._number or own.cancelling():
+        while True:
+            self._is_due = False
+            for _ in range(_TOGETHER_MAX):
+                if not self._waiting:
+                    break
+                begin = self._waiting.popleft()
+                if self._waiting:
+                    # In case this step blocks.
+                    self._wake()
+                # A step that has waited, or has cancelled its own task, must not take the next one with it.
+                if await _apart(begin()) or own.cancelling():
+                    return
+            if self._is_due or self._idle is not None:
                 return
-            await _apart(self._waiting.popleft()())
+            idle = self._idle = own.get_loop().create_future()
+            try:
+                await idle
+            except asyncio.CancelledError:
+                if not idle.cancelled():
+                    # It was woken already, so another task must come in its place.
+                    self._is_due = False
+                    self._wake()
+                raise
 
 
 async def _settled(own: "asyncio.Task[object]") -> None:
@@ -101,16 +120,18 @@ async def _settled(own: "asyncio.Task[object]") -> None:
 
 
 @coroutine
-def _apart(step: Step) -> Generator[Any, Any, None]:
-    """Await a step in its own `contextvars` context, as if it had its own task."""
+def _apart(step: Step) -> Generator[Any, Any, bool]:
+    """Await a step in its own `contextvars` context, as if it had its own task. Return True if it has waited."""
     run = copy_context().run
     go_on: Callable[[Any], Any] = step.send
     told: Any = None
+    has_waited = False
     while True:
         try:
             waits_for = run(go_on, told)
         except StopIteration:
-            return
+            return has_waited
+        has_waited = True
         try:
             go_on, told = step.send, (yield waits_for)
         except BaseException as error:  # noqa: BLE001 - whatever the task is told, the step is

@@ -132,6 +132,12 @@ def test_a_message_starts_a_run_and_a_refused_one_is_a_dead_letter() -> None:
     assert len(runs.jobs) == 1
 
 
+def test_a_run_whose_activation_is_rejected_is_stuck_and_not_activated_for_ever() -> None:
+    runs = Runs()
+    runs.end(runs.start("r"), JobState.REJECTED)
+    assert (runs.jobs, [each.id for each in runs.listed(m.ListRuns(State.STUCK))]) == ([], ["r"])
+
+
 def test_there_is_room_for_more_runs_than_in_release_0_2_0() -> None:
     runs = Runs()
     runs.machine.check = lambda: None

@@ -3,6 +3,8 @@
 import asyncio
 from contextvars import ContextVar
 
+import pytest
+
 from ropewalk.coordination.workflows.step_executor import StepExecutor
 from ropewalk.host.tasks import open_tasks
 from ropewalk.testing.virtual_time import run_virtual
@@ -31,6 +33,9 @@ def test_steps_that_do_not_wait_share_a_task_and_those_that_wait_hold_up_nobody(
                 await asyncio.sleep(0)
             assert ended == [0, 1, 3, 4, 6, 7]
             gate.set()
+            while len(ended) < 9:
+                await asyncio.sleep(0)
+            workers.close()
         assert [number for number, _ in began] == list(range(9))
         assert len({task for _, task in began}) == 3
         assert sorted(ended) == list(range(9))
@@ -97,6 +102,27 @@ def test_a_step_that_cancels_its_own_task_takes_no_other_with_it() -> None:
                 await asyncio.sleep(0)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_the_idle_task_takes_the_next_step_and_is_replaced_if_it_is_cancelled(is_cancelled: bool) -> None:
+    async def main() -> None:
+        ran_in: asyncio.Queue[asyncio.Task[object] | None] = asyncio.Queue()
+
+        async def step() -> None:
+            ran_in.put_nowait(asyncio.current_task())
+
+        async with open_tasks() as tasks:
+            workers = StepExecutor(tasks)
+            workers.add(step)
+            assert (first := await ran_in.get()) is not None
+            workers.add(step)
+            if is_cancelled:
+                first.cancel()
+            assert (await ran_in.get() is first) != is_cancelled
+            workers.close()
+
+    run_virtual(main())
 
 
 def test_what_comes_after_the_end_of_the_group_is_dropped() -> None:
