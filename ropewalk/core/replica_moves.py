@@ -10,10 +10,10 @@ Each node plans for itself, from the roster and from what the others report. The
 Pure:       no I/O, clock or randomness.
 Promise:    a replica is dropped only if other nodes, which don't call theirs surplus, reported one that had caught up
             after this node had announced its own as surplus. So nodes with different rosters can't drop them all.
-Checked by: tests/core/test_replica_moves.py, tests/runtime/test_placement.py
+Checked by: tests/core/test_replica_moves.py, tests/runtime/test_placement.py, ropewalk.testing.simulation.placement
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -40,6 +40,8 @@ class ReplicaReport(msgspec.Struct, frozen=True):
 Reports = Mapping[str, Mapping[str, ReplicaReport]]
 """The working replicas of each node that responds, by node and log name."""
 
+PlaceFunction = Callable[[Roster, str, int], Mapping[str, Sequence[str]]]
+
 
 class Moves(msgspec.Struct, frozen=True):
     """What a node does next: logs to `add` and to `drop`, and nodes to `remove` from the roster.
@@ -55,9 +57,13 @@ class Moves(msgspec.Struct, frozen=True):
 
 
 class MovePlanner:
-    """The planner of the node `name`. It remembers what it saw the last time."""
+    """The planner of the node `name`. It remembers what it saw the last time.
 
-    def __init__(self, name: str, *, replace_after_ns: int) -> None:
+    `place` computes the placement. The planners of a simulation share its results.
+    """
+
+    def __init__(self, name: str, *, replace_after_ns: int, place: PlaceFunction = place) -> None:
+        self._place_service = place
         self._name = name
         self._replace_after_ns = replace_after_ns
         self._roster: Roster = {}
@@ -76,8 +82,8 @@ class MovePlanner:
         `others` must have been collected after the previous plan's `surplus` was announced.
         """
         self._place(roster)
-        orphans = [log for log in self.placement if not any(log in each for each in others.values())]
-        self._orphaned_ns = {log: self._orphaned_ns.get(log, now_ns) for log in orphans if log not in own}
+        orphans = {*self.placement}.difference(*others.values())
+        self._orphaned_ns = {log: self._orphaned_ns.get(log, now_ns) for log in sorted(orphans) if log not in own}
         share = [log for log, nodes in self.placement.items() if self._name in nodes]
         room = max(0, _OVERLOAD_MAX * max(1, len(share)) - len({*own, *share}))
         adopted = [log for log in self._orphaned_ns if log not in share and self._adopts(log, others, now_ns)]
@@ -89,6 +95,10 @@ class MovePlanner:
         drop = [log for log in self._surplus if log in announced and self._is_succeeded(log, announced[log], others)]
         return Moves(missing[:ADDED_AT_ONCE], drop, self._gone(roster, others, now_ns), [*self._surplus], missing)
 
+    def restart_timers(self) -> None:
+        """Forget since when nodes are silent. Call it after an outage of the engine, which silences them all."""
+        self._silent, self._orphaned_ns = {}, {}
+
     def _place(self, roster: Roster) -> None:
         settings = {name: msgspec.structs.replace(entry, heartbeat=0) for name, entry in roster.items()}
         if settings == self._roster:
@@ -96,7 +106,7 @@ class MovePlanner:
         self._roster = settings
         placement: dict[str, Sequence[str]] = {}
         for service, size in roster[self._name].services.items():
-            placed = place(roster, service, size.partitions)
+            placed = self._place_service(roster, service, size.partitions)
             placement.update(placed)
             self._candidates.update(dict.fromkeys(placed, nodes_of(roster, service, size.partitions)))
         self.placement = placement

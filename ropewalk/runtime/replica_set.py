@@ -134,16 +134,21 @@ class ReplicaSet:
         """Load a replica of a partition, and use it for calls once it has caught up."""
         identity = cast(PlacedPartition, self.handles[log]).identity
         service = self.services[identity.service]
+        partition = None
         try:
             partition = await self._open(service, identity)
             await check_none_empty({log: partition.replica.storage})
             partition.may_lead = self.may_lead
             await self._recover(service, partition)
-        except (RopewalkError, OSError):
+        except Exception:
+            if partition is not None:
+                partition.metrics.hide()
             # Or its hold would keep the log from being trimmed.
             await cast(PlacingEngine, self._engine).drop_replica(identity.service, identity.partition)
             raise
         await self._run(service, partition)
+        # The node may have been drained meanwhile.
+        partition.may_lead = self.may_lead
 
     async def drop(self, log: str) -> None:
         """Send a partition's calls to its leader from now on, and delete its replica here."""

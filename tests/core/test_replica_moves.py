@@ -45,6 +45,13 @@ def test_a_silent_node_is_removed_only_if_its_heartbeat_has_stopped_too():
     assert [plans.plan(roster, {}, others, at * S).remove for roster, at in times] == [[], [], [], [], ["b"]]
 
 
+def test_an_outage_of_the_engine_does_not_count_as_a_nodes_silence():
+    plans, others = planner(), reports(b=None)
+    plans.plan(ROSTER, {}, others, 0)
+    plans.restart_timers()
+    assert [plans.plan(ROSTER, {}, others, at * S).remove for at in (100, 160)] == [[], ["b"]]
+
+
 def test_a_node_that_is_alone_adopts_no_more_than_twice_its_share():
     roster = {f"node-{n}": RosterEntry({"bank": ServiceSize(36)}) for n in range(8)} | {
         "a": RosterEntry({"bank": ServiceSize(36)})

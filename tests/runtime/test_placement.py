@@ -153,7 +153,7 @@ async def test_an_emptied_node_stays_empty_after_a_restart_until_it_is_undrained
 @virtual
 async def test_the_last_node_is_not_emptied():
     async with cluster(1) as nodes:
-        with pytest.raises(Exception, match="No other node can take the partitions of counters"):
+        with pytest.raises(Rejected, match="No other node can take the replicas of node-0"):
             await nodes[0].cluster.drain("node-0", empty=True)
         assert not nodes[0].cluster.is_drained
 
@@ -235,6 +235,53 @@ async def test_a_subscription_and_a_long_poll_go_on_when_their_replica_is_droppe
             event, page = await asyncio.gather(*waiting)
         assert handle.local is None
         assert (event.number, page.events) == (1, [event])
+
+
+@virtual
+async def test_leadership_is_even_half_a_minute_after_nodes_have_joined():
+    async with cluster(1, replace(SERVICE, partitions=20)) as nodes:
+        await nodes.start(1, 2, 3, 4)
+        async with asyncio.timeout(30):
+            while {len(member.leading) for member in await nodes[0].cluster.members()} - {3, 4, 5}:
+                await passed(1)
+
+
+@virtual
+async def test_a_move_to_a_node_without_a_replica_names_those_that_have_one():
+    async with cluster(2, placement=Placement(replicas=1)) as nodes:
+        log = next(iter(nodes[0].cluster.partitions))
+        with pytest.raises(Rejected, match=f"node-1 has no replica of {log}, .* Choose one of node-0"):
+            await nodes[1].cluster.move(log, "node-1")
+
+
+@virtual
+async def test_a_drained_node_opens_no_term_for_a_replica_that_it_adds():
+    async with cluster(2, replace(SERVICE, partitions=2), placement=Placement(replicas=1)) as nodes:
+        [log] = nodes[1].cluster.partitions
+        await nodes.stop(1)
+        await nodes[0].cluster.drain("node-0")
+        while log not in nodes[0].cluster.partitions:
+            await passed(0.5)
+        assert not nodes[0].cluster.partitions[log].leads
+
+
+@virtual
+async def test_a_machine_that_raises_while_its_replica_is_added_stops_nothing_else():
+    def machine(*arguments):
+        if is_broken:
+            raise KeyError("tariffs")
+        return COUNTERS.machine(*arguments)
+
+    is_broken = False
+    async with cluster(2, replace(SERVICE, machine=machine), placement=Placement(replicas=1)) as nodes:
+        is_broken = True
+        await nodes[0].cluster.drain("node-1", empty=True)
+        while not nodes[0].cluster.warnings:
+            await passed(0.5)
+        assert "tariffs" in nodes[0].cluster.warnings[0]
+        assert set(await add_to_all(nodes[0])) == {1}
+        is_broken = False
+        await nodes.settle(copies=1)
 
 
 @pytest.mark.parametrize("settings", [{"replicas": 0}, {"replicas": "3"}, {"replace_after_s": 0}])

@@ -7,6 +7,7 @@ Checked by: tests/runtime/test_cluster.py
 
 import asyncio
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from itertools import count
@@ -21,7 +22,7 @@ from ropewalk.storage.log import PlacedLog
 LOG = logging.getLogger("ropewalk")
 
 BALANCE_S: Final = 5.0
-"""How often a node checks whether it leads more than its share, and hands one partition over."""
+"""How often a node checks whether it leads more than its share, and hands the excess over."""
 
 _MOVE_EACH_S: Final = 0.1
 """Extra shutdown time allowed for each partition that the node leads."""
@@ -46,18 +47,24 @@ class Balancer:
         self.is_drained = False
 
     async def balance(self) -> None:
-        """Hand one partition over if another node leads at least two fewer than this one."""
+        """Hand partitions to nodes that have their replicas, and lead at least two fewer than this one.
+
+        Other nodes may choose the same ones now. So it hands over only what it leads above the average, or else one.
+        """
+        others = await self._others()
         own = self._membership.describe().leading
-        others = [
-            member
-            for member in await self._others()
-            if any(self._can_give(log, member, to_newer=True) for log in own)
-        ]
-        fewest = min([len(member.leading) for member in others], default=len(own))
-        if fewest <= len(own) - 2:
-            least = [member for member in others if len(member.leading) == fewest]
-            able = [log for log in own if any(self._can_give(log, member, to_newer=False) for member in least)]
-            await self.give(able[-1:], least)
+        leads = {member.name: len(member.leading) for member in others}
+        average = math.ceil((len(own) + sum(leads.values())) / (1 + len(others)))
+        able = {each.name: [log for log in own if self._can_give(log, each, to_newer=False)] for each in others}
+        given: list[str] = []
+        for _ in range(max(1, len(own) - average)):
+            fewest, to = min([(leads[name], name) for name in able if able[name]], default=(len(own), ""))
+            if fewest > len(own) - len(given) - 2:
+                break
+            given.append(able[to][-1])
+            leads[to] += 1
+            able = {name: [log for log in logs if log != given[-1]] for name, logs in able.items()}
+        await self.give(given, others)
 
     def set_drained(self, drained: bool) -> None:
         """Forbid or allow this node to take leadership. It keeps its partitions until `hand_over`."""

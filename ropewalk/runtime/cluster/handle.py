@@ -75,6 +75,11 @@ class Cluster:
         return self._handles()
 
     @property
+    def placement(self) -> Mapping[str, Sequence[str]]:
+        """The nodes that should have each partition, by log name. It omits those that are always on every node."""
+        return {} if self.mover is None else self.mover.placement
+
+    @property
     def warnings(self) -> list[str]:
         """The problems of this node and its engine, for `ropewalk status`, `/health` and the console.
 
@@ -135,11 +140,18 @@ class Cluster:
     async def move(self, log: str, to: str) -> None:
         """Transfer the leadership of a partition to the node `to`.
 
-        Raises Rejected if there is no such partition or node, and NotAccepted if the node can't lead now.
+        Raises Rejected if the node is unknown or has no replica of it, and NotAccepted if the node can't lead now.
         """
         logs = [each.log for each in (await self._membership.find(to)).partitions]
+        if log not in logs and log in self.handles:
+            known = self._membership.known.values()
+            names = sorted(member.name for member in known if any(each.log == log for each in member.partitions))
+            raise Rejected(
+                f"{to} has no replica of {log}, so it can't lead it. "
+                + (f"Choose one of {', '.join(names)}." if names else "No node that answers has one.")
+            )
         if log not in logs:
-            raise Rejected(f"{to} has no partition {log}. Its partitions are {', '.join(logs)}.")
+            raise Rejected(f"{to} has no partition {log}. Its partitions are {', '.join(logs) or 'none'}.")
         await self._rpc.request(to, NodeRequest(lead=[log]))
 
     async def drain(self, name: str, *, drained: bool = True, empty: bool = False) -> None:
@@ -147,7 +159,11 @@ class Cluster:
 
         With `empty`, it also begins to give up its replicas, and stays empty after a restart.
         """
+        if empty and not drained:
+            raise Rejected("A node that is emptied is drained too. Leave out `empty`, or `drained`.")
         await self._membership.find(name)
+        if empty and all(each.emptied for each in self._membership.known.values() if each.name != name):
+            raise Rejected(f"No other node can take the replicas of {name}. Start one first.")
         await self._rpc.request(name, NodeRequest(drain=drained, empty=empty if empty or not drained else None))
         if empty and not (await self._membership.find(name)).emptied:
             raise Rejected(f"{name} is drained, but its release or engine can't give up replicas.")
@@ -184,7 +200,7 @@ class Cluster:
             await asyncio.sleep(BALANCE_S)
 
     async def balance(self) -> None:
-        """Hand one partition over if another node leads at least two fewer than this one."""
+        """Hand partitions over to nodes that lead at least two fewer than this one."""
         await self._balancer.balance()
 
     async def place_logs(self) -> None:
@@ -279,6 +295,7 @@ class Cluster:
             self.warnings,
             [log for log in moves.missing if log not in own],
             self.mover is not None and self.mover.is_emptied,
+            () if self.mover is None else self.mover.dropping,
         )
 
     def _set_drained(self, drained: bool) -> None:
@@ -341,7 +358,9 @@ class UpgradeGuard:
         for log in logs:
             if names := ", ".join(older.get(log, ())):
                 raise NotAccepted(f"{self._rpc.name} has a newer program. {names} can't read its records. Update it.")
-            await self._partitions()[log].take_lead()
+            if (partition := self._partitions().get(log)) is None:
+                raise NotAccepted(f"{self._rpc.name} has no replica of {log}.")
+            await partition.take_lead()
 
     async def _older(self, logs: Sequence[str]) -> Mapping[str, Sequence[str]]:
         """Return, for each partition, the nodes with an older program that should lead it instead."""

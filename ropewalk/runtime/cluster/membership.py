@@ -56,8 +56,8 @@ class Member(msgspec.Struct, frozen=True):
 
     `unverified` lists settings that its engine needs but can't read from the servers. `region` is its configured
     region, if any. `server` is the engine's server on the same machine. `warnings` need an operator's attention, such
-    as nearly full storage. `adding` are the partitions that are placed on it and not loaded yet. If it is `emptied`,
-    it gives up all its replicas.
+    as nearly full storage. `adding` are the partitions that are placed on it and not loaded yet, and `dropping`
+    those that it has yet to give up. If it is `emptied`, it gives up all its replicas.
     """
 
     name: str
@@ -70,6 +70,7 @@ class Member(msgspec.Struct, frozen=True):
     warnings: Sequence[str] = ()
     adding: Sequence[str] = ()
     emptied: bool = False
+    dropping: Sequence[str] = ()
 
     @property
     def leading(self) -> list[str]:

@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.placement import REPLICAS, Roster, RosterEntry, ServiceSize, nodes_of, place
 from ropewalk.core.replica_moves import MovePlanner, Moves, ReplicaReport
-from ropewalk.errors import Rejected, RopewalkError, invalid
+from ropewalk.errors import Rejected, RopewalkError, described, invalid
 from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer
 from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership
@@ -100,6 +100,12 @@ class ReplicaMover:
         """The nodes that should have each partition, by log name."""
         return self._planner.placement
 
+    @property
+    def dropping(self) -> list[str]:
+        """The replicas that this node has yet to drop, including those whose files it is deleting."""
+        own = self._replicas.local.items() if self.is_emptied else ()
+        return sorted({*self.moves.surplus, *(log for log, each in own if each.identity.service in self.services)})
+
     async def load(self) -> None:
         """Read the roster before the node's services start."""
         await self._read()
@@ -143,8 +149,13 @@ class ReplicaMover:
             for service, size in self.services.items() if is_emptied else ():
                 if not {*nodes_of(self.roster, service, size.partitions)} - {self._rpc.name}:
                     raise Rejected(f"No other node can take the partitions of {service}. Start one first.")
-            self.is_emptied = is_emptied
-            await self._register()
+            before, self.is_emptied = self.is_emptied, is_emptied
+            try:
+                await self._register()
+            except RopewalkError:
+                # The caller gets an error. If the entry was written all the same, the next round corrects it.
+                self.is_emptied = before
+                raise
         self._woken.set()
 
     async def run(self) -> None:
@@ -156,6 +167,7 @@ class ReplicaMover:
                 has_moved = await self.step()
             except (RopewalkError, OSError) as error:
                 LOG.debug("The placement of replicas can't be checked now: %s", error)
+                self._planner.restart_timers()
                 has_moved, longest_s = False, BALANCE_S
             else:
                 longest_s = _SMALL_S if self._is_small else min(BALANCE_S, self._heartbeat_s)
@@ -186,7 +198,7 @@ class ReplicaMover:
             await self._announce()
         # One that keeps failing must not hold up the others.
         add = sorted(moves.missing, key=lambda log: log in self.failures)[: len(moves.add)]
-        moved = await asyncio.gather(*map(self._add, add), *(self._drop(log, members) for log in moves.drop))
+        moved = await asyncio.gather(*map(self._add, add), self._drop_all(moves.drop, members))
         if any(moved[: len(add)]) and not is_small:
             await self._announce()
         return any(moved)
@@ -238,19 +250,25 @@ class ReplicaMover:
     async def _add(self, log: str) -> bool:
         try:
             await self._replicas.add(log)
-        except (RopewalkError, OSError) as error:
-            if self.failures.get(log) != str(error):
-                LOG.warning("Can't add a replica of %s: %s", log, error)
-            self.failures[log] = str(error)
+        except Exception as error:  # noqa: BLE001
+            # Whatever a machine raises while it is loaded must not stop the node's other partitions.
+            why = str(error) if isinstance(error, RopewalkError | OSError) else described(error)
+            if self.failures.get(log) != why:
+                LOG.warning("Can't add a replica of %s: %s", log, why)
+            self.failures[log] = why
             return False
         self.failures.pop(log, None)
         LOG.info("Added a replica of %s.", log)
         return True
 
-    async def _drop(self, log: str, members: Sequence[Member]) -> bool:
+    async def _drop_all(self, logs: Sequence[str], members: Sequence[Member]) -> bool:
+        """Hand over the leadership of replicas, evenly, and drop them. Return True if any was dropped."""
+        led = [log for log in logs if self._replicas.local[log].leads]
+        await self._balancer.give(led, self._membership.candidates(members))
+        return any(await asyncio.gather(*map(self._drop, logs)))
+
+    async def _drop(self, log: str) -> bool:
         partition = self._replicas.local[log]
-        if partition.leads:
-            await self._balancer.give([log], self._membership.candidates(members))
         # A backup or a comparison may be reading its files.
         if partition.leads or partition.replica.checkpoints.is_read:
             return False

@@ -196,7 +196,7 @@ class PartitionLifecycle:
         await self.replica.load()
         if self._elsewhere is not None:
             self.leaves_lead_to = () if older is None else await older()
-            if self.leaves_lead_to or await _is_led(self._elsewhere):
+            if self.leaves_lead_to or not self.may_lead or await _is_led(self._elsewhere):
                 self.stopped_because = self._led_elsewhere()
                 return
         try:
