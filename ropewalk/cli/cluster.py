@@ -3,14 +3,17 @@
 Checked by: tests/cli/test_nodes.py
 """
 
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, NotRequired, TypedDict
 
 import click
 
 from ropewalk.cli.client import NotDone, client_options, open_command_client, print_json
+from ropewalk.cli.replica_map import ADDING, DROPPING, FAILED, FOLLOWS, LEADS, Marks, in_order, replica_map
 from ropewalk.cli.tables import print_table
-from ropewalk.cli.terminal import say
+from ropewalk.cli.terminal import open_console, say
+from ropewalk.core.placement import REPLICAS
 
 
 class _Partition(TypedDict):
@@ -21,6 +24,7 @@ class _Partition(TypedDict):
     copies: NotRequired[Sequence[Sequence[str]]]
     write_failure: NotRequired[str | None]
     snapshot_failure: NotRequired[str | None]
+    has_ended: NotRequired[bool]
 
 
 class _Member(TypedDict):
@@ -32,6 +36,9 @@ class _Member(TypedDict):
     region: NotRequired[str]
     server: NotRequired[str]
     warnings: NotRequired[Sequence[str]]
+    adding: NotRequired[Sequence[str]]
+    dropping: NotRequired[Sequence[str]]
+    emptied: NotRequired[bool]
 
 
 class _Verified(TypedDict):
@@ -58,10 +65,14 @@ class _Silent(TypedDict):
 class _Cluster(TypedDict):
     members: Sequence[_Member]
     silent: NotRequired[Sequence[_Silent]]
+    placement: NotRequired[Mapping[str, Sequence[str]]]
 
 
 _UNTOLD: Final = [0, 0]
 _MINUTES_FROM_S: Final = 120
+_LOOK_S: Final = 0.5
+_ROWS_MAX: Final = 12
+"""The most partitions that get a row each, if nodes have different ones. More are shown as a map."""
 
 _TITLES: Final = {"partition": "partition", "leader": "leader", "position": "position", "behind": "replicas behind"}
 _REPLICAS: Final = {
@@ -71,22 +82,26 @@ _REPLICAS: Final = {
     "state": "state",
     "missing": "no answer",
 }
-_NODES: Final = {"name": "node", "url": "URL", "leads": "leads", "state": "state"}
+_NODES: Final = {"name": "node", "url": "URL", "leads": "leads"}
+_COUNT: Final = {"replicas": "replicas"}
 _REGION: Final = {"region": "region"}
 _COPIES: Final = {"copies": "copies in"}
 
 
 @click.command()
+@click.option("--all", "has_rows", is_flag=True, help="Show a row for each partition, however many there are.")
 @client_options
-def status(*, url: str, as_json: bool) -> None:
+def status(*, has_rows: bool, url: str, as_json: bool) -> None:
     """Show the nodes of a cluster, who leads each partition, and how far replicas are behind.
+
+    If nodes have different partitions, it also shows where the replicas are, and which are moving.
 
     Nodes that have stopped answering are listed for an hour. Warnings follow, for example that storage is nearly
     full.
     """
     with open_command_client(url) as client:
         found = client.get("/cluster", _Cluster)
-    _print(found, as_json=as_json)
+    _print(found, as_json=as_json, has_rows=has_rows)
 
 
 @click.command()
@@ -102,13 +117,65 @@ def move(*, partition: str, node: str, url: str, as_json: bool) -> None:
 
 @click.command()
 @click.argument("node")
-@click.option("--back", is_flag=True, help="End this: the node may lead partitions again.")
+@click.option("--empty", is_flag=True, help="Also move its replicas to other nodes, and wait until it has none.")
+@click.option("--back", is_flag=True, help="End this: the node may lead partitions again, and gets replicas.")
 @client_options
-def drain(*, node: str, back: bool, url: str, as_json: bool) -> None:
-    """Move the leadership of all partitions off NODE, before you stop its machine."""
+def drain(*, node: str, empty: bool, back: bool, url: str, as_json: bool) -> None:
+    """Move the leadership of all partitions off NODE, before you stop its machine.
+
+    Use --empty to remove a node for good. It stays empty after a restart, until --back. If you interrupt the command,
+    the replicas continue to move: run it again to wait for them.
+    """
+    if empty and back:
+        raise click.UsageError("Use --empty or --back, not both.")
     with open_command_client(url) as client:
-        found = client.post("/cluster/drain", {"node": node, "drained": not back}, _Cluster)
+        found = client.post("/cluster/drain", {"node": node, "drained": not back, "empty": empty}, _Cluster)
+        if empty:
+            found = _wait_empty(node, found, lambda: client.get("/cluster", _Cluster))
     _print(found, as_json=as_json)
+    if empty and not as_json:
+        say(f"{node} is empty, and may be switched off. `ropewalk drain {node} --back` gives it replicas again.")
+
+
+def _wait_empty(node: str, found: _Cluster, look: Callable[[], _Cluster]) -> _Cluster:
+    """Poll until a node is empty, and report progress and obstacles on standard error."""
+    if "placement" not in found:
+        raise click.ClickException(f"{node} is drained, but this release can't empty it. Update all nodes first.")
+    if (left := sum(not each.get("emptied") and each["name"] != node for each in found["members"])) < REPLICAS:
+        say(
+            f"Warning: only {left} of the other nodes can take replicas, so a partition has fewer than {REPLICAS}. "
+            f"Add a node, or undo this with `ropewalk drain {node} --back`.",
+            err=True,
+        )
+    shown: Sequence[str] = ()
+    while True:
+        members = {member["name"]: member for member in found["members"]}
+        lines = [f"{node} does not answer. Waiting for it."]
+        if (member := members.get(node)) is not None:
+            if not member.get("emptied"):
+                raise click.ClickException(f"{node} is not being emptied any more: it was put back into service.")
+            if not (logs := _left_on(member)):
+                return found
+            lines = [f"Replicas left on {node}: {len(logs)}."]
+            for name in sorted({name for log in logs for name in found["placement"].get(log, ())}):
+                if name not in members:
+                    lines.append(f"Waiting for {name}, which does not answer, to return or be replaced.")
+                else:
+                    lines += [f"Warning from {name}: {each}" for each in members[name].get("warnings", ())]
+            if member["partitions"] and all(each["drained"] for each in members.values()):
+                lines.append("All nodes are drained, so none takes over. Use `ropewalk drain NODE --back` on one.")
+        for line in lines:
+            if line not in shown:
+                say(line, err=True)
+        shown = lines
+        time.sleep(_LOOK_S)
+        found = look()
+
+
+def _left_on(member: _Member) -> set[str]:
+    """Return the partitions that an emptied node must still give up."""
+    led = [each["log"] for each in member["partitions"] if each["leads"]]
+    return {*led, *member.get("adding", ()), *member.get("dropping", ())}
 
 
 @click.command()
@@ -162,7 +229,7 @@ def _state_of(verified: _Verified) -> str:
     return "equal, log not checked" if verified.get("unread") else "equal"
 
 
-def _print(found: _Cluster, *, as_json: bool) -> None:
+def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
     if as_json:
         print_json(found)
         return
@@ -175,9 +242,10 @@ def _print(found: _Cluster, *, as_json: bool) -> None:
             "url": member["url"] or "",
             "region": member.get("region", ""),
             "leads": sum(each["leads"] for each in member["partitions"]),
+            "replicas": len(member["partitions"]),
             "state": ", ".join(
                 [
-                    "drained" if member["drained"] else "up",
+                    _node_state(member),
                     *(["older program: update it"] if _is_older(member, members) else []),
                     *(f"unverified: {each}" for each in member["unverified"]),
                 ]
@@ -195,14 +263,74 @@ def _print(found: _Cluster, *, as_json: bool) -> None:
         }
         for each in found.get("silent", ())
     ]
-    print_table(
-        {"name": "node"} | (_REGION if regions else {}) | _NODES, sorted(rows, key=lambda row: str(row["name"]))
-    )
-    logs = sorted({each["log"] for member in members for each in member["partitions"]})
-    titles = _TITLES | (_COPIES if regions else {})
-    print_table(titles, [_row(log, members) | {"copies": _copies(log, members, regions)} for log in logs])
-    for warning, names in _warnings(members).items():
-        say(f"Warning from {', '.join(names)}: {warning}")
+    marks = _marks(found)
+    names = sorted({*(member["name"] for member in members), *(name for each in marks.values() for name in each)})
+    is_moving = any(member.get("adding") or member.get("dropping") for member in members)
+    is_spread = "placement" in found and (is_moving or any(len(each) < len(names) for each in marks.values()))
+    titles = {"name": "node"} | (_REGION if regions else {}) | _NODES | (_COUNT if is_spread else {})
+    print_table(titles | {"state": "state"}, sorted(rows, key=lambda row: str(row["name"])))
+    rows = [
+        _row(log, members) | {"copies": _copies(log, members, regions), "nodes": _nodes_of(marks[log])}
+        for log in sorted(marks, key=in_order)
+    ]
+    if is_spread and len(rows) > _ROWS_MAX and not has_rows:
+        say("\n".join(replica_map(marks, names, width=open_console().width)))
+        if (slowest := max(rows, key=lambda row: int(str(row["behind"] or 0))))["behind"]:
+            say(f"Furthest behind: a replica of {slowest['partition']}, by {slowest['behind']:,} records.")
+    else:
+        print_table(_TITLES | ({"nodes": "replicas on"} if is_spread else {}) | (_COPIES if regions else {}), rows)
+    for line in _replica_warnings(found) if is_spread else ():
+        say(line)
+    for warning, senders in _warnings(members).items():
+        say(f"Warning from {', '.join(senders)}: {warning}")
+
+
+def _node_state(member: _Member) -> str:
+    if member.get("emptied"):
+        return f"emptying ({len(logs)} left)" if (logs := _left_on(member)) else "empty"
+    moves = [f"{what} {len(logs)}" for what, logs in _moves_of(member).items() if logs]
+    return ", ".join(["drained" if member["drained"] else "up", *moves])
+
+
+def _moves_of(member: _Member) -> Mapping[str, Sequence[str]]:
+    return {"adding": member.get("adding", ()), "dropping": member.get("dropping", ())}
+
+
+def _marks(found: _Cluster) -> Marks:
+    """Return the state of every replica that exists, or that the placement asks for."""
+    answering = {member["name"] for member in found["members"]}
+    marks = {
+        log: {name: ADDING if name in answering else FAILED for name in names}
+        for log, names in found.get("placement", {}).items()
+    }
+    for member in found["members"]:
+        for log in member.get("adding", ()):
+            marks.setdefault(log, {})[member["name"]] = ADDING
+        for each in member["partitions"]:
+            mark = DROPPING if each["log"] in member.get("dropping", ()) else FOLLOWS
+            mark = FAILED if each.get("has_ended") else LEADS if each["leads"] else mark
+            marks.setdefault(each["log"], {})[member["name"]] = mark
+    return marks
+
+
+def _nodes_of(marks: Mapping[str, str]) -> str:
+    notes = {ADDING: " (adding)", DROPPING: " (dropping)", FAILED: " (down)"}
+    return ", ".join(name + notes.get(marks[name], "") for name in sorted(marks))
+
+
+def _replica_warnings(found: _Cluster) -> Iterator[str]:
+    """Yield a warning for the partitions without a working replica, and one for those with too few."""
+    marks, placement = _marks(found), found.get("placement", {})
+    working = {log: sum(mark not in (ADDING, FAILED) for mark in marks[log].values()) for log in placement}
+    for what, logs in (
+        ("No working replica", [log for log in working if not working[log]]),
+        ("Too few replicas", [log for log in working if 0 < working[log] < len(placement[log])]),
+    ):
+        if logs:
+            more = f" and {len(logs) - 1} more" if len(logs) > 1 else ""
+            down = ", ".join(sorted({name for log in logs for name, mark in marks[log].items() if mark == FAILED}))
+            advice = f"Check {down}." if down else "Nodes are adding them."
+            yield f"Warning: {what} of {logs[0]} ({working[logs[0]]} of {len(placement[logs[0]])}){more}. {advice}"
 
 
 def _warnings(members: Sequence[_Member]) -> Mapping[str, Sequence[str]]:
@@ -231,12 +359,15 @@ def _is_older(member: _Member, members: Sequence[_Member]) -> bool:
     """
     newest: dict[str, list[int]] = {}
     for each in [each for other in members for each in other["partitions"]]:
-        newest[each["log"]] = max(newest.get(each["log"], _UNTOLD), each.get("program", _UNTOLD))
-    return any(each.get("program", _UNTOLD) < newest[each["log"]] for each in member["partitions"])
+        service, _ = in_order(each["log"])
+        newest[service] = max(newest.get(service, _UNTOLD), each.get("program", _UNTOLD))
+    return any(each.get("program", _UNTOLD) < newest[in_order(each["log"])[0]] for each in member["partitions"])
 
 
 def _row(log: str, members: Sequence[_Member]) -> dict[str, object]:
     there = [(member["name"], each) for member in members for each in member["partitions"] if each["log"] == log]
+    if not there:
+        return {"partition": log, "leader": "nobody", "position": None, "behind": None}
     leaders = [name for name, each in there if each["leads"]]
     newest = max(each["position"] for _, each in there)
     behind = max(newest - each["position"] for _, each in there)

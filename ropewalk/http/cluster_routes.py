@@ -3,6 +3,7 @@
     GET  /cluster                                              {"members": [{"name": "host-a", "url": …, …}, …]}
     POST /cluster/move {"partition": "bank/2", "node": "host-b"}
     POST /cluster/drain {"node": "host-a"}                     it hands over all that it leads
+    POST /cluster/drain {"node": "host-a", "empty": true}      it also begins to give up its replicas
     POST /cluster/rewind {}                                    sets time that is ahead back to the clock
     GET  /cluster/replicas                                     {"equal": true, "partitions": […]}
 
@@ -11,7 +12,7 @@ Any node answers for all. A node without a cluster shows itself.
 Checked by: tests/http/test_cluster_routes.py
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -26,11 +27,13 @@ from ropewalk.runtime.rewind import Ahead, rewind
 class ClusterView(msgspec.Struct, frozen=True):
     """The responding nodes, by name.
 
-    `silent` lists nodes that responded in the last hour but no longer do.
+    `silent` lists nodes that responded in the last hour but no longer do. `placement` has the nodes that should have
+    each partition.
     """
 
     members: Sequence[Member]
     silent: Sequence[Silent] = ()
+    placement: Mapping[str, Sequence[str]] = {}
 
 
 class Move(msgspec.Struct, frozen=True):
@@ -41,10 +44,15 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Drain(msgspec.Struct, frozen=True):
-    """Make a node hand over all partitions that it leads. With `drained` false, it may lead again."""
+    """Make a node hand over all partitions that it leads. With `drained` false, it may lead again.
+
+    With `empty`, it also gives up its replicas until `drained` is false. It is empty once `GET /cluster` shows that
+    it leads nothing, and has nothing in `adding` and `dropping`.
+    """
 
     node: str
     drained: bool = True
+    empty: bool = False
 
 
 class Rewind(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -67,7 +75,7 @@ class Replicas(msgspec.Struct, frozen=True):
 
 
 async def _members(node: Node, _: object, __: CallOptions) -> ClusterView:
-    return ClusterView(await node.cluster.members(), node.cluster.silent)
+    return ClusterView(await node.cluster.members(), node.cluster.silent, node.cluster.placement)
 
 
 async def _move(node: Node, body: Move, terms: CallOptions) -> ClusterView:
@@ -76,7 +84,7 @@ async def _move(node: Node, body: Move, terms: CallOptions) -> ClusterView:
 
 
 async def _drain(node: Node, body: Drain, terms: CallOptions) -> ClusterView:
-    await node.cluster.drain(body.node, drained=body.drained)
+    await node.cluster.drain(body.node, drained=body.drained, empty=body.empty)
     return await _members(node, body, terms)
 
 

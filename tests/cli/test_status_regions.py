@@ -1,14 +1,16 @@
-"""`ropewalk status` says which nodes are silent, and in which regions nodes and copies of logs are."""
+"""`ropewalk status` says which nodes are silent, and where replicas, nodes and copies of logs are."""
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from types import SimpleNamespace
 from typing import Any
 
+import click
 import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli import cluster
+from ropewalk.core.placement import RosterEntry, ServiceSize, place
 
 SERVERS = ["server-a", "server-b", "server-c"]
 
@@ -54,3 +56,48 @@ def test_status_lists_nodes_that_do_not_answer(monkeypatch: pytest.MonkeyPatch) 
         ["b", "1", "up"],
         ["c", "http://c", "NO", "ANSWER", "for", "5", "min"],
     ]
+
+
+def placed(nodes: int, partitions: int) -> Any:
+    placement = place(
+        {f"node-{n}": RosterEntry({"bank": ServiceSize(partitions)}) for n in range(nodes)}, "bank", partitions
+    )
+    members = [
+        member(name, "")
+        | {
+            "partitions": [
+                {"log": log, "leads": on[0] == name, "position": 7} for log, on in placement.items() if name in on
+            ]
+        }
+        for name in sorted({name for names in placement.values() for name in names})
+    ]
+    return {"members": members, "placement": placement}
+
+
+def test_36_partitions_on_9_nodes_fit_one_screen_with_their_moves_and_warnings(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    view = placed(9, 36)
+    lost, first = view["members"].pop(), view["members"][0]
+    first["dropping"] = [first["partitions"][0]["log"]]
+    cluster._print(view, as_json=False)
+    lines = capsys.readouterr().out.splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 80
+    assert lines[1].endswith("up, dropping 1")
+    assert next(line for line in lines if line.startswith("node-8")).count("!") == len(lost["partitions"])
+    assert lines[-1].endswith(f"(2 of 3) and {len(lost['partitions']) - 1} more. Check node-8.")
+
+
+def test_a_partition_whose_nodes_are_all_down_is_listed(capsys: pytest.CaptureFixture[str]) -> None:
+    view = placed(5, 4)
+    view["members"] = [each for each in view["members"] if each["name"] not in view["placement"]["bank/0"]]
+    cluster._print(view, as_json=False)
+    said = capsys.readouterr().out
+    assert "node-0 (down), node-2 (down), node-3 (down)" in said
+    assert "No working replica of bank/0 (0 of 3)" in said
+
+
+def test_a_node_is_not_called_empty_by_a_release_that_ignores_the_option() -> None:
+    with pytest.raises(click.ClickException, match="can't empty it"):
+        cluster._wait_empty("a", {"members": []}, lambda: {"members": []})
