@@ -49,7 +49,7 @@ SUPERVISORS = {
     "ropewalk/app/inline_worker.py::InlineWorker._attempt.attempt",
     "ropewalk/app/steps.py::_run",
     "ropewalk/app/steps.py::_call",
-    "ropewalk/app/table_views.py::TableView.page",
+    "ropewalk/app/table_views.py::_rows",
     "ropewalk/app/export.py::ExportedTable._migrated",
     "ropewalk/app/migrations.py::first_misfit",
     "ropewalk/app/migrations.py::_fill",

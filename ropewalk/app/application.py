@@ -44,7 +44,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.system import now_ns
-from ropewalk.runtime.extensions import START_CHECK, extend
+from ropewalk.runtime.extensions import START_CHECK, ExtensionKey, extend
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.event_history import EventsKept
@@ -75,6 +75,10 @@ class _JobDecorator(Protocol):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Job[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> Job[P, R]: ...
+
+
+APP_CODE: Final = ExtensionKey[Registry | None]("ropewalk.app_code", default=None)
+"""The tables and functions of the app that a service runs, or None if the service is not an app."""
 
 
 class App:
@@ -447,7 +451,7 @@ class App:
         private = {field for table in self.code.tables.values() for field in table.private}
         operations = [*operations_of(self.code), *batch_operations(self.code)]
         service = msgspec.structs.replace(self._bare, private=private, operations=operations)
-        service = extend(service, START_CHECK.to(self._check_start))
+        service = extend(service, START_CHECK.to(self._check_start), APP_CODE.to(self.code))
         if self.code.has_queue:
             from ropewalk.app.job_service import with_app_jobs
 
@@ -579,6 +583,9 @@ class App:
         return AppMachine(self.code, open_store(shelf, "app"), place, now_ns=now_ns)
 
     async def _check_start(self, partitions: Sequence[Partition], engine: Engine) -> None:
+        if not partitions:
+            # The stored parameters are in the replicas, and the nodes that have them check.
+            return
         # Also for an app without jobs, which may have had some. Others don't import the queue.
         if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
             from ropewalk.app.job_deploys import check_start

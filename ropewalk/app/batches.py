@@ -37,8 +37,10 @@ from ropewalk.http.authorization import check_permission, verified_caller
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, json_response, priority_of, request_id_of
 from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, Operation
+from ropewalk.runtime.partition.local import LocalPartition
 
 COMMANDS_MAX: Final = 1_000
 """Commands in one batch. Other callers of a partition wait while it runs them."""
@@ -147,6 +149,26 @@ def _is_datetime(type_: Any) -> bool:
     return type_ is datetime
 
 
+async def _request_ids(replica: LocalPartition, keys: Sequence[bytes]) -> list[tuple[bytes, bool]]:
+    """Return the request id to use for each key, and whether a request with it has taken effect."""
+    remembered, found = replica.partition.replies, []
+    for key in keys:
+        # A key has a series of request ids, and moves to the next only past a refusal that is in the log. A replica
+        # that lags sends an earlier id, and gets that one's reply.
+        for attempt in count():
+            request_id = checksum(key, attempt.to_bytes(4))
+            reply = remembered.reply_for(request_id)
+            if reply is None or reply.startswith(messages.RESULT):
+                break
+        found.append((request_id, reply is not None))
+    return found
+
+
+_REQUEST_IDS: Final = Inspection(
+    "app.request_ids", _request_ids, question=list[bytes], result=list[tuple[bytes, bool]]
+)
+
+
 class _Batch:
     """The commands of one request by partition, and their results by place."""
 
@@ -157,7 +179,8 @@ class _Batch:
         self._request_id, self._priority = request_id_of(http), priority_of(http)
         if self._request_id == NO_ID:
             self._request_id = os.urandom(16)
-        self._routed: dict[int, list[tuple[int, Request]]] = {}
+        self._routed: dict[int, list[tuple[int, bytes, bytes]]] = {}
+        """The place, key and encoded call of each command, by partition."""
         self._repeats: set[int] = set()
         self._has_written = False
         self.results: dict[int, Result] = {}
@@ -176,20 +199,10 @@ class _Batch:
             return
         number, encoded = partition_of(call.partition_key, len(self._node.partitions)), msgspec.msgpack.encode(call)
         key = checksum(self._keys, given.key.encode()) if given.key else self._request_id + place.to_bytes(4)
-        remembered = self._node.replicas[number].partition.replies
-        # A key has a series of request ids, and moves to the next only past a refusal that is in the log. A replica
-        # that lags sends an earlier id, and gets that one's reply.
-        for attempt in count():
-            request_id = checksum(key, attempt.to_bytes(4))
-            reply = remembered.reply_for(request_id)
-            if reply is None or reply.startswith(messages.RESULT):
-                break
-        if reply is not None:
-            self._repeats.add(place)
-        self._routed.setdefault(number, []).append((place, attributed(Request(request_id, encoded), self._caller)))
+        self._routed.setdefault(number, []).append((place, key, encoded))
 
     async def run(self) -> None:
-        running = [self._submit(self._node.partitions[number], own) for number, own in self._routed.items()]
+        running = [self._run_at(self._node.partitions[number], own) for number, own in self._routed.items()]
         errors = [each for each in await asyncio.gather(*running, return_exceptions=True) if each is not None]
         for error in errors:
             if not isinstance(error, NotAccepted | Rejected):
@@ -198,6 +211,16 @@ class _Batch:
             raise OutcomeUnknown(f"Some commands took effect. Send all again with the same keys. {errors[0]}")
         if errors:
             raise errors[0]
+
+    async def _run_at(self, partition: PartitionHandle, commands: Sequence[tuple[int, bytes, bytes]]) -> None:
+        keys = [key for _, key, _ in commands]
+        ids = await _REQUEST_IDS.of(partition, keys, deadline_s=deadline_s_of(self._http))
+        waiting = []
+        for (place, _, encoded), (request_id, is_repeat) in zip(commands, ids, strict=True):
+            if is_repeat:
+                self._repeats.add(place)
+            waiting.append((place, attributed(Request(request_id, encoded), self._caller)))
+        await self._submit(partition, waiting)
 
     async def _submit(self, partition: PartitionHandle, waiting: Sequence[tuple[int, Request]]) -> None:
         requests = [request for _, request in waiting]

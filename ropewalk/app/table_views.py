@@ -1,4 +1,4 @@
-"""Bounded reads of an app's tables and queue in this node's replicas, for the console.
+"""Bounded reads of an app's tables and queue on any node, for the console.
 
 A typed text is looked up as each type that it may spell, in both directions: keys are tagged with both, so only the
 right one finds rows. That also serves indexes with a `key` function, whose types are not declared.
@@ -10,17 +10,21 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from datetime import date, datetime, time
 from decimal import Decimal
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
 from uuid import UUID
 
 import msgspec
 
 from ropewalk.app import migrations, queue
-from ropewalk.app.definitions import IndexDefinition, StoredTable
+from ropewalk.app.definitions import StoredTable
 from ropewalk.app.keys import END, descending, encode_key
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.schema import QUEUE, QUEUE_END
+from ropewalk.errors import NotAccepted
+from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.scatter_gather import ask_each
 
 _PARSERS: Final = (str, Decimal, date.fromisoformat, datetime.fromisoformat, time.fromisoformat, UUID)
 _WORDS: Final = {"true": True, "false": False, "null": None}
@@ -44,79 +48,147 @@ class Timer(msgspec.Struct, frozen=True):
     partition: int
 
 
-def machines_of(node: Node) -> list[AppMachine]:
-    """Return this node's machine of each partition of an app, or nothing if the service is not an app."""
-    machines = [replica.partition.machine for replica in node.replicas]
-    return [machine for machine in machines if isinstance(machine, AppMachine)]
+class TableSize(msgspec.Struct, frozen=True):
+    """A table's number of rows, and its indexes that are complete."""
+
+    rows: int
+    ready: frozenset[str]
 
 
-class TableView:
-    """A table of the code in all partitions. It is valid until the event loop runs again."""
-
-    def __init__(self, machines: Sequence[AppMachine], name: str) -> None:
-        self.definition = machines[0].code.tables[name]
-        self._parts = [
-            (
-                each.store,
-                StoredTable(self.definition, migrations.reconciled(each.schema, each.code, each.store).tables[name]),
-            )
-            for each in machines
-        ]
-
-    @property
-    def count(self) -> int:
-        """The number of rows."""
-        return sum(int(store.get(table.count_key) or 0) for store, table in self._parts)
-
-    def is_ready(self, index: IndexDefinition) -> bool:
-        """Return True if an index is complete in all partitions."""
-        return all(table.schema.indexes[index.name].is_ready for _, table in self._parts)
-
-    def page(self, index: IndexDefinition | None, texts: Sequence[str], *, start: bytes, limit: int) -> RowPage:
-        """Return the rows from a cursor on, by key or by an index, whose first values are spelled as `texts`."""
-        entries = []
-        for number, (store, table) in enumerate(self._parts):
-            base = next((each.prefix for each in table.indexes if each.definition is index), table.prefix)
-            prefixes = [base]
-            for text in texts:
-                values = [value for each in _encodings(text) for value in (each, descending(each))]
-                longer = [prefix + value for prefix in prefixes for value in values]
-                prefixes = [prefix for prefix in longer if store.page(prefix, prefix + END, limit=1)]
-            for prefix in prefixes:
-                if (first := max(prefix, base + start)) < prefix + END:
-                    found = store.page(first, prefix + END, limit=limit + 1)
-                    entries += [(key[len(base) :], number, value) for key, value in found]
-        rows: list[dict[str, Any] | None] = []
-        size = 0
-        for cursor, number, value in sorted(entries):
-            if len(rows) == limit or size > _PAGE_BYTES_MAX:
-                return RowPage(rows, cursor)
-            store, table = self._parts[number]
-            stored = value if index is None else store.get(table.prefix + value) or b""
-            size += len(stored)
-            try:
-                rows.append(msgspec.json.decode(table.json_of(stored)))
-            except Exception:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
-                rows.append(None)
-        return RowPage(rows, None)
+class _Lookup(msgspec.Struct, frozen=True):
+    table: str
+    index: str
+    texts: Sequence[str]
+    start: bytes
+    limit: int
 
 
-def timers_of(machines: Sequence[AppMachine], *, start: bytes, limit: int) -> tuple[list[Timer], bytes | None]:
+class _Fetch(msgspec.Struct, frozen=True):
+    table: str
+    keys: Sequence[bytes]
+    bytes_max: int
+
+
+async def table_sizes(node: Node) -> dict[str, TableSize]:
+    """Return the sizes of an app's tables, over all partitions. Raises NotAccepted if one can't be read."""
+    parts = await ask_each(node.partitions, lambda number: _SIZES.of(node.partitions[number], None))
+    sizes: dict[str, TableSize] = {}
+    for part in parts:
+        for name, size in part.items():
+            known = sizes.get(name, TableSize(0, size.ready))
+            sizes[name] = TableSize(known.rows + size.rows, known.ready & size.ready)
+    return sizes
+
+
+async def row_page(node: Node, table: str, index: str, texts: Sequence[str], *, start: bytes, limit: int) -> RowPage:
+    """Return the rows from a cursor on, by key or by an index, whose first values are spelled as `texts`."""
+    partitions, lookup = node.partitions, _Lookup(table, index, texts, start, limit + 1)
+    parts = await ask_each(partitions, lambda number: _ENTRIES.of(partitions[number], lookup))
+    entries = sorted((cursor, number, key) for number, part in enumerate(parts) for cursor, key in part)
+    chosen = entries[:limit]
+
+    async def fetch(number: int) -> dict[bytes, bytes]:
+        keys = [key for _, at, key in chosen if at == number]
+        if not keys:
+            return {}
+        return await _ROWS.of(partitions[number], _Fetch(table, keys, _PAGE_BYTES_MAX * len(keys) // len(chosen)))
+
+    fetched = await ask_each(partitions, fetch)
+    rows: list[dict[str, Any] | None] = []
+    for place, (cursor, number, key) in enumerate(entries):
+        if place == limit or key not in fetched[number]:
+            return RowPage(rows, cursor)
+        if row := fetched[number][key]:
+            rows.append(msgspec.json.decode(row))
+    return RowPage(rows, None)
+
+
+async def timer_page(node: Node, *, start: bytes, limit: int) -> tuple[list[Timer], bytes | None]:
     """Return the enqueued commands from a cursor on, the earliest first, and the cursor of the next page."""
-    found = sorted(
-        (key, machine.place.partition, value)
-        for machine in machines
-        for key, value in machine.store.page(QUEUE + start, QUEUE_END, limit=limit + 1)
-    )
+    question = start, limit, _PAGE_BYTES_MAX // len(node.partitions)
+    parts = await ask_each(node.partitions, lambda number: _TIMERS.of(node.partitions[number], question))
     timers: list[Timer] = []
-    size = 0
-    for key, partition, value in found:
-        if len(timers) == limit or size > _PAGE_BYTES_MAX:
+    for key, partition, value in sorted((key, at, value) for at, part in enumerate(parts) for key, value in part):
+        if len(timers) == limit or value is None:
             return timers, key[len(QUEUE) :]
         call = queue.ENQUEUED.decode(value).call
-        size += len(value)
         timers.append(Timer(queue.due_ns_of(key), call.name, msgspec.json.decode(call.arguments), partition))
     return timers, None
+
+
+def _tables(replica: LocalPartition) -> tuple[AppMachine, dict[str, StoredTable]]:
+    machine = cast(AppMachine, replica.partition.machine)
+    stored = migrations.reconciled(machine.schema, machine.code, machine.store).tables
+    return machine, {name: StoredTable(each, stored[name]) for name, each in machine.code.tables.items()}
+
+
+async def _sizes(replica: LocalPartition, _: None) -> dict[str, TableSize]:
+    machine, tables = _tables(replica)
+    return {
+        name: TableSize(
+            int(machine.store.get(table.count_key) or 0),
+            frozenset(index for index, each in table.schema.indexes.items() if each.is_ready),
+        )
+        for name, table in tables.items()
+    }
+
+
+async def _entries(replica: LocalPartition, lookup: _Lookup) -> list[tuple[bytes, bytes]]:
+    """Return the cursor and the primary key of the first matching rows."""
+    machine, tables = _tables(replica)
+    if (table := tables.get(lookup.table)) is None:
+        raise NotAccepted(f"A node's code has no table {lookup.table}. Retry after the deploy.")
+    bases = {"": table.prefix, **{each.definition.name: each.prefix for each in table.indexes}}
+    if (base := bases.get(lookup.index)) is None:
+        raise NotAccepted(f"A node's code has no index {lookup.index}. Retry after the deploy.")
+    store, prefixes = machine.store, [base]
+    for text in lookup.texts:
+        values = [value for each in _encodings(text) for value in (each, descending(each))]
+        longer = [prefix + value for prefix in prefixes for value in values]
+        prefixes = [prefix for prefix in longer if store.page(prefix, prefix + END, limit=1)]
+    return [
+        (key[len(base) :], value if lookup.index else key[len(base) :])
+        for prefix in prefixes
+        if (first := max(prefix, base + lookup.start)) < prefix + END
+        for key, value in store.page(first, prefix + END, limit=lookup.limit)
+    ]
+
+
+async def _rows(replica: LocalPartition, fetch: _Fetch) -> dict[bytes, bytes]:
+    """Return the JSON of the first rows by key: empty if one is gone, and `null` if the code can't migrate it."""
+    machine, tables = _tables(replica)
+    table, rows, size = tables[fetch.table], {}, 0
+    for key in fetch.keys:
+        if size > fetch.bytes_max:
+            break
+        stored = machine.store.get(table.prefix + key) or b""
+        size += len(stored)
+        try:
+            rows[key] = stored and bytes(table.json_of(stored))
+        except Exception:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
+            rows[key] = b"null"
+    return rows
+
+
+async def _timers(replica: LocalPartition, question: tuple[bytes, int, int]) -> list[tuple[bytes, bytes | None]]:
+    """Return the first entries of the queue. If they are too large, the last one has only its key."""
+    start, limit, bytes_left = question
+    entries: list[tuple[bytes, bytes | None]] = []
+    store = cast(AppMachine, replica.partition.machine).store
+    for key, value in store.page(QUEUE + start, QUEUE_END, limit=limit + 1):
+        if bytes_left < 0:
+            return [*entries, (key, None)]
+        entries.append((key, value))
+        bytes_left -= len(value)
+    return entries
+
+
+_SIZES: Final = Inspection("app.table_sizes", _sizes, question=None, result=dict[str, TableSize])
+_ENTRIES: Final = Inspection("app.entries", _entries, question=_Lookup, result=list[tuple[bytes, bytes]])
+_ROWS: Final = Inspection("app.rows", _rows, question=_Fetch, result=dict[bytes, bytes])
+_TIMERS: Final = Inspection(
+    "app.timers", _timers, question=tuple[bytes, int, int], result=list[tuple[bytes, bytes | None]]
+)
 
 
 def _encodings(text: str) -> Iterator[bytes]:

@@ -196,6 +196,12 @@ async def _drain(doing: Doing) -> str:
     return f"Node {name} is drained: it leads nothing."
 
 
+async def _empty(doing: Doing) -> str:
+    name = doing.fields["node"]
+    await _cluster(doing).drain(name, empty=True)
+    return f"Node {name} is being emptied: other nodes take its replicas."
+
+
 async def _back(doing: Doing) -> str:
     name = doing.fields["node"]
     await _cluster(doing).drain(name, drained=False)
@@ -281,6 +287,12 @@ ACTS: Final[Mapping[str, Act]] = {
         "copies up to date, and you can take it back at any time.",
         "Drain", ("node",), lambda _: link("nodes"), _drain, "{node}",
     ),
+    "empty": Act(
+        "Empty node {node}?",
+        "It is drained, and drops each replica once other nodes have caught up. It stays empty after a restart, and "
+        "passes calls on. Partitions have fewer replicas if too few nodes are left. You can take it back.",
+        "Empty", ("node",), lambda _: link("nodes"), _empty, "{node}",
+    ),
     "back": Act(
         "Take node {node} back?",
         "It leads its part of the partitions again within some seconds.",
@@ -351,7 +363,7 @@ async def do(desk: Desk, asked: Asked, form: Fields) -> str:
         result, has_failed = await _done(act, doing, action)
         reply = await own.call(End(key, masked_text(result), has_failed))
         # So that the page that follows has it, on whichever node.
-        await own.replicas[0].read_snapshot(lambda _, __: None, level=AtLeast(reply.token))
+        await own.partitions[0].read_snapshot(lambda _, __: None, level=AtLeast(reply.token))
     desk.sources.reads.forget()
     desk.watch.forget()
     address = act.page(fields)

@@ -83,6 +83,21 @@ def _refusing(facts: Facts) -> Iterator[Need]:
                 yield Need(title, means, f"{link('services', service.name)}#p{each.partition}", True)
 
 
+def _short(facts: Facts) -> Iterator[Need]:
+    for service in facts.picture.services:
+        if short := [each for each in service.partitions if each.is_short]:
+            worst = min(short, key=lambda each: each.working)
+            title = f"Partition {worst.log} has {worst.working} of its {pluralize(worst.wanted, 'replica')}"
+            if len(short) > 1:
+                title += f", and {pluralize(len(short) - 1, 'other has', 'others have')} too few"
+            means = (
+                "Other nodes are adding replicas."
+                if all(each.adding for each in short)
+                else "Start the nodes that are down. By default, others replace them after 5 minutes."
+            )
+            yield Need(title, means, f"{link('nodes')}#replicas", is_urgent=worst.working <= 1)
+
+
 def _behind(facts: Facts) -> Iterator[Need]:
     behind: dict[str, int] = {}
     for service in facts.picture.services:
@@ -181,6 +196,7 @@ RULES: Final[Sequence[Rule]] = (
     Rule("stuck workflow", "at once", _stuck_runs),
     Rule("full outbox", f"half of {number(OUTBOX_MESSAGES_MAX)} messages", _outbox, "services"),
     Rule("node warning", "at once, for example when less than a tenth of a disk is free", _warnings, "nodes"),
+    Rule("missing replicas", "a partition has fewer working replicas than it should", _short, "nodes"),
     Rule("copy behind", f"{number(BEHIND_RECORDS)} records", _behind, "nodes"),
     Rule("long lock", f"held {LONG_TIMES} times as long as usual while others wait", _long_locks, "locks"),
     Rule("failed messages", "at once", _aside, "services"),

@@ -277,7 +277,7 @@ class Console:
             has_failed,
             hours(facts.picture.time_ns),
             asked.entered.needs_no_login,
-            self._desk.sources.unused_places()
+            self._desk.sources.unused_places(has_events=any(node.has_events for node in facts.picture.nodes))
             | {each for each, _ in PLACES if not permissions.may_open(caller, each)},
         )
 

@@ -1,9 +1,10 @@
-"""Cached reads from this node's replicas, so that console pages never slow a service down.
+"""Cached reads of partitions, so that console pages never slow a service down.
 
     Reads.ask(node, partition, query, kind)
 
 A query that scans a large state blocks all other requests for some milliseconds. So its result is cached until the
-partition changes, and at least long enough to keep the console's share of the time small.
+partition changes, and at least long enough to keep the console's share of the time small. Without a replica here,
+the leader answers, and only the time counts.
 
 Promise:    a page waits at most `WAIT_S` for a partition, also if its leader hangs.
 Checked by: tests/console/test_cached_reads.py
@@ -21,6 +22,7 @@ from ropewalk.core.codec import decode_value, encode_message
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.panels import Panel, Show
+from ropewalk.runtime.placed_partition import replica_of
 from ropewalk.runtime.scatter_gather import ask_each
 from ropewalk.storage.read_levels import ANY_STALENESS
 
@@ -54,16 +56,18 @@ class Reads:
         self._panels: dict[str, tuple[float, Panel]] = {}
 
     async def ask(self, node: Node, partition: int, query: msgspec.Struct, kind: object) -> Any:
-        """Query this node's replica of one partition, or return the cached result."""
-        asked = node.replicas[partition]
+        """Query one partition, or return the cached result."""
+        asked = node.partitions[partition]
         encoded = encode_message(query)
         name = asked.log_name, encoded
-        known = self._kept.get(name)
-        position = asked.partition.applied.position
+        known, local = self._kept.get(name), replica_of(asked)
+        position = None if local is None else local.partition.applied.position
         if known is None or (known.position != position and self._now_s() >= known.until_s):
             began_s = perf_counter()
-            told = (await asked.read(encoded, level=ANY_STALENESS, deadline_s=WAIT_S)).answer
-            known = _Answer(position, self._now_s() + _SHARE * (perf_counter() - began_s), told)
+            read = await asked.read(encoded, level=ANY_STALENESS, deadline_s=WAIT_S)
+            kept_s = _SHARE * (perf_counter() - began_s)
+            # A remote read may have spent its time waiting for a new leader.
+            known = _Answer(read.position, self._now_s() + (kept_s if local else min(kept_s, WAIT_S)), read.answer)
             self._keep(name, known)
         return decode_value(known.encoded, kind)
 
@@ -78,11 +82,11 @@ class Reads:
             try:
                 rows: list[R] = await self.ask(node, partition, query, kind)
             except RopewalkError:
-                missing.append(node.replicas[partition].log_name)
+                missing.append(node.partitions[partition].log_name)
                 return []
             return rows
 
-        return [row for rows in await ask_each(node.replicas, ask) for row in rows]
+        return [row for rows in await ask_each(node.partitions, ask) for row in rows]
 
     async def panel(self, node: Node, show: Show) -> Panel:
         """Return a service's panel, rebuilding it if the cached one has expired."""

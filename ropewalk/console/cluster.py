@@ -61,7 +61,7 @@ class NodeNote(msgspec.Struct, frozen=True):
     """A node's status report. `writes` and `slow_ms` have one point per `SLOT_S` seconds, up to `slot`.
 
     The polling node sets `silent_s` to how long this node has not responded. If it is set, the other fields are from
-    the node's last report.
+    the node's last report. `adding` are the logs that it has yet to load, and `surplus` those that it will drop.
     """
 
     name: str
@@ -78,6 +78,10 @@ class NodeNote(msgspec.Struct, frozen=True):
     silent_s: int = 0
     region: str = ""
     warnings: Sequence[str] = ()
+    adding: Sequence[str] = ()
+    surplus: Sequence[str] = ()
+    is_emptied: bool = False
+    has_events: bool = False
 
 
 class Copy(msgspec.Struct, frozen=True):
@@ -88,6 +92,7 @@ class Copy(msgspec.Struct, frozen=True):
     behind: int
     silent: bool
     trouble: str
+    is_surplus: bool = False
 
     @property
     def is_up_to_date(self) -> bool:
@@ -96,7 +101,11 @@ class Copy(msgspec.Struct, frozen=True):
 
 
 class PartitionView(msgspec.Struct, frozen=True):
-    """A partition and its replicas, sorted by node name. `leader` is empty if it has no leader."""
+    """A partition and its replicas, sorted by node name. `leader` is empty if it has no leader.
+
+    `wanted` is the number of replicas that it should have, or 0 if every node has it. `adding` are the nodes that
+    have yet to load one.
+    """
 
     service: str
     partition: int
@@ -109,6 +118,18 @@ class PartitionView(msgspec.Struct, frozen=True):
     slow_ms: int
     trouble: str
     copies: Sequence[Copy]
+    wanted: int = 0
+    adding: Sequence[str] = ()
+
+    @property
+    def working(self) -> int:
+        """The number of replicas that run, even if they lag."""
+        return sum(not (each.silent or each.trouble) for each in self.copies)
+
+    @property
+    def is_short(self) -> bool:
+        """True if it has fewer working replicas than it should."""
+        return self.working < self.wanted
 
     @property
     def log(self) -> str:
@@ -144,33 +165,57 @@ class ServiceView(msgspec.Struct, frozen=True):
 
 
 class Picture(msgspec.Struct, frozen=True, dict=True):
-    """A snapshot of the cluster: all nodes, sorted by name. `asked` is the node that collected it."""
+    """A snapshot of the cluster: all nodes, sorted by name. `asked` is the node that collected it.
+
+    `placement` has all logs, each with the nodes that should have it, if replicas are placed at all.
+    """
 
     asked: str
     time_ns: int
     nodes: Sequence[NodeNote]
+    placement: Mapping[str, Sequence[str]] = {}
+
+    @cached_property
+    def is_spread(self) -> bool:
+        """True if nodes are meant to lack partitions. By default that begins with the fourth node."""
+        placed = [names for names in self.placement.values() if names]
+        everybody = {name for names in placed for name in names}
+        if placed:
+            everybody |= {node.name for node in self.nodes if not node.silent_s and not node.partitions}
+        return any(len(names) < len(everybody) for names in placed) or any(
+            node.is_emptied or node.surplus for node in self.nodes
+        )
 
     @cached_property
     def services(self) -> list[ServiceView]:
-        """All services with their partitions, sorted by name."""
+        """All services with their partitions, sorted by name. That includes partitions that no node reports."""
         notes: dict[str, dict[int, list[tuple[NodeNote, PartitionNote]]]] = {}
+        for log in self.placement:
+            service, _, number = log.rpartition("/")
+            notes.setdefault(service, {})[int(number)] = []
+        adding: dict[str, list[str]] = {}
         for node in self.nodes:
             for each in node.partitions:
                 notes.setdefault(each.service, {}).setdefault(each.partition, []).append((node, each))
-        return [
-            ServiceView(name, [_partition(there) for _, there in sorted(partitions.items())])
-            for name, partitions in sorted(notes.items())
-        ]
+            for log in () if node.silent_s else node.adding:
+                adding.setdefault(log, []).append(node.name)
+
+        def view(service: str, number: int) -> PartitionView:
+            found = _partition(service, number, notes[service][number])
+            wanted = len(self.placement.get(found.log, ())) if self.is_spread else 0
+            return msgspec.structs.replace(found, wanted=wanted, adding=adding.get(found.log, ()))
+
+        return [ServiceView(name, [view(name, number) for number in sorted(notes[name])]) for name in sorted(notes)]
 
 
-def _partition(there: Sequence[tuple[NodeNote, PartitionNote]]) -> PartitionView:
+def _partition(service: str, number: int, there: Sequence[tuple[NodeNote, PartitionNote]]) -> PartitionView:
     """Combine the nodes' reports on one partition into a view of it."""
     answering = [each for node, each in there if not node.silent_s]
     # One whose lead was taken over notices with its next record.
     term = max([each.term for each in answering if each.leads], default=-1)
     leads = {node.name: each for node, each in there if each.leads and each.term == term and not node.silent_s}
-    [*_, (leader, led)] = [("", there[0][1]), *leads.items()]
-    newest = max(each.position for _, each in there)
+    newest = max([each.position for _, each in there], default=0)
+    [*_, (leader, led)] = [("", PartitionNote(service, number, leads=False, term=0, position=newest)), *leads.items()]
     copies = [
         Copy(
             node.name,
@@ -178,6 +223,7 @@ def _partition(there: Sequence[tuple[NodeNote, PartitionNote]]) -> PartitionView
             behind=newest - each.position,
             silent=bool(node.silent_s),
             trouble=each.stopped or each.cant_write,
+            is_surplus=each.log in node.surplus,
         )
         for node, each in there
     ]
@@ -188,11 +234,9 @@ def _partition(there: Sequence[tuple[NodeNote, PartitionNote]]) -> PartitionView
             next((each.stopped for each in answering if each.stopped), "")
             or "No node leads it. Start the nodes that are down."
         )
-    own = led if leader else PartitionNote(led.service, led.partition, leads=False, term=0, position=newest)
     return PartitionView(
-        led.service, led.partition, leader, newest, own.waiting, own.outbox, own.aside, own.per_s, own.slow_ms,
-        trouble, copies,
-    )  # fmt: skip
+        service, number, leader, newest, led.waiting, led.outbox, led.aside, led.per_s, led.slow_ms, trouble, copies
+    )
 
 
 def in_the_way(picture: Picture, name: str) -> list[str]:

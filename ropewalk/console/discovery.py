@@ -5,16 +5,17 @@ Checked by: tests/console/test_pages.py, tests/console/test_lock_statistics.py
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from statistics import median
 from typing import Final
 
 import msgspec
 
-from ropewalk.app.table_views import machines_of
+from ropewalk.app.application import APP_CODE
 from ropewalk.console.cached_reads import Reads
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.coordination.jobs.client import SUFFIX as JOBS
-from ropewalk.coordination.jobs.machine import JobMachine
+from ropewalk.coordination.jobs.service import JOB_KINDS
 from ropewalk.coordination.locks.machine import NAME as COORDINATION
 from ropewalk.coordination.locks.messages import Claims, GetClaims, Holdings, Kind, ListHoldings, Released
 from ropewalk.coordination.sagas.client import SUFFIX
@@ -26,9 +27,12 @@ from ropewalk.coordination.workflows.messages import GetRun, ListNewest, ListRun
 from ropewalk.coordination.workflows.messages import Listed as ListedRun
 from ropewalk.coordination.workflows.messages import View as RunView
 from ropewalk.coordination.workflows.state import State as RunState
-from ropewalk.core.event_feed import Feed
 from ropewalk.core.machine import Event
+from ropewalk.errors import NotAccepted
+from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.scatter_gather import ask_each
 
 LONG_TIMES: Final = 10
 LONG_LEAST_S: Final = 60
@@ -64,12 +68,15 @@ class UsualTimes:
         self._usual: Mapping[str, int] = {}
         self._until_s = 0.0
 
-    def of(self, node: Node, name: str) -> int | None:
+    async def of(self, node: Node, name: str) -> int | None:
         """Return the typical hold time, in milliseconds, of locks of the same kind as `name`, or None."""
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._until_s:
             self._until_s = now_s + _FRESH_S
-            self._usual = usual_ms(each for partition in node.replicas for each in _newest(partition.partition.feed))
+            # The former times will do while a partition can't be read.
+            with suppress(NotAccepted):
+                parts = await ask_each(node.partitions, lambda number: _RELEASES.of(node.partitions[number], None))
+                self._usual = usual_ms(event for part in parts for event in part)
         return self._usual.get(kind_of(name))
 
 
@@ -92,9 +99,13 @@ def kind_of(name: str) -> str:
     return name.rpartition("/")[0] or name
 
 
-def _newest(feed: Feed) -> Iterable[Event]:
+async def _releases(replica: LocalPartition, _: None) -> list[Event]:
+    feed = replica.partition.feed
     after = max(feed.oldest_in_memory - 1, feed.last - _LOOKED)
-    return [each.event for each in feed.behind(after, limit=_LOOKED)]
+    return [each.event for each in feed.behind(after, limit=_LOOKED) if each.event.kind == "released"]
+
+
+_RELEASES: Final = Inspection("console.lock_releases", _releases, question=None, result=list[Event])
 
 
 # Lookup of sagas, workflows and locks among a node's services, for the console's pages.
@@ -158,7 +169,7 @@ class Sources:
         self.workflows = self._beside(WORKFLOWS)
         """Maps the name of each service that has workflows to the companion that runs them."""
         beside = self._beside(JOBS).items()
-        self.jobs = {name: own for name, own in beside if isinstance(own.replicas[0].partition.machine, JobMachine)}
+        self.jobs = {name: own for name, own in beside if JOB_KINDS.of(self.services[name].service) is not None}
         """Maps the name of each service that has jobs to the companion with its queue."""
         self._usual = UsualTimes()
         self.private: dict[str, frozenset[str]] = {}
@@ -172,9 +183,10 @@ class Sources:
             for name in family:
                 self.private[name] = self.private.get(name, frozenset()) | private
         self.locks = {name: node for name, node in self.services.items() if name == COORDINATION}
-        self.apps = {name: node for name, node in self.services.items() if machines_of(node)}
+        self.app_code = {name: code for name, node in self.services.items() if (code := APP_CODE.of(node.service))}
+        self.apps = {name: self.services[name] for name in self.app_code}
 
-    def unused_places(self) -> frozenset[str]:
+    def unused_places(self, *, has_events: bool) -> frozenset[str]:
         """Return the pages of the features that no service here uses. The menu leaves them out."""
         uses = {
             "tables": self.apps,
@@ -182,7 +194,7 @@ class Sources:
             "jobs": self.jobs,
             "sagas": self.sagas,
             "locks": self.locks,
-            "events": any(each.partition.feed.last for node in self.services.values() for each in node.replicas),
+            "events": has_events,
         }
         return frozenset(place for place, is_used in uses.items() if not is_used)
 
@@ -269,7 +281,7 @@ class Sources:
         since_ns = (now_ns - LONG_LEAST_S * _S) // _ROUND_NS * _ROUND_NS
         found = []
         for each in await self.list_locks(since_ns=since_ns):
-            usual_ms = self._usual.of(self.locks[each.service], each.claim.name)
+            usual_ms = await self._usual.of(self.locks[each.service], each.claim.name)
             held_ms = (now_ns - each.claim.held[0].since_ns) // 10**6
             if held_ms > (LONG_UNKNOWN_S * 1_000 if usual_ms is None else LONG_TIMES * usual_ms):
                 found.append(msgspec.structs.replace(each, usual_ms=usual_ms))

@@ -12,6 +12,7 @@ import logging
 import shutil
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,8 +26,10 @@ from ropewalk.host.system import now_ns
 from ropewalk.http.companions import ask_as
 from ropewalk.observability.metrics import APPEND_SECONDS, Counts, dead_letters
 from ropewalk.runtime.cluster import Cluster
+from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import replica_of
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG
 
 LOG = logging.getLogger("ropewalk")
@@ -93,14 +96,14 @@ class Monitor:
 
         All logs are on the same servers, so the others are probed only if the console's own log can't be written to.
         """
-        if self._own is not None and not await _can_write(self._own.replicas[0]):
+        if self._own is not None and not await _can_write(self._own.partitions[0]):
             await asyncio.gather(*[_can_write(each) for each in self._cluster.partitions.values() if each.leads])
 
     async def _attend(self) -> None:
         """Record cluster changes periodically, while this node leads the console's log."""
         while True:
             await asyncio.sleep(_ATTEND_S)
-            if self._own is not None and self._own.replicas[0].leads:
+            if self._own is not None and (local := replica_of(self._own.partitions[0])) is not None and local.leads:
                 await self.note_changes()
 
     async def note_changes(self) -> None:
@@ -116,6 +119,8 @@ class Monitor:
         """Add a point to each chart, covering the activity since the previous point."""
         slots: list[Counts] = []
         self._rates = {}
+        # A replica that comes back counts from zero.
+        self._counts = {log: counts for log, counts in self._counts.items() if log in self._cluster.partitions}
         for log, partition in self._cluster.partitions.items():
             if partition.leads:
                 counts = partition.metrics.counts()
@@ -128,6 +133,7 @@ class Monitor:
     def note(self) -> NodeNote:
         """Return this node's status report."""
         total, free = self._disk()
+        own, mover = self._cluster.partitions, self._cluster.mover
         return NodeNote(
             self._cluster.name,
             self._cluster.url or "",
@@ -142,6 +148,10 @@ class Monitor:
             list(self._slow_ms),
             region=self._cluster.region,
             warnings=self._cluster.warnings,
+            adding=[log for log in mover.moves.missing if log not in own] if mover else (),
+            surplus=[log for log in mover.moves.surplus if log in own] if mover else (),
+            is_emptied=mover is not None and mover.is_emptied,
+            has_events=any(each.partition.feed.last for each in own.values()),
         )
 
     def _disk(self) -> tuple[int, int]:
@@ -184,7 +194,9 @@ class Monitor:
             self._heard[note.name] = now_s, note
         self._asked_s = now_s
         if self._own is not None:
-            seen = await ask_as(self._own, GetSeen(), Seen, level=ANY_STALENESS)
+            seen = Seen()
+            with suppress(RopewalkError):
+                seen = await ask_as(self._own, GetSeen(), Seen, level=ANY_STALENESS)
             for name, node in seen.nodes.items():
                 silent_s = (self._clock_ns() - node.silent_ns) / 10**9 if node.silent_ns else 0.0
                 heard_s, note = self._heard.get(name, (now_s, NodeNote(name, node.url, node.is_drained)))
@@ -193,7 +205,9 @@ class Monitor:
                 elif silent_s and heard_s < now_s:
                     # The node that leads the console's log asks all the time.
                     self._heard[name] = min(heard_s, now_s - silent_s), note
-        return Picture(self._cluster.name, self._clock_ns(), self._nodes(now_s))
+        placed = {} if self._cluster.mover is None else self._cluster.mover.placement
+        placement = {log: placed.get(log, ()) for log in self._cluster.handles}
+        return Picture(self._cluster.name, self._clock_ns(), self._nodes(now_s), placement)
 
     def _nodes(self, now_s: float) -> list[NodeNote]:
         """Return each node's report with how long it has been unresponsive, and drop nodes that are gone."""
@@ -227,7 +241,7 @@ class Monitor:
         )
 
 
-async def _can_write(partition: LocalPartition) -> bool:
+async def _can_write(partition: PartitionHandle) -> bool:
     """Return True if a strong read succeeds, which in a cluster requires appending a record."""
     try:
         async with asyncio.timeout(_WRITE_S):

@@ -488,6 +488,7 @@ class RemotePartition:
         """The leader that did not answer the last ping."""
         self._long_polls: set[asyncio.Timeout] = set()
         self._seen: set[asyncio.Timeout] = set()
+        self._shared_polls: dict[_ReadEvents, asyncio.Future[FeedPage | None]] = {}
         self._id_prefix, self._numbers = os.urandom(_ID_BYTES), count()
         self._submitting = 0
         self._batches: tuple[bytes, RequestBatcher] | None = None
@@ -566,10 +567,32 @@ class RemotePartition:
         while True:
             # No longer than a lost answer is waited for.
             left_s = min(ends_s - now_s(), _ATTEMPT_S - _HOP_S)
-            page = await self._ask(_ReadEvents(after, limit, max(0.0, left_s)), FeedPage)
+            poll = _ReadEvents(after, limit, max(0.0, left_s))
+            is_shared = after is not None and left_s == _ATTEMPT_S - _HOP_S
+            page = await (self._poll_together(poll) if is_shared else self._ask(poll, FeedPage))
             if page.events or left_s <= 0:
                 return page
             after = page.last if after is None else after
+
+    async def _poll_together(self, poll: _ReadEvents) -> FeedPage:
+        """Send a long poll, or wait for an equal one that is pending. So idle watchers cost as much as one."""
+        while (pending := self._shared_polls.get(poll)) is not None:
+            if (shared := await asyncio.shield(pending)) is not None:
+                return shared
+        pending = self._shared_polls[poll] = asyncio.get_running_loop().create_future()
+        page = None
+        try:
+            page = await self._ask(poll, FeedPage)
+        except RopewalkError as error:
+            pending.set_exception(error)
+            # Marks it as retrieved: there may be no other waiter.
+            pending.exception()
+            raise
+        finally:
+            del self._shared_polls[poll]
+            if not pending.done():
+                pending.set_result(page)
+        return page
 
     async def inspect(self, name: str, question: bytes, *, deadline_s: float) -> bytes:
         """Run an inspection on the leader's replica, and return its encoded result."""

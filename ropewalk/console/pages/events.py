@@ -10,6 +10,7 @@ Checked by: tests/console/test_pages.py, tests/console/test_event_origin.py
 """
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Final, NamedTuple
 
@@ -20,17 +21,22 @@ from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import EVENTS_LOOKED_MAX, ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_data
-from ropewalk.console.pages.request import Asked, Desk, data_of, filters, is_number
+from ropewalk.console.pages.request import Asked, Desk, absent, data_of, filters, is_number
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import VERSION_MAX, Record, decode_record
 from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.core.limits import EVENTS_READ_MAX
 from ropewalk.core.mailbox import Delivery
+from ropewalk.errors import NotAccepted
 from ropewalk.http.problems import not_found
 from ropewalk.observability.traces import trace_of
+from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.scatter_gather import ask_each
 from ropewalk.storage.log import Log, Trimmed
+
+_UNKNOWN: Final = -1
 
 
 class EventRow(msgspec.Struct, frozen=True):
@@ -61,6 +67,14 @@ class _Read(NamedTuple):
     newest: int
 
 
+class _Scan(NamedTuple):
+    """A scan of up to `looked` events for those of a key or trace: the newest, or those after event `after`."""
+
+    key: str
+    after: int | None
+    looked: int
+
+
 async def show(desk: Desk, asked: Asked) -> Shown:
     """Return the events page: a list of events, or one event with the command that caused it."""
     if asked.path:
@@ -70,17 +84,28 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     node = services.get(name)
     if node is None:
         raise not_found(f"No service {name!r} runs here.")
-    partitions = range(len(node.replicas))
+    partitions = range(len(node.partitions))
     after = _after(asked, len(partitions))
     private = desk.sources.private[name]
     # Of all events the newest are enough. Those about a key have to be looked for.
     looked = (EVENTS_LOOKED_MAX // len(partitions) or 1) if key or after is not None else ROWS_PAGE
     picture = await desk.watch.look()
     # Events of today have no date. So the page is made anew on the next day.
-    newest = (picture.time_ns // DAY_NS, *(each.replica.listeners.told for each in node.replicas))
+    lasts = await ask_each(node.partitions, lambda number: _last_of(node, number))
+    newest = (picture.time_ns // DAY_NS, *lasts)
     if after is None and (known := desk.latest.get((name, key))) and known[0] == newest:
         return known[1]
-    read = [_read(node, each, key, None if after is None else after[each], looked) for each in partitions]
+    missing: list[str] = []
+
+    async def scan(number: int) -> _Read:
+        start = None if after is None else after[number]
+        if lasts[number] != _UNKNOWN:
+            with suppress(NotAccepted):
+                return await _SCAN.of(node.partitions[number], _Scan(key, start, looked))
+        missing.append(node.partitions[number].log_name)
+        return _Read([], start or 0, 0)
+
+    read = await ask_each(node.partitions, scan)
     found = sorted([each for one in read for each in one.rows], key=lambda each: each.numbered.time_ns)
     chosen = found[-ROWS_PAGE:] if after is None else found[:ROWS_PAGE]
     rows = [_view(*each) for each in chosen]
@@ -106,15 +131,15 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     head = joined([heading("Events"), _filters(list(services), name, key)])
     sections = [
         Section("head", head, "whole"),
-        Section("events", joined([shown, el("p", links, class_="pages")]), "whole"),
+        Section("events", joined([absent(missing), shown, el("p", links, class_="pages")]), "whole"),
     ]
 
     def data() -> object:
         events = masked_data(rows, private)
-        return {"service": name, "events": events, "next": next_}
+        return {"service": name, "events": events, "next": next_, **({"missing": missing} if missing else {})}
 
     page = Shown("Events", data, sections, "events", is_live=after is None)
-    if after is None:
+    if after is None and not missing:
         desk.keep_latest((name, key), newest, page)
     return page
 
@@ -122,16 +147,12 @@ async def show(desk: Desk, asked: Asked) -> Shown:
 async def _one(desk: Desk, asked: Asked) -> Shown:
     name, partition, number = asked.path if len(asked.path) == 3 else ("", "", "")
     node = desk.sources.services.get(name)
-    if node is None or not is_number(partition) or not is_number(number) or int(partition) >= len(node.replicas):
+    if node is None or not is_number(partition) or not is_number(number) or int(partition) >= len(node.partitions):
         raise not_found("There is no such event.")
-    leader, before = node.replicas[int(partition)], int(number) - 1
-    is_kept = leader.partition.feed.oldest <= before + 1 <= leader.replica.listeners.told
-    [event] = leader.events(before, limit=1)[:1] if is_kept else [None]
-    if event is None:
+    found = await _EVENT.of(node.partitions[int(partition)], int(number))
+    if found is None:
         raise not_found(f"Event {number} of {name}/{partition} is no longer kept, or has not happened yet.")
-    traces = leader.partition.traces.of_events(before + 1, 1)
-    row = _view(int(partition), event, traces.get(event.number, b""))
-    causes = await causes_of(leader, time_ns=row.time_ns, subject=row.subject)
+    row, causes = _view(*found[0]), found[1]
     private = desk.sources.private[name]
     picture = await desk.watch.look()
     if causes:
@@ -154,17 +175,23 @@ async def _one(desk: Desk, asked: Asked) -> Shown:
     return Shown(f"{row.kind} {row.subject}", shown, sections, "events", is_live=False)
 
 
-def newest_about(node: Node, key: str) -> list[EventRow]:
+async def newest_about(node: Node, key: str) -> list[EventRow]:
     """Return a service's newest events for a key."""
-    read = _read(node, node.partition_of(key), key, None, EVENTS_LOOKED_MAX)
+    read = await _SCAN.of(node.at(key), _Scan(key, None, EVENTS_LOOKED_MAX))
     return [_view(*each) for each in read.rows[-ROWS_PAGE:]]
 
 
-def has_events_about(node: Node, key: str) -> bool:
+async def has_events_about(node: Node, key: str) -> bool:
     """Return True if a service has recently published an event for a key."""
-    partitions = range(len(node.replicas))
-    looked = EVENTS_LOOKED_MAX // len(partitions) or 1
-    return any(_read(node, each, key, None, looked).rows for each in partitions)
+    scan = _Scan(key, None, EVENTS_LOOKED_MAX // len(node.partitions) or 1)
+    return any(each.rows for each in await ask_each(node.partitions, lambda at: _SCAN.of(node.partitions[at], scan)))
+
+
+async def _last_of(node: Node, partition: int) -> int:
+    try:
+        return await _LAST.of(node.partitions[partition], None)
+    except NotAccepted:
+        return _UNKNOWN
 
 
 def _after(asked: Asked, count: int) -> list[int] | None:
@@ -176,9 +203,23 @@ def _after(asked: Asked, count: int) -> list[int] | None:
     return [int(each) for each in numbers]
 
 
-def _read(node: Node, partition: int, key: str, after: int | None, looked: int) -> _Read:
-    """Scan a partition for the events of a key or trace: the newest, or those after event `after`."""
-    handle = node.replicas[partition]
+async def _last(handle: LocalPartition, _: None) -> int:
+    return handle.replica.listeners.told
+
+
+async def _event(handle: LocalPartition, number: int) -> "tuple[_Found, list[Cause] | None] | None":
+    """Return an event with the commands that caused it, or None if it is not kept."""
+    is_kept = handle.partition.feed.oldest <= number <= handle.replica.listeners.told
+    if not (events := handle.events(number - 1, limit=1) if is_kept else []):
+        return None
+    found = _Found(
+        handle.identity.partition, events[0], handle.partition.traces.of_events(number, 1).get(number, b"")
+    )
+    return found, await causes_of(handle, time_ns=events[0].time_ns, subject=events[0].event.subject)
+
+
+async def _scan(handle: LocalPartition, scan: _Scan) -> _Read:
+    (key, after, looked), partition = scan, handle.identity.partition
     feed, newest = handle.partition.feed, handle.replica.listeners.told
     start = max(feed.oldest_in_memory - 1, newest - looked) if after is None else max(after, feed.oldest - 1)
     rows: list[_Found] = []
@@ -190,7 +231,7 @@ def _read(node: Node, partition: int, key: str, after: int | None, looked: int) 
         traces = handle.partition.traces.of_events(through + 1, len(page))
         rows += [_Found(partition, each, traces.get(each.number, b"")) for each in _about(key, page, traces)]
         through = page[-1].number
-    return _Read(rows, through, newest)
+    return _Read(rows[-ROWS_PAGE:] if after is None else rows, through, newest)
 
 
 def _about(key: str, events: Sequence[NumberedEvent], traces: Mapping[int, bytes]) -> Sequence[NumberedEvent]:
@@ -321,3 +362,8 @@ def _texts(value: object) -> Sequence[str]:
                 yield from each(part)
 
     return [*islice(each(value), 1_000)]
+
+
+_LAST: Final = Inspection("console.last_event", _last, question=None, result=int)
+_SCAN: Final = Inspection("console.scan_events", _scan, question=_Scan, result=_Read)
+_EVENT: Final = Inspection("console.event", _event, question=int, result=tuple[_Found, list[Cause] | None] | None)

@@ -1,4 +1,4 @@
-"""The nodes page: each node's leaderships and lag, and whether it can safely be stopped.
+"""The nodes page: each node's leaderships and lag, whether it can safely be stopped, and where replicas are.
 
 Checked by: tests/console/test_cluster_pages.py
 """
@@ -13,6 +13,7 @@ from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.markup import Child, Markup, el, joined
 from ropewalk.console.masking import masked_text
 from ropewalk.console.pages.request import Asked, Desk, asks
+from ropewalk.console.replica_map import replica_map
 
 
 class NodeView(msgspec.Struct, frozen=True):
@@ -30,6 +31,9 @@ class NodeView(msgspec.Struct, frozen=True):
     in_the_way: Sequence[str]
     region: str = ""
     warnings: Sequence[str] = ()
+    adding: Sequence[str] = ()
+    surplus: Sequence[str] = ()
+    is_emptied: bool = False
 
 
 async def show(desk: Desk, _: Asked) -> Shown:
@@ -40,7 +44,7 @@ async def show(desk: Desk, _: Asked) -> Shown:
         NodeView(
             node.name, node.url, node.silent_s, node.is_drained, leads.get(node.name, 0), len(node.partitions),
             behind.get(node.name, 0), node.disk_bytes, node.disk_free, in_the_way(picture, node.name),
-            node.region, () if node.silent_s else node.warnings,
+            node.region, () if node.silent_s else node.warnings, node.adding, node.surplus, node.is_emptied,
         )
         for node in picture.nodes
     ]  # fmt: skip
@@ -50,7 +54,10 @@ async def show(desk: Desk, _: Asked) -> Shown:
         f"This page comes from {picture.asked}." if len(views) > 1 else "This node is alone. `--nodes 3` runs three."
     )
     body = joined([heading("Nodes", lead=lead), table(titles, rows, caption="Nodes", numbers=(2, 3, 4))])
-    return Shown("Nodes", views, [Section("nodes", body, "whole")], "nodes")
+    sections = [Section("nodes", body, "whole")]
+    if picture.is_spread:
+        sections.append(Section("replicas", replica_map(picture), "whole"))
+    return Shown("Nodes", views, sections, "nodes")
 
 
 def _counts(picture: Picture) -> tuple[Mapping[str, int], Mapping[str, int]]:
@@ -75,6 +82,8 @@ def _row(view: NodeView, node: NodeNote, picture: Picture) -> Sequence[Child]:
         act = asks("Take it back…", "back", {"node": view.name})
     elif can_drain:
         act = asks("Drain…", "drain", {"node": view.name})
+    if can_drain and picture.is_spread and not view.is_emptied:
+        act = el("div", act, asks("Empty…", "empty", {"node": view.name}), class_="act")
     return (
         name,
         _state(view),
@@ -89,13 +98,18 @@ def _row(view: NodeView, node: NodeNote, picture: Picture) -> Sequence[Child]:
 def _state(view: NodeView) -> Markup:
     if view.silent_s:
         return el("span", f"no answer for {lasting(view.silent_s)}", class_="state bad")
-    state = el("span", "drained: leads nothing" if view.is_drained else "up", class_="state")
+    text = "drained: leads nothing" if view.is_drained else "up"
+    if view.is_emptied:
+        text = f"emptying: {pluralize(view.copies, 'replica')} left" if view.copies else "empty"
+    state = el("span", text, class_="state")
     return joined([state, *(el("small", masked_text(warning)) for warning in view.warnings)])
 
 
 def _may_stop(view: NodeView, node: NodeNote) -> str:
     if view.silent_s:
         return "It gives no answer."
+    if view.is_emptied:
+        return "Wait until it is empty." if view.copies else "Yes, it has no replica."
     if not view.in_the_way:
         return "Yes, its leads are drained." if view.is_drained or not view.leads else "Yes, after you drain it."
     if len(view.in_the_way) == len(node.partitions):

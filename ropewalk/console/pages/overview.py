@@ -114,6 +114,8 @@ def _state(picture: Picture) -> str:
         return f"{writes} This node is alone: while it is stopped, nobody is served."
     least = min([each.up_to_date for each in partitions], default=0)
     most = max([len(each.copies) for each in partitions], default=0)
+    if picture.is_spread:
+        return f"{writes} Each has at least {pluralize(least, 'copy', 'copies')} up to date."
     return f"{writes} Each has {'all' if least == most else f'at least {least}'} of its {most} copies up to date."
 
 
@@ -154,7 +156,9 @@ def _rates(data: Overview, picture: Picture) -> Markup:
 
 def _services(picture: Picture) -> Markup:
     names = [node.name for node in picture.nodes]
-    order = f"top to bottom: {', '.join(names[:7])}" if len(names) > 1 else None
+    order: Child = f"top to bottom: {', '.join(names[:7])}" if len(names) > 1 else None
+    if picture.is_spread:
+        order = el("a", "on which nodes?", href=f"{link('nodes')}#replicas")
     key = el(
         "div",
         strand_key("leads", "leads"),

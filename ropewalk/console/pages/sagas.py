@@ -103,7 +103,7 @@ async def _one(desk: Desk, asked: Asked) -> Shown:
         Section("line", joined([el("h2", "What happened"), _timeline(found, picture.time_ns, private)])),
         Section("input", joined([el("h2", "Input"), data_of(view.input, private)]), "side"),
         Section("steps", joined([el("h2", "Steps"), _steps(view.steps, private)]), "whole"),
-        Section("links", _links(desk, found), "whole"),
+        Section("links", await _links(desk, found), "whole"),
     ]
     data = masked_data(found, private)
     return Shown(f"Saga {summary.id}", data, sections, "sagas")
@@ -159,10 +159,10 @@ def _steps(steps: Sequence[StepView], private: Collection[str]) -> Markup:
     return table(("Step", "State", "Tries", "Answer", "Error"), rows, caption="Steps", numbers=(2,))
 
 
-def _links(desk: Desk, found: SagaFound) -> Markup:
+async def _links(desk: Desk, found: SagaFound) -> Markup:
     """Return links to a saga's events, and to the traces of the requests that advanced it."""
     id_, own = found.view.summary.id, desk.sources.sagas[found.service]
-    traces = dict.fromkeys([each.trace for each in newest_about(own, id_) if each.trace])
+    traces = dict.fromkeys([each.trace for each in await newest_about(own, id_) if each.trace])
     links = [el("a", "Events of this saga", href=link("events", service=own.name, key=id_))]
     links += [el("a", f"Trace {each[:8]}", href=link("traces", each)) for each in [*traces][-_TRACES:]]
     return el("p", [joined([each, " "]) for each in links])

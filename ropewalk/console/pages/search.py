@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from ropewalk.app.table_views import TableView, machines_of
+from ropewalk.app.table_views import row_page
 from ropewalk.console.cached_reads import WAIT_S
 from ropewalk.console.layout import Section, Shown, heading
 from ropewalk.console.markup import el, joined, link
@@ -73,16 +73,15 @@ async def _found(desk: Desk, id_: str, caller: Caller | None) -> AsyncIterator[F
         ):
             yield Found(f"Key {id_} of {name}", link("events", service=name, key=id_))
     for name, node in desk.sources.apps.items():
-        machines = machines_of(node)
-        for table in machines[0].code.tables:
-            if TableView(machines, table).page(None, [id_], start=b"", limit=1).rows:
+        for table in desk.sources.app_code[name].tables:
+            if (await row_page(node, table, "", [id_], start=b"", limit=1)).rows:
                 yield Found(f"{table} {id_} of {name}", link("tables", name, table, v0=id_))
 
 
 async def _has_key(node: Node, key: str) -> bool:
     """Return True if a service stores this key, or, if it is untyped, has recent events for it."""
     if node.types is None:
-        return has_events_about(node, key)
+        return await has_events_about(node, key)
     try:
         async with asyncio.timeout(WAIT_S):
             return (await node.get(key, level=ANY_STALENESS, deadline_s=WAIT_S)).value is not None

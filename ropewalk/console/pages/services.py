@@ -86,6 +86,8 @@ def _copy(copy: Copy) -> Markup | None:
 def _state(partition: PartitionView) -> Markup:
     if partition.trouble:
         return el("span", partition.trouble, class_="flag")
+    if partition.is_short:
+        return el("span", f"serves with {partition.working} of {partition.wanted} replicas", class_="state warn")
     late = len(partition.copies) - partition.up_to_date
     if late:
         return el("span", f"serves; {pluralize(late, 'copy is', 'copies are')} not up to date", class_="state warn")

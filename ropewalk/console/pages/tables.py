@@ -10,8 +10,8 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.definitions import IndexDefinition
-from ropewalk.app.machine import AppMachine
-from ropewalk.app.table_views import TableView, machines_of, timers_of
+from ropewalk.app.registry import Registry
+from ropewalk.app.table_views import TableSize, row_page, table_sizes, timer_page
 from ropewalk.console.formatting import DASH, clock, lasting, number, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
@@ -19,6 +19,7 @@ from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import is_secret, masked
 from ropewalk.console.pages.request import Asked, Desk, line_of
 from ropewalk.http.problems import not_found
+from ropewalk.runtime.node import Node
 
 _CELL_CHARS: Final = 120
 _VALUES_MAX: Final = 8
@@ -26,26 +27,28 @@ _VALUES_MAX: Final = 8
 
 _HIDDEN_CURSORS_MAX: Final = 1_000
 _HIDDEN_MARK: Final = "h"
+_NEW: Final = TableSize(0, frozenset())
+"""The size of a table that only this node's code has so far."""
 
 
 async def show(desk: Desk, asked: Asked) -> Shown:
     """Return the list of all apps' tables, or a page of one table's rows."""
     if not asked.path:
-        return _listing(desk)
-    machines = _app(desk, asked.path[0])
-    if len(asked.path) != 2 or asked.path[1] not in machines[0].code.tables:
+        return await _listing(desk)
+    node, code = _app(desk, asked.path[0])
+    if len(asked.path) != 2 or asked.path[1] not in code.tables:
         raise not_found("There is no such table.")
-    return _rows(desk, asked, TableView(machines, asked.path[1]))
+    return await _rows(desk, asked, node, code)
 
 
 async def show_timers(desk: Desk, asked: Asked) -> Shown:
     """Return the page of an app's enqueued commands, the earliest first."""
     name = asked.get("app") or next(iter(desk.sources.apps), "")
     now_ns = (await desk.watch.look()).time_ns
-    machines = _app(desk, name)
-    renamed = [_stored_names(each.row_type, each.private) for each in machines[0].code.tables.values()]
+    node, code = _app(desk, name)
+    renamed = [_stored_names(each.row_type, each.private) for each in code.tables.values()]
     private = desk.sources.private[name].union(*renamed)
-    timers, cursor = timers_of(machines, start=_start(desk, asked), limit=ROWS_PAGE)
+    timers, cursor = await timer_page(node, start=_start(desk, asked), limit=ROWS_PAGE)
     timers = [msgspec.structs.replace(each, arguments=masked(each.arguments, private)) for each in timers]
     rows = [
         (each.command, clock(each.due_ns, now_ns), _wait(each.due_ns - now_ns), line_of(each.arguments, ()))
@@ -63,21 +66,22 @@ async def show_timers(desk: Desk, asked: Asked) -> Shown:
     return Shown("Timers", {"timers": timers, "next": after}, sections, "timers")
 
 
-def _app(desk: Desk, name: str) -> list[AppMachine]:
+def _app(desk: Desk, name: str) -> tuple[Node, Registry]:
     if name not in desk.sources.apps:
         raise not_found(f"No app {name!r} runs here." if name else "No app runs here.")
-    return machines_of(desk.sources.apps[name])
+    return desk.sources.apps[name], desk.sources.app_code[name]
 
 
-def _listing(desk: Desk) -> Shown:
+async def _listing(desk: Desk) -> Shown:
     data: list[object] = []
     sections = [Section("head", heading("Tables", lead=None if desk.sources.apps else "No app runs here."), "whole")]
     for place, app in enumerate(desk.sources.apps):
-        machines, rows = _app(desk, app), list[Sequence[Child]]()
-        for name, definition in machines[0].code.tables.items():
-            view = TableView(machines, name)
-            ready = {index.name: view.is_ready(index) for index in definition.indexes}
-            data.append({"app": app, "name": name, "rows": view.count, "key": definition.key, "indexes": ready})
+        node, code = _app(desk, app)
+        sizes, rows = await table_sizes(node), list[Sequence[Child]]()
+        for name, definition in code.tables.items():
+            size = sizes.get(name, _NEW)
+            ready = {index.name: index.name in size.ready for index in definition.indexes}
+            data.append({"app": app, "name": name, "rows": size.rows, "key": definition.key, "indexes": ready})
             indexes = [
                 el(
                     "div",
@@ -87,26 +91,28 @@ def _listing(desk: Desk) -> Shown:
                 for index, is_ready in ready.items()
             ]
             title = el("a", name, href=link("tables", app, name))
-            rows.append((title, ", ".join(definition.key), indexes or DASH, number(view.count)))
+            rows.append((title, ", ".join(definition.key), indexes or DASH, number(size.rows)))
         listed = table(("Table", "Key", "Indexes", "Rows"), rows, caption=f"Tables of {app}", numbers=(3,))
         sections.append(Section(f"app-{place}", joined([el("h2", app), listed]), "whole"))
     return Shown("Tables", data, sections, "tables")
 
 
-def _rows(desk: Desk, asked: Asked, view: TableView) -> Shown:
-    definition, chosen = view.definition, asked.get("index")
+async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
+    name = asked.path[1]
+    definition, chosen = code.tables[name], asked.get("index")
     index = next((each for each in definition.indexes if each.name == chosen), None)
     if chosen and index is None:
         raise not_found(f"{definition.name} has no index {chosen!r}.")
     given = [asked.get(f"v{at}") for at in range(_VALUES_MAX)]
     texts = given[: [*given, ""].index("")]
     labels = _labels(definition.key, index, len(texts))
-    is_ready = index is None or view.is_ready(index)
+    size = (await table_sizes(node)).get(name, _NEW)
+    is_ready = index is None or index.name in size.ready
     is_valid = not any(given[len(texts) :]) and len(texts) <= len(labels)
     rows: list[dict[str, Any] | None] = []
     after = None
     if is_ready and is_valid:
-        rows, cursor = view.page(index, texts, start=_start(desk, asked), limit=ROWS_PAGE)
+        rows, cursor = await row_page(node, name, chosen, texts, start=_start(desk, asked), limit=ROWS_PAGE)
         has_secrets = bool(definition.private) or any(map(is_secret, definition.fields))
         after = cursor and (_hidden(desk, cursor) if has_secrets else cursor.hex())
     private = _stored_names(definition.row_type, definition.private)
@@ -134,7 +140,7 @@ def _rows(desk: Desk, asked: Asked, view: TableView) -> Shown:
         class_="filters",
         action=address(),
     )
-    lead = f"{pluralize(view.count, 'row')} in {asked.path[0]}, as this node has them."
+    lead = f"{pluralize(size.rows, 'row')} in {asked.path[0]}."
     head = joined([heading(definition.name, lead=lead), _tabs(tabs, chosen or "By key"), form])
     found = _table(rows, definition.name) if rows else el("p", nothing, class_="lead")
     pages = _pages(asked, address(**query), after and address(**query, after=after))

@@ -27,8 +27,9 @@ from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.traces import told_headers, traces_all
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.operations import DEADLINE_PARAMETER
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
 SUFFIX: Final = "-jobs"
@@ -112,19 +113,29 @@ async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:
 
 async def _with_traces(node: ServiceHandle, polled: Polled) -> Polled:
     """Add to each leased job the trace of its cause, which the partition keeps under the job's number."""
-    if (local := replica_of(queue_of(node))) is None:
+    numbers = [job.number for job in polled.jobs]
+    try:
+        contexts = await _TRACES.of(queue_of(node), numbers, deadline_s=_CATCH_UP_S)
+    except NotAccepted:
+        # The jobs are leased, and matter more than their traces.
         return polled
-    if traces_all() and not local.leads:
+    jobs = [
+        replace(job, trace=told_headers(context)) if context else job
+        for job, context in zip(polled.jobs, contexts, strict=True)
+    ]
+    return replace(polled, jobs=jobs)
+
+
+async def _traces(replica: LocalPartition, numbers: Sequence[int]) -> list[bytes]:
+    if traces_all() and not replica.leads:
         # A follower may not have applied the newest jobs yet.
         with suppress(TimeoutError, NotAccepted):
             async with asyncio.timeout(_CATCH_UP_S):
-                await local.read_snapshot(lambda *_: None, level=STRONG)
-    context_of = local.partition.traces.of_timer
-    jobs = [
-        replace(job, trace=told_headers(context)) if (context := context_of(job.number)) else job
-        for job in polled.jobs
-    ]
-    return replace(polled, jobs=jobs)
+                await replica.read_snapshot(lambda *_: None, level=STRONG)
+    return [replica.partition.traces.of_timer(number) for number in numbers]
+
+
+_TRACES: Final = Inspection("jobs.traces", _traces, question=list[int], result=list[bytes])
 
 
 async def _await_jobs(node: ServiceHandle, asked: AwaitJobs, _: CallOptions) -> bool:

@@ -12,9 +12,8 @@ Checked by: tests/coordination/sagas/test_task_jobs.py, test_tasks.py
 """
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -32,7 +31,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.tasks import open_tasks
 from ropewalk.observability.traces import told_headers, traces_all
 from ropewalk.runtime.extensions import ExtensionKey
-from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
+from ropewalk.runtime.handles import FeedPage, PartitionHandle, Queries, ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.storage.read_levels import ANY_STALENESS
 
@@ -113,7 +112,7 @@ class TaskMirror:
                 with suppress(Rejected):
                     return await self._sagas.read_events(self._after)
             query = encode_value(ListTaskNames())
-            listed, last = await self._sagas.read_snapshot(partial(_ask, query))
+            [listed], last = await self._sagas.read_snapshot(Queries([query]))
             names = _NAMES.decode(listed)
             self._open.update(dict.fromkeys(names))
             await self._compare(queue, names, await self._traces(through=last) if names and traces_all() else {})
@@ -132,8 +131,8 @@ class TaskMirror:
     async def _compare(self, queue: PartitionHandle, names: Sequence[TaskName], traces: _Traces) -> None:
         """Add the missing jobs of these tasks, and remove the waiting jobs of those that are settled."""
         for chunk in chunks(names):
-            states = await queue.read_snapshot(partial(_job_states, chunk))
-            answer, last = await self._sagas.read_snapshot(partial(_ask, encode_value(GetTasks(chunk))))
+            states = await _job_states(queue, chunk)
+            [answer], last = await self._sagas.read_snapshot(Queries([encode_value(GetTasks(chunk))]))
             if last < (self._after or 0):
                 raise NotAccepted(f"{self._sagas.log_name} answers from event {last}, before event {self._after}.")
             pending = {task.name for task in _TASKS.decode(answer)}
@@ -179,7 +178,7 @@ async def _queued(node: Node) -> list[TaskName]:
         query = jobs.ListJobs(queue.name, limit=_CHUNK)
         while left > 0:
             page: jobs.JobPage = await read(node, query, jobs.JobPage, level=ANY_STALENESS)
-            found = await queue_of(node).read_snapshot(partial(_jobs, [each.id for each in page.items]))
+            found = await _jobs(queue_of(node), [each.id for each in page.items])
             names += [ARGUMENTS.decode(job.arguments).task for job in found if job is not None]
             left = 0 if page.next is None else left - len(page.items)
             query = msgspec.structs.replace(query, before=page.next)
@@ -204,18 +203,13 @@ def _tasks_in(page: FeedPage) -> Iterator[tuple[TaskName, Mapping[str, str]]]:
                     yield name, told_headers(page.traces.get(numbered.number, b""))
 
 
-def _ask(query: bytes, answer: Callable[[bytes], bytes], last: int) -> tuple[bytes, int]:
-    return answer(query), last
+async def _jobs(queue: PartitionHandle, ids: Sequence[str]) -> list[jobs.JobView | None]:
+    answers, _ = await queue.read_snapshot(Queries([encode_message(jobs.GetJob(id_)) for id_ in ids]))
+    return [_JOB.decode(each) for each in answers]
 
 
-def _jobs(ids: Sequence[str], answer: Callable[[bytes], bytes], _: int) -> list[jobs.JobView | None]:
-    return [_JOB.decode(answer(encode_message(jobs.GetJob(id_)))) for id_ in ids]
-
-
-def _job_states(
-    names: Sequence[TaskName], answer: Callable[[bytes], bytes], last: int
-) -> dict[TaskName, jobs.JobState]:
-    found = _jobs([job_of(name) for name in names], answer, last)
+async def _job_states(queue: PartitionHandle, names: Sequence[TaskName]) -> dict[TaskName, jobs.JobState]:
+    found = await _jobs(queue, [job_of(name) for name in names])
     return {name: job.state for name, job in zip(names, found, strict=True) if job is not None}
 
 

@@ -4,8 +4,7 @@ Checked by: tests/systems/commerce/catalogue/test_csv_routes.py, test_reimports.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
+from collections.abc import Mapping, Sequence
 from typing import Any, TypeVar
 
 import msgspec
@@ -14,7 +13,7 @@ from ropewalk.core import NO_ID, Refused, Request, VectorClock, checksum, encode
 from ropewalk.errors import NotAccepted, OutcomeUnknown, invariant
 from ropewalk.http import CallOptions, ask_as, refusal, submit_requests
 from ropewalk.net import Priority
-from ropewalk.runtime import ServiceHandle, merge_tokens
+from ropewalk.runtime import Queries, ServiceHandle, merge_tokens
 from ropewalk.storage import STRONG, ReadLevel
 from ropewalk.systems.commerce.stock.messages import GetStock, Stock
 
@@ -119,8 +118,5 @@ async def _read(
     service: ServiceHandle, partition: int, queries: Sequence[msgspec.Struct], level: ReadLevel
 ) -> list[bytes]:
     encoded = [encode_message(query) for query in queries]
-    return await service.partitions[partition].read_snapshot(partial(_all, encoded), level=level)
-
-
-def _all(queries: Sequence[bytes], read: Callable[[bytes], bytes], _: int) -> list[bytes]:
-    return [read(query) for query in queries]
+    answers, _ = await service.partitions[partition].read_snapshot(Queries(encoded), level=level)
+    return answers
