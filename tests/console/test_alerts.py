@@ -40,6 +40,9 @@ CASES = {
         NodeNote("a", partitions=[partition()], warnings=["The store is full. Enlarge it."]),
         NodeNote("b", warnings=["The store is full. Enlarge it."]),
     ),
+    "missing replicas": Facts(
+        Picture("a", NOW_NS, [NodeNote("a", partitions=[partition()]), NodeNote("c")], {"bank/0": ["a", "b"]})
+    ),
     "copy behind": facts(
         NodeNote("a", partitions=[partition(position=BEHIND_RECORDS + 2)]),
         NodeNote("b", partitions=[partition(leads=False)]),
