@@ -81,6 +81,8 @@ class Answering:
     """A cluster of which some nodes answer."""
 
     name = "a"
+    mover = None
+    handles = ()
 
     def __init__(self, *names: str) -> None:
         self.names: Sequence[str] = names
