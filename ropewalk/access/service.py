@@ -24,6 +24,7 @@ from ropewalk.runtime.extensions import ACCESS_REFUSAL
 from ropewalk.runtime.node import Node, open_nodes
 from ropewalk.runtime.service import Service
 from ropewalk.runtime.system_services import open_system_service
+from ropewalk.runtime.worker import Stage
 from ropewalk.storage.engine import Engine
 
 FOLDER: Final = ".access"
@@ -62,9 +63,12 @@ async def open_guarded_nodes(
 async def guarding(nodes: Mapping[str, Node], engine: Engine, folder: AccessFolder) -> AsyncIterator[None]:
     """Run the key store, and give a guard to nodes that were opened with `access=folder`, until the block ends."""
     await _check_same_data_key(next(iter(nodes.values())), folder)
-    async with open_system_service(KEY_STORE, engine, folder=FOLDER) as store:
+    worker = next(iter(nodes.values())).cluster.worker
+    async with open_system_service(KEY_STORE, engine, folder=FOLDER, worker=worker) as store:
         directory = KeyDirectory(store)
         guard = Authenticator(folder, directory)
+        if worker is not None:
+            await worker.barrier(Stage.GUARDED)
         with suppress(RopewalkError):
             await directory.confirm()
         for node in nodes.values():

@@ -8,9 +8,10 @@ Checked by: tests/cli/test_serve.py
 import asyncio
 import gc
 import logging
+import os
 import sys
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from ipaddress import ip_address
 from time import thread_time
@@ -23,6 +24,7 @@ from rich.text import Text
 from ropewalk.access.service import node_folder, open_guarded_nodes
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.terminal import open_console, reporting, say
+from ropewalk.cli.workers import Supervisor, check_workers
 from ropewalk.console.application import CONSOLE_VARIABLE, console_on, has_console
 from ropewalk.console.markup import ROOT
 from ropewalk.core.mailbox import Retention
@@ -40,15 +42,18 @@ from ropewalk.observability.traces import exported_traces
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.extensions import SERVERS
 from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.node import Node
 from ropewalk.runtime.service import Service
+from ropewalk.runtime.worker import Stage, Worker
 from ropewalk.storage.engine import Engine
-from ropewalk.storage.memory import MemoryEngine
-from ropewalk.storage.sqlite import SqliteEngine
-from ropewalk.storage.urls import open_engine
+from ropewalk.storage.sqlite import partitions_in
+from ropewalk.storage.urls import folder_of, open_engine
 
 CONSOLE: Final = CONSOLE_VARIABLE
 
 PAGES: Final = ("docs", "health", "metrics")
+
+_OTEL_ATTRIBUTES: Final = "OTEL_RESOURCE_ATTRIBUTES"
 
 _SLOW_COLLECTION_S: Final = 0.02
 
@@ -61,7 +66,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
 
     Idle connections stay open for `idle_s` seconds. `region` is shown by `ropewalk status` and the console. Links
     begin with `public_url`, if it is given. `access` is the access folder, or empty without access control.
-    `placement` applies in a cluster, with `region` as its region.
+    `placement` applies in a cluster, with `region` as its region. `workers` is the number of processes.
     """
 
     engine: str
@@ -75,6 +80,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     request_ids: Retention | None = None
     access: str = ""
     placement: Placement = Placement()
+    workers: int = 1
 
 
 class Started(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -116,7 +122,11 @@ def run_services(
     """
     served = SERVERS.of(services[0]) if len(services) == 1 else {}
     ways = {**served, **(beside or {})}
-    run_in_foreground(_name_of(services), _serve(services, place, as_json=as_json, beside=ways, prepare=prepare))
+    if place.workers > 1:
+        _run_workers(services, place, as_json=as_json, listeners=list(ways), prepare=prepare)
+    else:
+        serve = _serve_alone(services, place, as_json=as_json, beside=ways, prepare=prepare)
+        run_in_foreground(_name_of(services), serve)
 
 
 def run_in_foreground(name: str, serving: Coroutine[object, object, None]) -> None:
@@ -136,7 +146,7 @@ def run_in_foreground(name: str, serving: Coroutine[object, object, None]) -> No
         runner.run(serving)
 
 
-async def _serve(
+async def _serve_alone(
     services: Sequence[Service],
     place: ServeOptions,
     *,
@@ -147,32 +157,113 @@ async def _serve(
     stopped = stop_signal()
     # Before a folder is made for nothing.
     open_listener(place.host, place.port).close()
+    known = _stored_services(place)
+    async with _serving(services, place, beside=beside, prepare=prepare) as (url, started):
+        await _report_until(stopped, place, url, started, known=known, as_json=as_json)
+
+
+def _run_workers(
+    services: Sequence[Service],
+    place: ServeOptions,
+    *,
+    as_json: bool,
+    listeners: Sequence[str],
+    prepare: Callable[[ServiceHandle], Awaitable[None]],
+) -> None:
+    """Serve from several processes. This one becomes their supervisor."""
+    with reporting():
+        supervisor = Supervisor(services, place.workers, check_workers(services, place.engine, listeners))
+        if place.access:
+            node_folder(place.access)
+    name, known = _name_of(services), _stored_services(place)
+    partitions = sum(each.partitions for each in services)
+    if place.workers > partitions:
+        say(
+            f"Warning: {name} has {partitions} partition{'s' * (partitions > 1)}, so only {partitions} of the "
+            f"{place.workers} workers can apply its commands. The others handle HTTP and forward. Use more "
+            "partitions, or fewer workers.",
+            err=True,
+        )
+
+    def check() -> Mapping[str, int]:
+        """Open the whole node: no worker sees enough of it to notice a lost log, or to start a new service."""
+        homes: dict[str, int] = {}
+
+        async def open_once() -> None:
+            async with _opened(services, msgspec.structs.replace(place, check=False), works=False) as (nodes, _):
+                await prepare(nodes[services[0].name])
+                pending = list(nodes.values())
+                for node in pending:
+                    homes[node.name] = node.homes
+                    pending += node.companions.values()
+
+        run_in_foreground(name, open_once())
+        return homes
+
+    async def serve(number: int) -> None:
+        stopped, there = asyncio.Event(), msgspec.structs.replace(place, port=supervisor.port)
+        async with (
+            supervisor.joined(number, stopped) as worker,
+            _serving(services, there, beside={}, prepare=nothing, worker=worker) as (url, started),
+        ):
+            if await supervisor.wait_started() and number == 0 and not supervisor.has_started:
+                await _report_until(stopped, place, url, started, known=known, as_json=as_json)
+            await stopped.wait()
+
+    def work(number: int) -> None:
+        # Or a collector would take the workers' metrics for one series.
+        attributes = [os.environ.get(_OTEL_ATTRIBUTES), f"ropewalk.worker={number}"]
+        os.environ[_OTEL_ATTRIBUTES] = ",".join(filter(None, attributes))
+        run_in_foreground(name, serve(number))
+
+    supervisor.run(place.host, place.port, check, work)
+
+
+@asynccontextmanager
+async def _opened(
+    services: Sequence[Service], place: ServeOptions, *, worker: Worker | None = None, works: bool = True
+) -> AsyncIterator[tuple[Mapping[str, Node], Engine]]:
     access = node_folder(place.access) if place.access else None
     engine = open_engine(place.engine)
-    known = {name for name, _ in engine.partitions()} if isinstance(engine, SqliteEngine) else None
     raise_open_files()
+    async with open_guarded_nodes(
+        services,
+        engine,
+        access=access,
+        accept_replay=place.accept_replay,
+        check=place.check,
+        request_ids=place.request_ids,
+        placement=msgspec.structs.replace(place.placement, region=place.region),
+        worker=worker,
+        works=works,
+    ) as nodes:
+        yield nodes, engine
+
+
+@asynccontextmanager
+async def _serving(
+    services: Sequence[Service],
+    place: ServeOptions,
+    *,
+    beside: Mapping[str, ExtraListener],
+    prepare: Callable[[ServiceHandle], Awaitable[None]],
+    worker: Worker | None = None,
+) -> AsyncIterator[tuple[str, Sequence[Started]]]:
+    """Run the node and its listeners until the block ends, and yield its URL and each service's addresses."""
     bounds = ConnectionBounds(idle_s=place.idle_s)
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(running_beside(send_metrics(_name_of(services))))
-        nodes = await stack.enter_async_context(
-            open_guarded_nodes(
-                services,
-                engine,
-                access=access,
-                accept_replay=place.accept_replay,
-                check=place.check,
-                request_ids=place.request_ids,
-                placement=msgspec.structs.replace(place.placement, region=place.region),
-            )
-        )
+        nodes, engine = await stack.enter_async_context(_opened(services, place, worker=worker))
         await prepare(nodes[services[0].name])
         is_shown = has_console() and not takes(nodes, ROOT.removeprefix("/"))
         console = await stack.enter_async_context(console_on(nodes, engine)) if is_shown else None
         pages = console.operations() if console else ()
+        if worker is not None:
+            await stack.enter_async_context(_with_other_workers(worker))
         url = await stack.enter_async_context(
             serving(nodes, host=place.host, port=place.port, bounds=bounds, more=pages, public_url=place.public_url)
         )
-        if console:
+        if console and (worker is None or worker.number == 0):
             stack.enter_context(console.inviting(url))
         first = nodes[services[0].name]
         opening = {name: await stack.enter_async_context(opened(first)) for name, opened in beside.items()}
@@ -190,19 +281,50 @@ async def _serve(
             Started("started", name, urls[name], shown, len(node.partitions), ports, address)
             for name, node in nodes.items()
         ]
-        if as_json:
-            say(b"\n".join(map(msgspec.json.encode, started)))
-        else:
-            _announce(started, url, data=partial(_data, engine, known))
-        if access is None and (warning := left_open(url, ports)):
-            say(warning, err=True)
-        await stopped.wait()
-        if not as_json:
-            say(
-                "Stopping: answering accepted requests. The state was in memory and is lost."
-                if isinstance(engine, MemoryEngine)
-                else "Stopping: answering accepted requests, and saving the state."
-            )
+        yield url, started
+
+
+@asynccontextmanager
+async def _with_other_workers(worker: Worker) -> AsyncIterator[None]:
+    """Begin the block when all workers can answer calls, and go on after it only when none has requests left."""
+    await worker.barrier(Stage.PREPARED)
+    yield
+    await worker.barrier(Stage.ANSWERED)
+
+
+async def _report_until(
+    stopped: asyncio.Event,
+    place: ServeOptions,
+    url: str,
+    started: Sequence[Started],
+    *,
+    known: Collection[str] | None,
+    as_json: bool,
+) -> None:
+    """Print that the node has started, wait for `stopped`, and print that it is stopping."""
+    is_in_memory = place.engine.startswith("memory:")
+    if as_json:
+        say(b"\n".join(map(msgspec.json.encode, started)))
+    else:
+        _announce(started, url, data=partial(_data, known, is_in_memory=is_in_memory))
+    if not place.access and (warning := left_open(url, started[0].beside)):
+        say(warning, err=True)
+    await stopped.wait()
+    if not as_json:
+        say(
+            "Stopping: answering accepted requests. The state was in memory and is lost."
+            if is_in_memory
+            else "Stopping: answering accepted requests, and saving the state."
+        )
+
+
+def _stored_services(place: ServeOptions) -> Collection[str] | None:
+    """Return the names of the services in a SQLite folder, or None for other engines."""
+    folder = folder_of(place.engine) if place.engine.startswith("sqlite:") else None
+    # Opening the engine reports a folder that can't be read.
+    with suppress(OSError):
+        return None if folder is None else {name for name, _ in partitions_in(folder)}
+    return None
 
 
 def _name_of(services: Sequence[Service]) -> str:
@@ -222,12 +344,12 @@ def left_open(url: str, beside: Mapping[str, str]) -> str:
     )
 
 
-def _data(engine: Engine, known: Collection[str] | None, service: str) -> str:
+def _data(known: Collection[str] | None, service: str, *, is_in_memory: bool) -> str:
     """Return a note that says whether a service's data is new, existing or lost on exit.
 
     `known` names the services already in the data folder, and is None for other engines.
     """
-    if isinstance(engine, MemoryEngine):
+    if is_in_memory:
         return " (lost on exit)"
     # A folder whose name is misspelt is a new one.
     return "" if known is None else " (existing)" if service in known else " (new)"

@@ -35,6 +35,8 @@ def reloading(command: Callable[..., None]) -> Callable[..., None]:
             command(**options)
         elif options["nodes"] != 1:
             raise click.UsageError("--reload restarts one node. Leave out --nodes, or --reload.")
+        elif options["workers"] != 1:
+            raise click.UsageError("--reload restarts one process. Leave out --workers, or --reload.")
         else:
             asyncio.run(_supervise(words_of(click.get_current_context(), but={"reload"})(0), Path.cwd()))
 

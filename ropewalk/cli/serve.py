@@ -23,6 +23,7 @@ from ropewalk.cli.local_sites import placed_at, sited
 from ropewalk.cli.nodes import clustered
 from ropewalk.cli.options import Seconds, as_region, stacked
 from ropewalk.cli.reloader import reloading
+from ropewalk.cli.workers import WORKERS_MAX
 from ropewalk.core.limits import REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import Rejected, RopewalkError
@@ -147,6 +148,15 @@ _placing: Final = stacked(
 )
 
 
+_spreading: Final = click.option(
+    "--workers",
+    type=click.IntRange(1, WORKERS_MAX),
+    default=1,
+    show_default=True,
+    help="Number of processes that share the node's port and partitions. Use at most one for each CPU core.",
+)
+
+
 def _check_in_cluster(engine: str) -> None:
     """Raise UsageError if an option for clusters is given with an engine that has one node."""
     source = click.get_current_context().get_parameter_source
@@ -180,6 +190,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             request_ids_for: float,
             request_ids_mib: int,
             access: str,
+            workers: int,
             **options: object,
         ) -> None:
             _check_in_cluster(engine)
@@ -193,6 +204,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
                 public_url=public_url,
                 request_ids=keep_request_ids(request_ids_for, request_ids_mib * _MIB),
                 access=access,
+                workers=workers,
                 placement=Placement(state_replicas, region, machine, replace_after),
             )
             command(place=place, **options)
@@ -204,7 +216,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             help="Where to keep the data: sqlite:FOLDER, nats://HOST,HOST,HOST, postgresql://HOST/DATABASE, or "
             "memory: to lose it on exit.",
         )
-        return kept(_placing(listening(access_option(replaying(_remembering(clustered(run_there)))))))
+        return kept(_placing(listening(access_option(replaying(_remembering(_spreading(clustered(run_there))))))))
 
     return add
 

@@ -319,10 +319,11 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
     first = next(iter(nodes.values()))
     folder: Path | None = getattr(engine, "folder", None)
     guard = guard_of(nodes)
-    async with open_own(engine) as own:
+    worker = first.cluster.worker
+    async with open_own(engine, worker) as own:
         watch = Monitor(first.cluster, folder=folder, own=own)
         desk = Desk(Sources(nodes), watch, Traces(first.cluster, access=first.access), own)
-        key = new_token()
+        key = new_token() if worker is None else worker.secret
         access = Access(own, cookie=f"ropewalk-{'-'.join(nodes)}", key=key, guard=guard)
         async with background_tasks(watch.run()), AsyncExitStack() as stack:
             if guard is not None:

@@ -17,6 +17,7 @@ from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.service import Service
 from ropewalk.runtime.system_services import open_system_service
+from ropewalk.runtime.worker import Worker
 from ropewalk.storage.engine import Engine
 
 LOG = logging.getLogger("ropewalk")
@@ -31,11 +32,11 @@ CONSOLE: Final = Service.keyed(
 
 
 @asynccontextmanager
-async def open_own(engine: Engine) -> AsyncIterator[Node | None]:
+async def open_own(engine: Engine, worker: Worker | None = None) -> AsyncIterator[Node | None]:
     """Run the console's service during the block. Yield None if its log can't be opened."""
     async with AsyncExitStack() as stack:
         try:
-            own = await stack.enter_async_context(open_system_service(CONSOLE, engine, folder=FOLDER))
+            own = await stack.enter_async_context(open_system_service(CONSOLE, engine, folder=FOLDER, worker=worker))
         except (RopewalkError, OSError) as error:
             LOG.error("Nobody can sign in to the console: its log can't be opened. %s", error)
             own = None

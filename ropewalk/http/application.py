@@ -25,7 +25,7 @@ from time import time_ns
 from typing import Any, Final
 
 import msgspec
-from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
+from prometheus_client import CONTENT_TYPE_LATEST
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import compile_path
@@ -51,7 +51,7 @@ from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.dead_letter_routes import ASIDE_OPERATIONS
 from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
-from ropewalk.http.health import Health, health_of, whole_health_of
+from ropewalk.http.health import Health
 from ropewalk.http.long_polls import LongPolls
 from ropewalk.http.openapi import Document, openapi
 from ropewalk.http.problems import MEDIA_TYPE, Problem, no_such_path, problem_response
@@ -60,8 +60,9 @@ from ropewalk.http.requests import CLOSING, check_query, header, json_response
 from ropewalk.http.responses import ASKS, send_response
 from ropewalk.http.swagger_ui import documentation, folder, overview
 from ropewalk.http.typed_routes import typed_operations
+from ropewalk.http.worker_reports import node_health, node_metrics, whole_node_health
 from ropewalk.net.disconnects import CALLER
-from ropewalk.observability.metrics import REGISTRY, access_refused
+from ropewalk.observability.metrics import access_refused
 from ropewalk.observability.span_recorder import Sampler, note_request, samples_of_callers
 from ropewalk.observability.trace_buffer import SLOW_NS
 from ropewalk.observability.traces import answered, is_traced_by_caller, is_tracing, request_span, traces_all
@@ -474,13 +475,13 @@ def health_response(request: Request, health: object, *, serves: bool) -> Respon
 
 
 async def _health(node: Node, request: Request) -> Response:
-    health = health_of(node)
+    health = await node_health(node)
     return health_response(request, health, serves=health.serves)
 
 
 def _health_of_all(nodes: Mapping[str, Node]) -> Operation:
     async def handle(_: Node, request: Request) -> Response:
-        health = whole_health_of(nodes)
+        health = await whole_node_health(nodes)
         return health_response(request, health, serves=health.serves)
 
     return Operation(
@@ -488,8 +489,8 @@ def _health_of_all(nodes: Mapping[str, Node]) -> Operation:
     )
 
 
-async def _metrics(_: Node, __: Request) -> Response:
-    return Response(generate_latest(REGISTRY), media_type=CONTENT_TYPE_LATEST)
+async def _metrics(node: Node, _: Request) -> Response:
+    return Response(await node_metrics(node), media_type=CONTENT_TYPE_LATEST)
 
 
 METRICS: Final = Operation(

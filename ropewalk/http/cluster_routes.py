@@ -75,7 +75,7 @@ class Replicas(msgspec.Struct, frozen=True):
 
 
 async def _members(node: Node, _: object, __: CallOptions) -> ClusterView:
-    return ClusterView(await node.cluster.members(), node.cluster.silent, node.cluster.placement)
+    return ClusterView(await node.cluster.nodes(), node.cluster.silent, node.cluster.placement)
 
 
 async def _move(node: Node, body: Move, terms: CallOptions) -> ClusterView:

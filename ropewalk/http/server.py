@@ -26,6 +26,7 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.http.application import edge_of
 from ropewalk.http.connections import ConnectionBounds, Connections, FastPath
 from ropewalk.http.public_urls import parse_public_url
+from ropewalk.http.worker_reports import reporting_to_workers
 from ropewalk.net.listener import open_listener
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import Operation
@@ -55,15 +56,19 @@ async def serving(
     nodes = {node.name: node} if isinstance(node, Node) else node
     edge = edge_of(nodes, more=more)
     access = next(iter(nodes.values())).access
-    async with serving_application(
-        edge,
-        host=host,
-        port=port,
-        bounds=bounds,
-        at_hand=edge.at_hand,
-        public_url=public_url,
-        tls=None if access is None else access.server_context,
-    ) as url:
+    async with (
+        reporting_to_workers(nodes),
+        serving_application(
+            edge,
+            host=host,
+            port=port,
+            bounds=bounds,
+            at_hand=edge.at_hand,
+            public_url=public_url,
+            tls=None if access is None else access.server_context,
+            shares_port=next(iter(nodes.values())).cluster.worker is not None,
+        ) as url,
+    ):
         for each in nodes.values():
             each.cluster.url = url
         yield url
@@ -91,15 +96,17 @@ async def serving_application(
     at_hand: FastPath | None = None,
     public_url: str = "",
     tls: ssl.SSLContext | None = None,
+    shares_port: bool = False,
 ) -> AsyncIterator[str]:
     """Serve any ASGI application until the block ends, and yield its URL, as `serving` does.
 
     `at_hand` is a fast path that answers requests without calling the application. With `tls`, it serves HTTPS.
+    With `shares_port`, the node's other workers listen there too.
     """
     connections = Connections(
         bounds or ConnectionBounds(), at_hand, parse_public_url(public_url) if public_url else None, tls
     )
-    listener = open_listener(host, port)
+    listener = open_listener(host, port, is_shared=shares_port)
     server = _Server(
         uvicorn.Config(
             application,

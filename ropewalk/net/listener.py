@@ -9,11 +9,14 @@ import socket
 from ropewalk.errors import Rejected
 
 
-def open_listener(host: str, port: int) -> socket.socket:
-    """Open a listening TCP socket on `host` and `port`. Raises Rejected if that fails."""
+def open_listener(host: str, port: int, *, is_shared: bool = False) -> socket.socket:
+    """Open a listening TCP socket on `host` and `port`. Raises Rejected if that fails.
+
+    With `is_shared`, the port is one of `reserve_port`, and the system spreads its connections over its listeners.
+    """
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
-        listener = socket.create_server((host, port), family=family)
+        listener = socket.create_server((host, port), family=family, reuse_port=is_shared)
     except OSError as error:
         why = "it is in use" if error.errno == errno.EADDRINUSE else str(error.strerror)
         other = "host" if error.errno == errno.EADDRNOTAVAIL else "port"
@@ -22,3 +25,19 @@ def open_listener(host: str, port: int) -> socket.socket:
     # without it the second part of each answer waits 40 ms for the client to confirm the first.
     listener.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listener
+
+
+def reserve_port(host: str, port: int) -> socket.socket:
+    """Return a socket that accepts no connections, but keeps a port for shared listeners. It needs Linux.
+
+    Raises Rejected if the port is in use, even by shared listeners, or is reserved.
+    """
+    if not port:
+        # The system would take back a port of its own choice when the socket stops listening.
+        with open_listener(host, 0) as probe:
+            port = probe.getsockname()[1]
+    reserved = open_listener(host, port)
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
+    reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    reserved.shutdown(socket.SHUT_RD)
+    return reserved

@@ -51,11 +51,13 @@ from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Type
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.remote_partition import RpcServer
 from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.retention import retention_warnings
 from ropewalk.runtime.rewind import ahead_warnings
 from ropewalk.runtime.scatter_gather import ask_each, list_keys, merge_tokens
 from ropewalk.runtime.service import Companion, NoKey, Service
+from ropewalk.runtime.worker import Stage, Worker
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, ReadLevel
@@ -128,6 +130,8 @@ async def open_nodes(
     request_ids: Retention | None = None,
     access: "AccessFolder | None" = None,
     placement: Placement | None = None,
+    worker: Worker | None = None,
+    works: bool = True,
 ) -> AsyncIterator[Mapping[str, "Node"]]:
     """Run several services in one process, each with its own partitions and companions, and yield them by name.
 
@@ -136,6 +140,9 @@ async def open_nodes(
 
     With `apart`, the services are left out of cluster listings, metrics and backups. Their engine is not closed,
     since it may be shared. `access` is set by `ropewalk.access.open_guarded_nodes`.
+
+    `worker` is set by `ropewalk serve --workers`. Without `works`, the companions' `on_every_node` tasks, such as
+    jobs, don't run.
     """
     if not hasattr(engine, "open"):
         raise invalid("engine", engine, "an engine, such as `open_engine(url)` returns")
@@ -160,7 +167,13 @@ async def open_nodes(
         for opinion in opinions.values():
             stack.push_async_exit(partial(_conclude, opinion))
         process = _Process(
-            engine, stack, bounds=bounds or Bounds(), now_ns=clock_ns, accept_replay=accept_replay, opinions=opinions
+            engine,
+            stack,
+            bounds=bounds or Bounds(),
+            now_ns=clock_ns,
+            accept_replay=accept_replay,
+            opinions=opinions,
+            worker=worker,
         )
         process.is_apart = apart
         process.cluster.region = placement.region if placement else ""
@@ -175,12 +188,13 @@ async def open_nodes(
         coordinators = [each for each in process.nodes.values() if READ_DECIDED.of(each.service) is not None]
         for node in process.nodes.values():
             node.coordinators, node.access = coordinators, access
-        async with (
-            background_tasks(*process.supervisors()),
-            nullcontext() if apart else process.cluster.joined(),
-            background_tasks(*process.workers()),
-        ):
-            yield nodes
+        if worker is not None and not apart:
+            await worker.barrier(Stage.RECOVERED)
+        async with background_tasks(*process.supervisors()), nullcontext() if apart else process.cluster.joined():
+            async with background_tasks(*(process.workers() if works else ())):
+                yield nodes
+            if worker is not None and not apart:
+                await worker.barrier(Stage.IDLE)
 
 
 class _Process:
@@ -195,6 +209,7 @@ class _Process:
         now_ns: Callable[[], int],
         accept_replay: bool,
         opinions: Mapping[str, "DeterminismChecker"],
+        worker: Worker | None,
     ) -> None:
         self.nodes: dict[str, Node] = {}
         self._stack = stack
@@ -203,8 +218,13 @@ class _Process:
         self._watches_clock = False
         self.is_apart = False
         self._switchboard: RpcTransport | None = getattr(engine, "switchboard", None)
+        self._has_shared_logs = self._switchboard is not None
+        if worker is not None and self._switchboard is None:
+            self._switchboard = worker.rpc
         name = getattr(engine, "member", None) or socket.gethostname()
-        self.cluster = Cluster(name, lambda: self.replicas.local, self._switchboard, lambda: self.replicas.handles)
+        self.cluster = Cluster(
+            name, lambda: self.replicas.local, self._switchboard, lambda: self.replicas.handles, worker=worker
+        )
         self.replicas: ReplicaSet = ReplicaSet(
             engine,
             bounds=bounds,
@@ -213,6 +233,7 @@ class _Process:
             opinions=opinions,
             older_than=self.cluster.older_than,
             before_writing=self._watch_clock,
+            worker=worker,
         )
         self.cluster.unverified = getattr(engine, "unverified", ())
         self.cluster.server = lambda: getattr(engine, "server", "")
@@ -236,6 +257,11 @@ class _Process:
         handles = await self.replicas.start(service, None if mover is None else await mover.first_replicas(service))
         node = Node(service, cast("list[LocalPartition]", handles))
         node.cluster = self.cluster
+        if (worker := self.cluster.worker) is not None:
+            node.homes = node.homes or worker.homes.get(service.name, 0)
+            # No other process can lead these, so they answer the other workers in any state, also with a refusal.
+            for partition in () if self._has_shared_logs else node.local_replicas:
+                await self._stack.enter_async_context(RpcServer(partition).reachable(worker.rpc))
         if mover is not None:
             node.homes = node.homes or mover.homes_of(service)
             mover.services[service.name] = ServiceSize(service.partitions, node.homes)
@@ -251,9 +277,9 @@ class _Process:
 
     def supervisors(self) -> Iterator[Coroutine[object, object, None]]:
         """Yield the supervisor coroutines, which run for as long as the process does."""
-        if self.is_apart and self._switchboard is not None:
+        if self.is_apart and self._has_shared_logs:
             yield self.cluster.leave_to_older_for_ever()
-        if self.cluster.mover is not None:
+        if self.cluster.mover is not None or (self._has_shared_logs and self.cluster.worker is not None):
             yield self.replicas.watch_remote_leaders()
         for node in self.nodes.values():
             for follower in node.service.followers:
@@ -270,7 +296,8 @@ class _Process:
         """Start the clock monitor, which first compares clocks before any record is written."""
         if isinstance(self._now_ns, GuardedClock) and not self._watches_clock:
             self._watches_clock = True
-            watch = ClockWatch(self.cluster.name, self._now_ns, self._switchboard)
+            # By the node's name: its workers have one clock, and must not outvote other machines.
+            watch = ClockWatch(self.cluster.node_name, self._now_ns, self._switchboard)
             self.cluster.warning_sources.append(watch.warnings)
             await self._stack.enter_async_context(watch.running(logs=not self.is_apart))
 

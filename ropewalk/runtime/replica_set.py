@@ -34,6 +34,7 @@ from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
 from ropewalk.runtime.service import Service
+from ropewalk.runtime.worker import Worker
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.roster import PlacingEngine
 
@@ -53,7 +54,7 @@ class ReplicaSet:
     """One process's replicas of all its services. It also carries the messages between partitions.
 
     `older_than` returns the nodes with an older program that should lead a partition. `before_writing` is awaited
-    before the first record can be written.
+    before the first record can be written. A `worker` runs only its own partitions.
     """
 
     def __init__(
@@ -66,6 +67,7 @@ class ReplicaSet:
         opinions: Mapping[str, "DeterminismChecker"],
         older_than: Callable[[LocalPartition], Awaitable[Sequence[str]]],
         before_writing: Callable[[], Awaitable[None]],
+        worker: Worker | None = None,
     ) -> None:
         self.local: dict[str, LocalPartition] = {}
         """The replicas that run here, by log name."""
@@ -78,6 +80,7 @@ class ReplicaSet:
         self._bounds, self._now_ns, self._accept_replay, self._opinions = bounds, now_ns, accept_replay, opinions
         self._older_than, self._before_writing = older_than, before_writing
         self._switchboard: RpcTransport | None = getattr(engine, "switchboard", None)
+        self._worker = worker
         self._writer = new_writer()
         self._has_older_data = False
         self._supervisors: dict[LocalPartition, asyncio.Task[None]] = {}
@@ -101,6 +104,9 @@ class ReplicaSet:
 
         With `numbers`, only those get a replica now, and replicas can be added and dropped later.
         """
+        if self._worker is not None:
+            wanted = range(service.partitions) if numbers is None else numbers
+            numbers = [each for each in wanted if self._worker.owns(service.name, each)]
         identities = [
             Identity(service.name, each, self._writer, service.partitions) for each in range(service.partitions)
         ]
@@ -121,7 +127,8 @@ class ReplicaSet:
         await self._before_writing()
         for partition in partitions:
             await self._recover(service, partition)
-        if (check_start := START_CHECK.of(service)) is not None:
+        # The workers' supervisor has had the whole node checked.
+        if self._worker is None and (check_start := START_CHECK.of(service)) is not None:
             await check_start([each.partition for each in partitions], self._engine)
         # Before they lead: an app writes its schema at once, which is no sign of an earlier run.
         self._has_older_data |= any(each.partition.applied.position > 1 for each in partitions)
@@ -129,6 +136,11 @@ class ReplicaSet:
         for partition in partitions:
             await self._run(service, partition)
         return [self.handles[each.log_name] for each in identities]
+
+    def is_mine(self, log: str) -> bool:
+        """Return False if a partition belongs to another worker of this node."""
+        service, _, number = log.rpartition("/")
+        return self._worker is None or self._worker.owns(service, int(number))
 
     async def add(self, log: str) -> None:
         """Load a replica of a partition, and use it for calls once it has caught up."""
@@ -188,13 +200,13 @@ class ReplicaSet:
                         pings[log] = tasks.create_task(ping(cast(PlacedPartition, handle).remote))
 
     def _placed(self, identity: Identity) -> PlacedPartition:
-        remote = RemotePartition(identity.log_name, cast(RpcTransport, self._switchboard))
+        remote = RemotePartition(identity.log_name, self._switchboard or cast(Worker, self._worker).rpc)
         return PlacedPartition(identity, remote, self._now_ns)
 
     async def _open(self, service: Service, identity: Identity) -> LocalPartition:
         machine, storage = await self._open_storage(service, identity)
         placed, rpc = self.handles.get(identity.log_name), self._switchboard
-        if isinstance(placed, PlacedPartition):
+        if rpc is not None and isinstance(placed, PlacedPartition):
             elsewhere: RemotePartition | None = placed.remote
         else:
             elsewhere = None if rpc is None else RemotePartition(identity.log_name, rpc)

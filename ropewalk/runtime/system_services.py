@@ -10,20 +10,24 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 from ropewalk.runtime.node import Node, open_nodes
 from ropewalk.runtime.service import Service
+from ropewalk.runtime.worker import Worker
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 
 
 @asynccontextmanager
-async def open_system_service(service: Service, engine: Engine, *, folder: str) -> AsyncIterator[Node]:
+async def open_system_service(
+    service: Service, engine: Engine, *, folder: str, worker: Worker | None = None
+) -> AsyncIterator[Node]:
     """Run a system service during the block.
 
     On SQLite its log is in the subfolder `folder`, which begins with a dot so that no tool takes it for a service.
+    Of a node's workers, one runs it for all.
     """
     async with AsyncExitStack() as stack:
-        if getattr(engine, "switchboard", None) is None:
+        if getattr(engine, "switchboard", None) is None and (worker is None or worker.owns(service.name, 0)):
             engine = SqliteEngine(engine.folder / folder) if isinstance(engine, SqliteEngine) else MemoryEngine()
             stack.push_async_callback(engine.close)
-        nodes = await stack.enter_async_context(open_nodes([service], engine, check=False, apart=True))
+        nodes = await stack.enter_async_context(open_nodes([service], engine, check=False, apart=True, worker=worker))
         yield nodes[service.name]

@@ -14,6 +14,7 @@ import re
 from collections.abc import Iterator, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import ClassVar
 from weakref import WeakValueDictionary
 
 from ropewalk.core.chain import Position
@@ -71,12 +72,21 @@ class FolderInUse(Rejected):
 class FolderLock:
     """An exclusive lock on a folder, by flock(2). The OS releases it however the process ends."""
 
+    _shared: ClassVar[set[int]] = set()
+    """The descriptors of the locks that `share_with_forks` was called for."""
+
     def __init__(self, folder: Path) -> None:
         with usable(folder):
             self._take(folder)
 
+    def share_with_forks(self) -> None:
+        """Let processes that are forked from now on take this lock too. It holds until the last has ended."""
+        self._shared.add(self._descriptor)
+
     def _take(self, folder: Path) -> None:
         self._descriptor = os.open(folder / "lock", os.O_RDWR | os.O_CREAT, 0o644)
+        if any(os.path.sameopenfile(self._descriptor, each) for each in self._shared):
+            return
         try:
             fcntl.flock(self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -92,6 +102,7 @@ class FolderLock:
 
     def release(self) -> None:
         """Release the lock."""
+        self._shared.discard(self._descriptor)
         os.close(self._descriptor)
 
 

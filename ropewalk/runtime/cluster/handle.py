@@ -15,7 +15,14 @@ from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
 from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer, LogPlacer
-from ropewalk.runtime.cluster.membership import Member, Membership, PartitionAt, Silent, describe_partition
+from ropewalk.runtime.cluster.membership import (
+    Member,
+    Membership,
+    PartitionAt,
+    Silent,
+    describe_partition,
+    merge_workers,
+)
 from ropewalk.runtime.cluster.purge import PATIENCE_S, PurgedLog, Purger, purges_at
 from ropewalk.runtime.cluster.replica_comparison import ReplicaComparer, Verified
 from ropewalk.runtime.cluster.replica_mover import Placement, ReplicaMover
@@ -24,6 +31,7 @@ from ropewalk.runtime.consistent_cut import PauseHandler, look_at_once, pauses_a
 from ropewalk.runtime.handles import EventReader, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.runtime.worker import Worker
 from ropewalk.storage.roster import PlacingEngine
 
 
@@ -39,8 +47,13 @@ class Cluster:
         partitions: Callable[[], Mapping[str, LocalPartition]],
         switchboard: RpcTransport | None,
         handles: Callable[[], Mapping[str, PartitionHandle]] | None = None,
+        *,
+        worker: Worker | None = None,
     ) -> None:
-        self.name = name
+        self.node_name = name
+        self.name = name if worker is None else worker.member_name(name)
+        self.worker = worker
+        """This process's place among its node's workers, if there are several. Each is a member."""
         self.mover: ReplicaMover | None = None
         """The task that adds and drops this node's replicas, if its engine can share them out."""
         self._replicas: ReplicaSet | None = None
@@ -56,7 +69,7 @@ class Cluster:
         """Hooks awaited with the request before a full backup is served: see `Service.note_backup`."""
         self._partitions = partitions
         self._started: Tasks | None = None
-        self._rpc = ClusterRpc(name, switchboard)
+        self._rpc = ClusterRpc(self.name, switchboard, name)
         self._membership = Membership(self._rpc, self._describe)
         self._balancer = Balancer(partitions, self._membership, self._rpc)
         self._upgrades = UpgradeGuard(partitions, self._membership, self._rpc)
@@ -132,6 +145,10 @@ class Cluster:
         """Return every process that responds, sorted by name. It does not wait for `silent` ones."""
         return await self._membership.members()
 
+    async def nodes(self) -> list[Member]:
+        """Return `members`, with the workers of each node merged into one."""
+        return merge_workers(await self.members())
+
     @property
     def silent(self) -> Sequence[Silent]:
         """The nodes that responded in the last hour but not to the last `members` call, sorted by name."""
@@ -142,9 +159,11 @@ class Cluster:
 
         Raises Rejected if the node is unknown or has no replica of it, and NotAccepted if the node can't lead now.
         """
-        logs = [each.log for each in (await self._membership.find(to)).partitions]
+        logs = {
+            each.log: worker.name for worker in await self._membership.workers_of(to) for each in worker.partitions
+        }
         if log not in logs and log in self.handles:
-            known = self._membership.known.values()
+            known = merge_workers(self._membership.known.values())
             names = sorted(member.name for member in known if any(each.log == log for each in member.partitions))
             raise Rejected(
                 f"{to} has no replica of {log}, so it can't lead it. "
@@ -152,7 +171,7 @@ class Cluster:
             )
         if log not in logs:
             raise Rejected(f"{to} has no partition {log}. Its partitions are {', '.join(logs) or 'none'}.")
-        await self._rpc.request(to, NodeRequest(lead=[log]))
+        await self._rpc.request(logs[log], NodeRequest(lead=[log]))
 
     async def drain(self, name: str, *, drained: bool = True, empty: bool = False) -> None:
         """Make a process hand over all its partitions and take no leadership. `drained=False` reverses that.
@@ -161,10 +180,14 @@ class Cluster:
         """
         if empty and not drained:
             raise Rejected("A node that is emptied is drained too. Leave out `empty`, or `drained`.")
-        await self._membership.find(name)
-        if empty and all(each.emptied for each in self._membership.known.values() if each.name != name):
+        workers = await self._membership.workers_of(name)
+        if empty and all(each.emptied for each in self._membership.known.values() if each not in workers):
             raise Rejected(f"No other node can take the replicas of {name}. Start one first.")
-        await self._rpc.request(name, NodeRequest(drain=drained, empty=empty if empty or not drained else None))
+        if len(workers) < workers[0].workers:
+            raise NotAccepted(f"Only {len(workers)} of the {workers[0].workers} workers of {name} answer. Retry.")
+        request = NodeRequest(drain=drained, empty=empty if empty or not drained else None)
+        for worker in workers:
+            await self._rpc.request(worker.name, request)
         if empty and not (await self._membership.find(name)).emptied:
             raise Rejected(f"{name} is drained, but its release or engine can't give up replicas.")
 
@@ -296,6 +319,8 @@ class Cluster:
             [log for log in moves.missing if log not in own],
             self.mover is not None and self.mover.is_emptied,
             () if self.mover is None else self.mover.dropping,
+            node="" if self.worker is None else self.node_name,
+            workers=1 if self.worker is None else self.worker.count,
         )
 
     def _set_drained(self, drained: bool) -> None:

@@ -71,6 +71,10 @@ class Member(msgspec.Struct, frozen=True):
     adding: Sequence[str] = ()
     emptied: bool = False
     dropping: Sequence[str] = ()
+    node: str = ""
+    """The name of its node, if it is one of several workers."""
+    workers: int = 1
+    """Its node's number of workers."""
 
     @property
     def leading(self) -> list[str]:
@@ -152,6 +156,10 @@ class Membership:
         now_s = asyncio.get_running_loop().time()
         heard = self._heard | {name: (now_s, member) for name, member in found.items()}
         self._heard = {name: each for name, each in heard.items() if now_s - each[0] < _GONE_S}
+        for name, (_, member) in heard.items():
+            if name not in found and member.node in found and found[member.node].workers != member.workers:
+                # Its node was restarted with fewer workers.
+                self._heard.pop(name, None)
         self.unresponsive = {name: member for name, (_, member) in self._heard.items() if name not in found}
         return found
 
@@ -163,9 +171,42 @@ class Membership:
             raise Rejected(f"No node {name!r} answers. The nodes are {', '.join(sorted(members))}.")
         return members[name]
 
+    async def workers_of(self, name: str) -> list[Member]:
+        """Return the processes of the node that has the member `name`. Raises Rejected if it is unknown."""
+        member = await self.find(name)
+        if not member.node:
+            return [member]
+        return [each for _, each in sorted(self.known.items()) if each.node == member.node]
+
     def candidates(self, members: Iterable[Member]) -> list[Member]:
-        """Filter `members` to the other processes that may lead."""
-        return [member for member in members if member.name != self._rpc.name and not member.drained]
+        """Filter `members` to the processes of other nodes that may lead."""
+        return [each for each in members if (each.node or each.name) != self._rpc.node_name and not each.drained]
+
+
+def merge_workers(members: Iterable[Member]) -> list[Member]:
+    """Return one member for each node, with the partitions of all its workers."""
+    nodes: dict[str, list[Member]] = {}
+    for member in members:
+        nodes.setdefault(member.node or member.name, []).append(member)
+    return [_merged(name, workers) if workers[0].node else workers[0] for name, workers in sorted(nodes.items())]
+
+
+def _merged(name: str, workers: Sequence[Member]) -> Member:
+    warnings = list(dict.fromkeys(warning for each in workers for warning in each.warnings))
+    if len(workers) < workers[0].workers:
+        warnings.append(f"Only {len(workers)} of the {workers[0].workers} workers of {name} answer. See its log.")
+    partitions = [partition for each in workers for partition in each.partitions]
+    return msgspec.structs.replace(
+        workers[0],
+        name=name,
+        node="",
+        drained=all(each.drained for each in workers),
+        partitions=sorted(partitions, key=lambda each: (each.log.rpartition("/")[0], len(each.log), each.log)),
+        warnings=warnings,
+        adding=[log for each in workers for log in each.adding],
+        dropping=[log for each in workers for log in each.dropping],
+        emptied=all(each.emptied for each in workers),
+    )
 
 
 def describe_partition(log: str, local: LocalPartition, *, is_surplus: bool = False) -> PartitionAt:

@@ -25,7 +25,7 @@ from ropewalk.core.replica_moves import MovePlanner, Moves, ReplicaReport
 from ropewalk.errors import Rejected, RopewalkError, described, invalid
 from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer
-from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership
+from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, merge_workers
 from ropewalk.runtime.cluster.rpc import ClusterRpc
 from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.service import Service
@@ -80,7 +80,7 @@ class ReplicaMover:
     ) -> None:
         self._engine, self._replicas, self._settings = engine, replicas, settings
         self._membership, self._rpc, self._balancer = membership, rpc, balancer
-        self._planner = MovePlanner(rpc.name, replace_after_ns=round(settings.replace_after_s * 1e9))
+        self._planner = MovePlanner(rpc.node_name, replace_after_ns=round(settings.replace_after_s * 1e9))
         self._now_s = asyncio.get_running_loop().time
         self.roster: Roster = {}
         self.services: dict[str, ServiceSize] = {}
@@ -109,7 +109,7 @@ class ReplicaMover:
     async def load(self) -> None:
         """Read the roster before the node's services start."""
         await self._read()
-        own = self.roster.get(self._rpc.name)
+        own = self.roster.get(self._rpc.node_name)
         self.is_emptied = own is not None and own.is_emptied
 
     async def first_replicas(self, service: Service) -> Collection[int]:
@@ -118,13 +118,13 @@ class ReplicaMover:
         The first nodes of a service take them all. So every partition has opened its first term before any takes a
         request, which is how a lost log is told from a new one.
         """
-        name, numbers = self._rpc.name, range(service.partitions)
+        name, numbers = self._rpc.node_name, range(service.partitions)
         others = {*nodes_of(self.roster, service.name, service.partitions)} - {name}
         if len(others) >= self._settings.replicas and name not in self.roster:
             # It may replace a node that is lost, but still in the roster.
             if self._running is None:
                 self._running = await self._membership.members(wait_s=BUSY_S)
-            others &= {member.name for member in self._running}
+            others &= {member.node or member.name for member in self._running}
         if len(others) < self._settings.replicas and not self.is_emptied:
             return numbers
         placed = place(self.roster, service.name, service.partitions)
@@ -147,7 +147,7 @@ class ReplicaMover:
         async with self._turn:
             await self._read()
             for service, size in self.services.items() if is_emptied else ():
-                if not {*nodes_of(self.roster, service, size.partitions)} - {self._rpc.name}:
+                if not {*nodes_of(self.roster, service, size.partitions)} - {self._rpc.node_name}:
                     raise Rejected(f"No other node can take the partitions of {service}. Start one first.")
             before, self.is_emptied = self.is_emptied, is_emptied
             try:
@@ -185,10 +185,11 @@ class ReplicaMover:
         is_small = self._is_small
         members = [] if is_small else await self._membership.members()
         own = {log: each.partition.applied.position for log, each in self._replicas.local.items()}
-        others = {name: {} for name in roster} if is_small else _reports(members)
-        others.pop(self._rpc.name, None)
+        others = {name: {} for name in roster} if is_small else _reports(merge_workers(members))
+        others.pop(self._rpc.node_name, None)
         moves = self._planner.plan(roster, own, others, round(self._now_s() * 1e9))
-        self.moves = moves
+        missing = [log for log in moves.missing if self._replicas.is_mine(log)]
+        self.moves = moves = replace(moves, add=missing[: len(moves.add)], missing=missing)
         self.failures = {log: why for log, why in self.failures.items() if log in moves.missing}
         for name in moves.remove:
             LOG.warning(
@@ -219,7 +220,7 @@ class ReplicaMover:
 
     async def _register(self) -> None:
         """Write this node's roster entry if it is missing, has changed, or needs a new heartbeat."""
-        settings, stored = self._settings, self.roster.get(self._rpc.name)
+        settings, stored = self._settings, self.roster.get(self._rpc.node_name)
         entry = RosterEntry(
             dict(self.services),
             self._membership.describe().region,
@@ -228,12 +229,16 @@ class ReplicaMover:
             self.is_emptied,
             0 if stored is None else stored.heartbeat,
         )
+        if self._rpc.name != self._rpc.node_name:
+            # Only a node's first worker writes its entry, so that two that disagree don't overwrite each other.
+            self.roster = {self._rpc.node_name: entry, **self.roster}
+            return
         is_beat_due = not self._is_small and self._now_s() - self._written_s >= self._heartbeat_s
         if entry == stored and not is_beat_due:
             return
         written = replace(entry, heartbeat=entry.heartbeat + 1)
         await self._engine.write_roster_entry(msgspec.json.encode(written))
-        self.roster, self._written_s = {**self.roster, self._rpc.name: written}, self._now_s()
+        self.roster, self._written_s = {**self.roster, self._rpc.node_name: written}, self._now_s()
         if entry != stored and len(self.roster) > 1:
             await self._announce()
 

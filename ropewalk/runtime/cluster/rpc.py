@@ -64,8 +64,10 @@ class NodeReply(msgspec.Struct, frozen=True):
 class ClusterRpc:
     """One node's client and server for cluster RPC. Without a transport, the node runs alone."""
 
-    def __init__(self, name: str, transport: RpcTransport | None) -> None:
+    def __init__(self, name: str, transport: RpcTransport | None, node_name: str = "") -> None:
         self.name = name
+        self.node_name = node_name or name
+        """The name in the roster. It differs from `name` in all workers of a node but the first."""
         self.transport = transport
         self.note_handlers: dict[str, Callable[[bytes], bytes]] = {}
 

@@ -1,0 +1,89 @@
+"""A worker: one of the processes of a node that was started with `--workers`.
+
+    node        bank/0  bank/1  bank/2  bank/3  bank-sagas/0
+    worker 0      ●               ●                 ●
+    worker 1              ●               ●
+
+Each partition of the node belongs to one worker, and the others forward their calls. No stored data names a worker,
+so their number can change between starts. `ropewalk.cli.workers` starts them.
+
+Checked by: tests/runtime/test_workers.py, tests/cli/test_workers.py
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, suppress
+from enum import Enum, auto
+from typing import Final
+
+from ropewalk.errors import NotAccepted, OutcomeUnknown
+from ropewalk.net.rpc import Handler, RpcTransport
+from ropewalk.runtime.service import Service
+
+_REPORT_S: Final = 2.0
+"""How long another worker may take to report, before it counts as down."""
+
+
+class Stage(Enum):
+    """A point of the start or the shutdown, at which the workers wait for each other."""
+
+    RECOVERED = auto()
+    """The partitions accept calls."""
+    GUARDED = auto()
+    """So does the key store, under access control."""
+    PREPARED = auto()
+    """Everything runs but the HTTP server."""
+    ANSWERED = auto()
+    """The HTTP server has answered its last request."""
+    IDLE = auto()
+    """The jobs have ended."""
+
+
+class Worker:
+    """This process's place among the `count` workers of its node, numbered from 0.
+
+    `rpc` reaches the other workers, and `barrier` returns when all have reached a stage. `homes` has each service's
+    `Node.homes`, and `secret` is known to all workers.
+    """
+
+    def __init__(
+        self,
+        number: int,
+        count: int,
+        services: Sequence[Service],
+        *,
+        rpc: RpcTransport,
+        barrier: Callable[[Stage], Awaitable[None]],
+        homes: Mapping[str, int],
+        secret: str,
+    ) -> None:
+        self.number, self.count = number, count
+        self.rpc, self.barrier, self.homes, self.secret = rpc, barrier, homes, secret
+        self._offsets: dict[str, int] = {}
+        total = 0
+        companions = [each for service in services for each in service.together()]
+        for service in [*services, *companions]:
+            if service.name not in self._offsets:
+                self._offsets[service.name], total = total, total + service.partitions
+
+    def owns(self, service: str, partition: int) -> bool:
+        """Return True if a partition belongs to this worker. They are dealt in turn; system services get the last."""
+        return (self._offsets.get(service, -1) + partition) % self.count == self.number
+
+    def member_name(self, node: str) -> str:
+        """Return this worker's name as a cluster member. The first has the node's, which has no underscore."""
+        return f"{node}_{self.number}" if self.number else node
+
+    def reporting(self, topic: str, report: Handler) -> AbstractAsyncContextManager[None]:
+        """Answer the requests of `reports` until the block ends."""
+        return self.rpc.answering(f"worker/{self.number}/{topic}", report)
+
+    async def reports(self, topic: str) -> Sequence[bytes | None]:
+        """Return every worker's report on a topic, by number, with None for a worker that doesn't answer."""
+
+        async def report(number: int) -> bytes | None:
+            with suppress(NotAccepted, OutcomeUnknown):
+                return await self.rpc.ask(f"worker/{number}/{topic}", b"", deadline_s=_REPORT_S)
+            return None
+
+        return await asyncio.gather(*map(report, range(self.count)))
