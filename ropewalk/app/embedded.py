@@ -22,7 +22,7 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.runtime.arguments import as_request_id
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
@@ -123,10 +123,7 @@ async def send(
     deadline_s: float,
 ) -> tuple[bytes, VectorClock]:
     """Make one attempt of a call, and return its encoded reply and its token."""
-    partitions = node.partitions
-    partition = (
-        partitions[0] if len(partitions) == 1 else partitions[partition_of(call.partition_key, len(partitions))]
-    )
+    partition = partition_for(node, call)
     if not isinstance(function, Command):
         if isinstance(function, QueuedFunction):
             return await function.send(node, call, options, deadline_s=deadline_s), VectorClock()
@@ -137,6 +134,12 @@ async def send(
     request = attributed(Request(request_id, msgspec.msgpack.encode(call)), options.caller)
     answers = await partition.submit([request], deadline_s=deadline_s, priority=options.priority)
     return answers.replies[0] or KEY_REUSED, partition.token(answers.position)
+
+
+def partition_for(node: ServiceHandle, call: Call) -> PartitionHandle:
+    """Return the partition that runs a call."""
+    partitions = node.partitions
+    return partitions[0] if len(partitions) == 1 else partitions[partition_of(call.partition_key, len(partitions))]
 
 
 KEY_REUSED: Final = messages.refusal(

@@ -17,7 +17,7 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ropewalk.app.embedded import send
+from ropewalk.app.embedded import KEY_REUSED, partition_for, send
 from ropewalk.app.errors import Refuse
 from ropewalk.app.functions import Command, Function, Options
 from ropewalk.app.jobs import QueuedFunction
@@ -25,13 +25,15 @@ from ropewalk.app.messages import value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.schemas import request_schema, response_schema, result_member
 from ropewalk.core.machine import NO_ID
+from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import verified_caller
+from ropewalk.http.direct_commands import CommandHandler
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import REFUSAL, Problem, problem_response
 from ropewalk.http.requests import body_of, deadline_s_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.operations import COMMAND_PARAMETERS, IN_HANDLER, JSON, LEVEL_PARAMETERS, TOKEN, Operation
 
 _TOKEN: Final = TOKEN.lower().encode()
@@ -97,11 +99,21 @@ def _operation(function: Function[Any, Any]) -> Operation:
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
+    def prepare(node: ServiceHandle, body: bytes) -> tuple[PartitionHandle, bytes]:
+        call = function.call_from(body or b"{}")
+        return partition_for(node, call), msgspec.msgpack.encode(call)
+
+    def respond(reply: bytes | None, token: VectorClock, _: bytes) -> Response:
+        try:
+            return response_of(function, reply or KEY_REUSED, str(token))
+        except Refuse as refusal:
+            raise problem_of(refusal) from None
+
     return Operation(
         method="POST",
         path=path_of(function),
         summary=summary_of(function),
-        handler=handle,
+        handler=CommandHandler(handle, prepare, respond) if is_command else handle,
         body={JSON: JsonSchema(partial(request_schema, function))},
         answer={JSON: JsonSchema(partial(response_schema, function))},
         parameters=COMMAND_PARAMETERS if is_command else LEVEL_PARAMETERS,

@@ -8,7 +8,7 @@ Several services on one port have these paths below their names, `/orders/comman
 
 A request meets one dictionary, its handler and nothing else: no middleware, and no span unless tracing is on. Under
 access control, this is the one place where its caller is identified and its permission is checked, before its body is
-read.
+read. Plain single commands take a shorter way, with the same checks: `ropewalk.http.direct_commands`.
 
 Promise:    every error is a problem (RFC 9457) that says whether anything happened.
 Checked by: tests/http/test_edge.py, tests/runtime/test_traces.py, tests/access/test_route_table.py
@@ -22,7 +22,7 @@ from functools import partial
 from http import HTTPStatus
 from importlib.metadata import version
 from time import time_ns
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 from prometheus_client import CONTENT_TYPE_LATEST
@@ -49,6 +49,7 @@ from ropewalk.http.connections import FastPath
 from ropewalk.http.cors import add_cors_headers, is_allowed, preflight_response
 from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.dead_letter_routes import ASIDE_OPERATIONS
+from ropewalk.http.direct_commands import CommandHandler, DirectRoute
 from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
 from ropewalk.http.health import Health
@@ -137,6 +138,25 @@ class Application:
             return None
         return paths[0][0] if self._guard is None else guarded_fast_path(self._guard, paths)
 
+    @property
+    def direct_routes(self) -> Sequence[DirectRoute]:
+        """Return the routes of the commands that can be served without ASGI. There are none if all are traced."""
+        operations = [] if self._is_tracing else [each["POST"] for each in self._exact.values() if "POST" in each]
+        return [
+            DirectRoute(
+                self._below + each.path,
+                self._below,
+                cast(Node, self._handle),
+                each.handler,
+                self._guard,
+                None if self._guard is None else partial(admitted_at_once, self._guard, each),
+                self._samples,
+                partial(self._error_response, each),
+            )
+            for each in operations
+            if isinstance(each.handler, CommandHandler) and not (each.origins or each.waits)
+        ]
+
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
         CALLER.set(scope.get(ASKS))
@@ -206,20 +226,23 @@ class Application:
             return await operation.handler(self._handle, request)
 
     async def _answered(self, operation: Operation, request: Request) -> Response:
-        # Clients that accept problem details get them: ours classify errors by them.
-        told = problem_response if operation.errors is None or _reads_problems(request) else operation.errors
         try:
             return await self._handled(operation, request)
-        except RopewalkError as error:
-            if isinstance(error, Failed) and error.__cause__ is not None:
-                self._log_cause(request, error.__cause__)
-            if isinstance(error, Problem) and error.more.get("documentation") == "/docs":
-                error.more = {**error.more, "documentation": service_link(request.scope, "/docs")}
-            return _with_headers(told(error), error)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 - `_error_response` logs it
+            return self._error_response(operation, request, error)
+
+    def _error_response(self, operation: Operation, request: Request, error: Exception) -> Response:
+        # Clients that accept problem details get them: ours classify errors by them.
+        told = problem_response if operation.errors is None or _reads_problems(request) else operation.errors
+        if not isinstance(error, RopewalkError):
             # The supervisor: what a handler raises by mistake is its caller's answer, and stops nobody else.
-            LOG.exception("%s %s", request.scope["method"], request.scope["path"])
+            LOG.error("%s %s", request.scope["method"], request.scope["path"], exc_info=error)
             return told(_internal(error, changes=operation.changes and operation.method != "GET"))
+        if isinstance(error, Failed) and error.__cause__ is not None:
+            self._log_cause(request, error.__cause__)
+        if isinstance(error, Problem) and error.more.get("documentation") == "/docs":
+            error.more = {**error.more, "documentation": service_link(request.scope, "/docs")}
+        return _with_headers(told(error), error)
 
     def _log_cause(self, request: Request, cause: BaseException) -> None:
         """Log an exception of the service's code. Only the first from each source line gets a traceback."""
@@ -336,6 +359,7 @@ class SharedEdge:
             next(iter(nodes.values())), [*others, *operations, *map(folder, nodes)], hint=hint, guard=guard
         )
         self._services = {name: Edge(node, below=f"/{name}") for name, node in nodes.items()}
+        self.direct_routes = [route for edge in self._services.values() for route in edge.direct_routes]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""

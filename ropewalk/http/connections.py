@@ -8,6 +8,8 @@ An application may have a fast path. Such a request is answered as soon as it is
 response is sent in one write (`ropewalk.http.responses`). Responses that are ready in the same turn of the event loop
 are written together, so a client with many connections is woken once for all of them.
 
+A small command needs no task either (`ropewalk.http.direct_commands`).
+
 Each connection is idle, receiving a request, or responding. `sweep` checks all of them for timeouts once a second, so
 a request needs no timer of its own.
 
@@ -26,14 +28,17 @@ import heapq
 import logging
 import re
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from http import HTTPStatus
+from itertools import chain
 from types import MethodType
 from typing import Any, Final, cast
+from urllib.parse import quote
 
 import httptools
 import msgspec
+from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from uvicorn.protocols.http.flow_control import FlowControl
 from uvicorn.protocols.http.httptools_impl import (
@@ -47,11 +52,12 @@ from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.open_files import open_files_max
 from ropewalk.http import limits
 from ropewalk.http.authorization import CERTIFICATE
+from ropewalk.http.direct_commands import UNUSUAL_HEADERS, DirectRoute
 from ropewalk.http.problems import Problem, bad_request, problem_response
 from ropewalk.http.public_urls import CONFIGURED, PublicUrl
 from ropewalk.http.responses import ASKS, AT_ONCE, Headers
 from ropewalk.http.zero_copy import EXTENSIONS, FairScheduler, FileResponsePlan, FileSender
-from ropewalk.net.disconnects import ClientConnection
+from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.security.tls_transport import TlsTransport
 from ropewalk.net.security.trust_store import common_name_of
 from ropewalk.observability.metrics import http_connections, http_refused
@@ -67,6 +73,7 @@ _ANSWERS_HELD_MAX: Final = 16
 """Maximum number of responses held back for one combined write. More would leave clients idle."""
 
 _OK: Final = STATUS_LINE[HTTPStatus.OK]
+_CLIENT_ERROR: Final = int(HTTPStatus.BAD_REQUEST)
 
 _UNTIL_CLOSED: Final = "ropewalk.until_closed"
 """The ASGI scope key that marks a response whose body ends when the connection closes."""
@@ -108,8 +115,11 @@ class Connections:
         at_hand: FastPath | None = None,
         public_url: PublicUrl | None = None,
         tls: ssl.SSLContext | None = None,
+        direct_routes: Sequence[DirectRoute] = (),
     ) -> None:
         self._tls = tls
+        # Other paths are sent with escapes, which the application decodes.
+        self.direct_routes = {each.path.encode(): each for each in direct_routes if quote(each.path) == each.path}
         self.public_url = public_url
         self.bounds = bounds
         self.at_hand = at_hand
@@ -214,6 +224,16 @@ class _Flow(FlowControl):
             self._transport.resume_reading()
 
 
+class _DirectCycle:
+    """The part of uvicorn's request cycle that a connection needs while a direct command is being answered."""
+
+    scope = None
+    keep_alive = True
+    response_started = response_complete = disconnected = False
+    message_event = asyncio.Event()
+    """Set when a connection closes. Nothing waits for it."""
+
+
 class Connection(HttpToolsProtocol):
     """One HTTP connection. `since_s` is when its current state began: idle, receiving or refused.
 
@@ -236,6 +256,11 @@ class Connection(HttpToolsProtocol):
         self._has_cycle = False
         self._running: RequestResponseCycle | None = None
         self._watching: RequestResponseCycle | None = None
+        self._route: DirectRoute | None = None
+        """The route of a command whose body is being parsed. Its headers and body are kept in the next two."""
+        self._named_headers: dict[bytes, bytes] = {}
+        self._body = b""
+        self._direct_cycle = cast(RequestResponseCycle, _DirectCycle())
         self._plain_head = b""
         self._received = 0
         self._body_bytes = 0
@@ -353,6 +378,8 @@ class Connection(HttpToolsProtocol):
                 return
         if not self._is_receiving:
             return
+        if self._route is not None and not self._route.waits_for_body(cast(Scope, self.scope), self._named_headers):
+            self._leave_direct_path()
         self._received += len(data)
         self._fields_bytes += len(data)
         if self._fields_bytes > self._owner.bounds.head_bytes_max:
@@ -371,19 +398,37 @@ class Connection(HttpToolsProtocol):
 
     def on_headers_complete(self) -> None:
         """Handle a complete request head: answer on the fast path, or pass it to the application."""
-        self.write_held()
+        if self._held:
+            self.write_held()
         if self.parser.should_upgrade():
             self._plain_head = self._head_without_upgrade()
             return
+        if self._owner.public_url is not None:
+            self.scope[CONFIGURED] = self._owner.public_url  # type: ignore[typeddict-unknown-key]
+        route = self._owner.direct_routes.get(self.url)
+        if route is not None and self._is_plain(b"POST") and not self._common_name:
+            named = self._named_headers = dict(self.headers)
+            if len(named) == len(self.headers) and b"host" in named and UNUSUAL_HEADERS.isdisjoint(named):
+                self._route = route
+                return
         self._check_host()
         if self._owner.at_hand is not None and not self._common_name and self._answer_at_hand(self._owner.at_hand):
             return
+        self._call_application()
+
+    def _is_plain(self, method: bytes) -> bool:
+        """Return True if the request has this method, can be answered now, and leaves the connection open."""
+        parser, is_free = self.parser, self.cycle is None or self.cycle.response_complete
+        if not is_free or self.flow.write_paused or parser.get_method() != method:
+            return False
+        # Uvicorn closes the connection of an HTTP/1.0 client behind the answer. The client may wait for that.
+        return parser.should_keep_alive() and parser.get_http_version() == "1.1"
+
+    def _call_application(self) -> None:
         self.scope[AT_ONCE] = self._answer_at_once  # type: ignore[typeddict-unknown-key]
         self.scope[ASKS] = self._caller  # type: ignore[typeddict-unknown-key]
         if self._common_name:
             self.scope[CERTIFICATE] = self._common_name  # type: ignore[typeddict-unknown-key]
-        if self._owner.public_url is not None:
-            self.scope[CONFIGURED] = self._owner.public_url  # type: ignore[typeddict-unknown-key]
         super().on_headers_complete()
         # Fields behind the body are no headers (RFC 9110, 6.5.1), and the scope has the list of these.
         self.headers = []
@@ -418,22 +463,65 @@ class Connection(HttpToolsProtocol):
         """Receive a chunk of the body, which does not count toward the size limit for headers and trailers."""
         self._body_bytes += len(body)
         self._fields_bytes = -len(body)
-        super().on_body(body)
+        if self._route is None:
+            super().on_body(body)
+        else:
+            self._body += body
 
     def on_message_complete(self) -> None:
         """Finish receiving a request."""
         self._is_receiving = False
+        if self._route is not None:
+            before = CALLER.set(self._caller)
+            is_started = self._route.start(self.scope, self._named_headers, self._body, self)  # type: ignore[arg-type]
+            CALLER.reset(before)
+            if is_started:
+                self._route, self._body = None, b""
+                self.cycle = self._running = self._direct_cycle
+                self.cycle.response_complete = False
+            else:
+                self._leave_direct_path()
         if self._has_cycle:
             super().on_message_complete()
 
+    def _leave_direct_path(self) -> None:
+        """Pass a command to the application after all, with as much of its body as has arrived."""
+        body, self._route, self._body = self._body, None, b""
+        self._call_application()
+        if body:
+            super().on_body(body)
+
+    def respond(self, response: Response) -> None:
+        """Send the response to a direct command."""
+        cycle = self._direct_cycle
+        if cycle.disconnected:
+            return
+        # An error's headers may hold any text. Uvicorn also closes the connection if one is invalid.
+        if response.status_code >= _CLIENT_ERROR and HEADER_VALUE_RE.search(b"".join(chain(*response.raw_headers))):
+            self.transport.close()
+            return
+        first = self._owner.first_lines(self.server_state.default_headers)
+        lines = b"\r\n".join(map(b": ".join, response.raw_headers))
+        end = b"\r\n\r\n" if cycle.keep_alive else b"\r\nconnection: close\r\n\r\n"
+        self._held += b"".join((STATUS_LINE[response.status_code], first, lines, end, response.body))
+        cycle.response_complete = True
+        if cycle.keep_alive:
+            self._owner.holds(self)
+        else:
+            self.write_held()
+            self.transport.close()
+        self.on_response_complete()
+
+    def start_task(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+        """Run `work` in a task that the server's shutdown waits for."""
+        task = self.loop.create_task(work)
+        task.add_done_callback(self.tasks.discard)
+        self.tasks.add(task)
+        return task
+
     def _answer_at_hand(self, at_hand: FastPath) -> bool:
         """Try to answer a request on the fast path, and return True on success."""
-        is_free = (self.cycle is None or self.cycle.response_complete) and not self.flow.write_paused
-        if not is_free or self.parser.get_method() != b"GET" or not self.parser.should_keep_alive():
-            return False
-        # Uvicorn closes the connection of an HTTP/1.0 client behind the answer. The client may wait for that.
-        names = [name for name, _ in self.headers]
-        if self.parser.get_http_version() != "1.1" or not _BODY_OR_MORE.isdisjoint(names):
+        if not self._is_plain(b"GET") or not _BODY_OR_MORE.isdisjoint([name for name, _ in self.headers]):
             return False
         answer = at_hand(self.url, self.headers)
         if answer is None:
@@ -522,9 +610,7 @@ class Connection(HttpToolsProtocol):
         if self.pipeline:
             cycle, app = self.pipeline.pop()
             self._running = cycle
-            task = self.loop.create_task(cycle.run_asgi(app))
-            task.add_done_callback(self.tasks.discard)
-            self.tasks.add(task)
+            self.start_task(cycle.run_asgi(app))
         elif self._refusal:
             self._say_refusal()
             return

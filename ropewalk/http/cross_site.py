@@ -17,7 +17,8 @@ from starlette.types import Scope
 from ropewalk.http.problems import Problem
 from ropewalk.http.public_urls import claimed_url_of, public_url_of
 
-_HEADERS: Final = frozenset({b"sec-fetch-site", b"origin", b"referer"})
+BROWSER_HEADERS: Final = frozenset({b"sec-fetch-site", b"origin", b"referer"})
+"""A request without any of these headers is never refused here."""
 
 _OF_PAGES: Final = ("http:", "https:", "null")
 """Prefixes of the `Origin` of web pages. Apps and browser extensions use other schemes."""
@@ -26,7 +27,7 @@ _OF_PAGES: Final = ("http:", "https:", "null")
 def cross_site_problem(scope: Scope, *, compares_origin: bool = True) -> Problem | None:
     """Return a 403 problem if a write request came from another site's page, else None."""
     for name, _ in scope["headers"]:
-        if name in _HEADERS:
+        if name in BROWSER_HEADERS:
             break
     else:
         return None

@@ -16,6 +16,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Message, Scope
 
+from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import COMMAND_BYTES_MAX, DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.machine import NO_ID
@@ -60,6 +61,8 @@ _QUOTED_KEY: Final = re.compile(r'"(?:[ !#-\[\]-~]|\\["\\])+"')
 _ESCAPED: Final = re.compile(r'\\(["\\])')
 _VERSION: Final = re.compile(r'[^\s",]+')
 _BARE_KEY: Final = re.compile(r"[!#-~](?:[ -~]*[!-~])?")
+_PLAIN_KEY: Final = re.compile(rb'("?)([!#-\[\]-~]+)\1')
+"""The usual key, with or without quotes: it has no spaces and no escapes."""
 
 
 def header(request: Request, name: bytes) -> str | None:
@@ -158,8 +161,17 @@ def request_id_of(request: Request) -> bytes:
     key = key_of(request)
     if key is None:
         return bytes(request.scope.get(REQUEST_ID, NO_ID))
-    caller = request.scope.get(VERIFIED)
-    return checksum((key if caller is None else f"{caller.name}\0{key}").encode())
+    return _request_id(key.encode(), request.scope.get(VERIFIED))
+
+
+def request_id_for(value: bytes, caller: Caller | None) -> bytes:
+    """Return the request id for the value of an Idempotency-Key header, as `request_id_of` does."""
+    plain = _PLAIN_KEY.fullmatch(value)
+    return _request_id(plain[2] if plain else _key(str(value, "latin-1")).encode(), caller)
+
+
+def _request_id(key: bytes, caller: Caller | None) -> bytes:
+    return checksum(key if caller is None else b"%b\0%b" % (caller.name.encode(), key))
 
 
 def key_of(request: Request) -> str | None:

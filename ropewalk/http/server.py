@@ -25,6 +25,7 @@ from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.application import edge_of
 from ropewalk.http.connections import ConnectionBounds, Connections, FastPath
+from ropewalk.http.direct_commands import DirectRoute
 from ropewalk.http.public_urls import parse_public_url
 from ropewalk.http.worker_reports import reporting_to_workers
 from ropewalk.net.listener import open_listener
@@ -64,6 +65,7 @@ async def serving(
             port=port,
             bounds=bounds,
             at_hand=edge.at_hand,
+            direct_routes=edge.direct_routes,
             public_url=public_url,
             tls=None if access is None else access.server_context,
             shares_port=next(iter(nodes.values())).cluster.worker is not None,
@@ -97,14 +99,19 @@ async def serving_application(
     public_url: str = "",
     tls: ssl.SSLContext | None = None,
     shares_port: bool = False,
+    direct_routes: Sequence[DirectRoute] = (),
 ) -> AsyncIterator[str]:
     """Serve any ASGI application until the block ends, and yield its URL, as `serving` does.
 
-    `at_hand` is a fast path that answers requests without calling the application. With `tls`, it serves HTTPS.
+    `at_hand` and `direct_routes` answer requests without calling the application. With `tls`, it serves HTTPS.
     With `shares_port`, the node's other workers listen there too.
     """
     connections = Connections(
-        bounds or ConnectionBounds(), at_hand, parse_public_url(public_url) if public_url else None, tls
+        bounds or ConnectionBounds(),
+        at_hand,
+        parse_public_url(public_url) if public_url else None,
+        tls,
+        direct_routes,
     )
     listener = open_listener(host, port, is_shared=shares_port)
     server = _Server(

@@ -35,12 +35,16 @@ async def submit_requests(
     if caller is not None:
         requests = [AttributedRequest(each.id, each.command, caller) for each in requests]
     answers = await there.submit(requests, deadline_s=deadline_s, priority=priority)
-    reply = answers.replies[-1]
+    return checked_reply(answers.replies[-1], requests[-1].id), there.token(answers.position)
+
+
+def checked_reply(reply: bytes | None, request_id: bytes) -> bytes:
+    """Return a partition's reply, or raise as `submit_requests` does."""
     if reply is None:
-        raise reused(as_request_id(requests[-1].id))
+        raise reused(as_request_id(request_id))
     if reply.startswith(REFUSED):
         check_seen(reply)
-    return reply, there.token(answers.position)
+    return reply
 
 
 def reused(request_id: bytes) -> Problem:

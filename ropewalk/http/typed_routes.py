@@ -18,8 +18,9 @@ from types import GenericAlias, UnionType
 from typing import Any, Final, Union, cast, get_args, get_origin
 
 import msgspec
+from starlette.responses import Response
 
-from ropewalk.core.callers import Permission, signed_by
+from ropewalk.core.callers import Permission, has_who, signed_by
 from ropewalk.core.codec import checksum, encode_message
 from ropewalk.core.limits import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, KEYS_PAGE_DEFAULT, KEYS_PAGE_MAX
 from ropewalk.core.logged_callers import attributed
@@ -28,13 +29,13 @@ from ropewalk.core.site_messages import having_seen, refusal_in
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import InvalidResult, OutcomeUnknown, Rejected, RopewalkError, Unseen
 from ropewalk.http.authorization import check_permission
-from ropewalk.http.endpoints import CallOptions, operations_of
-from ropewalk.http.requests import (
-    parse_bounded_int,
-)
+from ropewalk.http.direct_commands import CommandHandler
+from ropewalk.http.endpoints import CallOptions, Endpoint, operations_of
+from ropewalk.http.json_bodies import body_decoder
+from ropewalk.http.requests import json_response, parse_bounded_int
 from ropewalk.http.router import Router
+from ropewalk.http.submission import checked_reply, submit_requests
 from ropewalk.http.submission import reused as reused
-from ropewalk.http.submission import submit_requests
 from ropewalk.runtime.extensions import SITE
 from ropewalk.runtime.handles import PartitionHandle, Reply, ServiceHandle, Types
 from ropewalk.runtime.operations import COMMAND_PARAMETERS, LEVEL_PARAMETERS, SEEN_PARAMETER, Operation
@@ -85,7 +86,28 @@ def typed_operations(service: Service) -> Iterator[Operation]:
             f"/queries/{name}", summary, kind, answer=Answered, handler=_query, method="POST",
             terms=LEVEL_PARAMETERS, changes=False, needs=needs[kind],
         )  # fmt: skip
-    yield from operations_of(router.endpoints)
+    # The caller's name goes into a command with a `who`, which only the ordinary handler does.
+    direct = {f"/commands/{name}": kind for name, kind in members(types.commands) if not has_who(kind)}
+    for endpoint, operation in zip(router.endpoints, operations_of(router.endpoints), strict=True):
+        if endpoint.path in direct and not endpoint.in_path:
+            yield msgspec.structs.replace(operation, handler=_command_handler(operation, endpoint, types))
+        else:
+            yield operation
+
+
+def _command_handler(operation: Operation, endpoint: Endpoint[Any, Any], types: Types) -> CommandHandler:
+    """Return a command's handler with its steps for `ropewalk.http.direct_commands`."""
+    read, replied = body_decoder(endpoint.body), cast(type, endpoint.answer)
+    decoder: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(cast(type, types.reply))
+
+    def prepare(node: ServiceHandle, body: bytes) -> tuple[PartitionHandle, bytes]:
+        command = read(body)
+        return node.partitions[node.partition_about(command)], encode_message(command)
+
+    def respond(reply: bytes | None, token: VectorClock, request_id: bytes) -> Response:
+        return json_response(replied(_decoded(decoder, checked_reply(reply, request_id)), str(token)), token=token)
+
+    return CommandHandler(operation.handler, prepare, respond)
 
 
 def _permissions(service: Service, types: Types) -> Mapping[type, Permission]:

@@ -125,6 +125,22 @@ class LocalPartition(PartitionLifecycle):
             await self._wait_applied(answers.position, ends_s=ends_s)
         return answers
 
+    def enqueue(
+        self, requests: Sequence[Request], *, deadline_s: float, priority: Priority
+    ) -> "asyncio.Future[Answers] | None":
+        """Begin a `submit` of validated arguments without a task, or return None if only `submit` can do it.
+
+        After NotLeading, the caller must `submit` the requests if this partition then `forwards`.
+        """
+        if self._lacks is not None or self.forwards:
+            return None
+        return self._leader.enqueue(requests, deadline_s=deadline_s, priority=priority)
+
+    @property
+    def forwards(self) -> bool:
+        """True if calls go to a leader in another process."""
+        return self._elsewhere is not None and self._election.follows
+
     async def submit_here(self, requests: Sequence[Request], *, deadline_s: float, priority: Priority) -> Answers:
         """Submit without forwarding: raises NotLeading if another process takes over first."""
         return await self._leader.submit(requests, deadline_s=deadline_s, priority=priority)

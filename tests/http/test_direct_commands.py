@@ -1,0 +1,155 @@
+"""The direct path of a single command answers as the application does."""
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+
+import msgspec
+import pytest
+from starlette.types import Receive, Scope, Send
+
+from ropewalk import App, Applied, Entry, Refuse, Service, open_engine, open_node
+from ropewalk.errors import Rejected
+from ropewalk.http.application import Edge
+from ropewalk.http.problems import Problem
+from ropewalk.http.requests import request_id_for, request_id_of, with_body
+from ropewalk.http.server import serving_application
+from ropewalk.runtime.node import Node
+from tests.http.test_connections import GET, Answer, Client, connected
+
+pytestmark = pytest.mark.anyio
+
+
+class Add(msgspec.Struct, frozen=True, tag=True):
+    counter: str
+    amount: int
+
+
+def _apply(state: Mapping[str, int], entry: Entry[Add]) -> Applied[int]:
+    total = state.get(entry.command.counter, 0) + 12 // entry.command.amount
+    return Applied(total, {entry.command.counter: total})
+
+
+def _vet(command: Add) -> None:
+    if command.amount < 0:
+        raise Rejected("The amount is negative.")
+
+
+def keyed() -> Service:
+    return Service.keyed("counters", commands=Add, value=int, reply=int, apply=_apply, vet=_vet)
+
+
+def app() -> Service:
+    made = App("counters")
+
+    @made.command
+    def Add(counter: str, amount: int) -> int:
+        if amount < 0:
+            raise Refuse("negative")
+        return 12 // amount
+
+    return made.service()
+
+
+def post(amount: object, headers: str = "") -> bytes:
+    body = msgspec.json.encode({"counter": "a", "amount": amount})
+    return (
+        f"POST /commands/Add HTTP/1.1\r\nHost: here\r\n{headers}Content-Length: {len(body)}\r\n\r\n".encode() + body
+    )
+
+
+class Counted(Edge):
+    """An application that counts the requests that reach it."""
+
+    calls = 0
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        self.calls += 1
+        await super().__call__(scope, receive, send)
+
+
+@asynccontextmanager
+async def served(service: Service, *, is_direct: bool = True) -> AsyncIterator[tuple[Client, Counted, Node]]:
+    async with open_node(service, open_engine("memory:")) as node:
+        edge = Counted(node)
+        # Another test may have turned tracing on, and sampled requests go to the application.
+        edge._samples, edge._is_tracing = None, False
+        async with (
+            serving_application(edge, port=0, direct_routes=edge.direct_routes if is_direct else ()) as url,
+            connected(int(url.rpartition(":")[2])) as client,
+        ):
+            yield client, edge, node
+
+
+def comparable(answer: Answer) -> object:
+    """Return an answer without its date. The token is left out too: an app writes records of its own."""
+    body = {**msgspec.json.decode(answer.body), "token": None}
+    return answer.status, list(answer.headers), answer.headers["content-type"], body
+
+
+DIRECT = [
+    post(1),
+    post(2, 'Idempotency-Key: "k"\r\n'),
+    post(2, "Idempotency-Key: k\r\n"),
+    post(3, "Idempotency-Key: k\r\n"),
+    post(1, "Ropewalk-Deadline: 50\r\nRopewalk-Priority: bulk\r\n"),
+    post(0),
+    post(-1),
+]
+DECLINED = [
+    post("many"),
+    post(1, 'Idempotency-Key: "\r\n'),
+    post(1, "Idempotency-Key: a\r\nIdempotency-Key: b\r\n"),
+    post(1, "Ropewalk-Deadline: never\r\n"),
+    post(1, "Ropewalk-Priority: first\r\n"),
+    post(1, "Origin: http://elsewhere.example\r\n"),
+    post(1).replace(b"POST", b"PUT"),
+]
+
+
+@pytest.mark.parametrize("make", [keyed, app])
+async def test_both_paths_give_the_same_responses(make: Callable[[], Service]) -> None:
+    answers = {}
+    for is_direct in (True, False):
+        async with served(make(), is_direct=is_direct) as (client, edge, _):
+            answers[is_direct] = [comparable(await client.ask(each)) for each in [*DIRECT, *DECLINED, post(1)]]
+            assert edge.calls == (len(DECLINED) if is_direct else len(answers[is_direct]))
+    assert answers[True] == answers[False]
+
+
+async def test_a_body_may_follow_its_headers_in_pieces() -> None:
+    async with served(keyed()) as (client, edge, _):
+        for byte in post(1):
+            client.writer.write(bytes([byte]))
+            await asyncio.sleep(0)
+        assert (await client.answer()).status == 200
+        assert edge.calls == 0
+
+
+async def test_pipelined_requests_are_answered_in_order() -> None:
+    async with served(keyed()) as (client, _, _):
+        client.writer.write(post(1) + post(2) + GET + post(3) + b"nonsense\r\n\r\n")
+        answers = [await client.answer() for _ in range(5)]
+        assert [msgspec.json.decode(each.body).get("reply") for each in answers] == [12, 18, None, 22, None]
+        assert answers[-1].status == 400
+
+
+async def test_a_client_that_has_stopped_sending_gets_its_answer() -> None:
+    async with served(keyed()) as (client, _, _):
+        client.writer.write(post(1))
+        client.writer.write_eof()
+        assert (await client.answer()).status == 200
+        assert await client.ends()
+
+
+@pytest.mark.parametrize(
+    "key", [b"k", b'"k"', b'"a b"', b"a b", b'"a\\"b"', b"a\\b", b'a"', b'"a', b'""', b"", b"\xe9"]
+)
+def test_both_paths_give_a_key_the_same_request_id(key: bytes) -> None:
+    try:
+        expected = request_id_of(with_body({"type": "http", "headers": [(b"idempotency-key", key)]}, b""))
+    except Problem:
+        with pytest.raises(Problem):
+            request_id_for(key, None)
+    else:
+        assert request_id_for(key, None) == expected
