@@ -123,7 +123,8 @@ class Connections:
         self.public_url = public_url
         self.bounds = bounds
         self.at_hand = at_hand
-        self.now_s = asyncio.get_running_loop().time
+        self._loop = asyncio.get_running_loop()
+        self.now_s = self._loop.time
         self.piece_bytes = min(limits.PIECE_BYTES, bounds.head_bytes_max)
         self._max = max(1, min(bounds.connections_max, open_files_max() - limits.FILES_KEPT))
         self.turns = FairScheduler()
@@ -170,7 +171,7 @@ class Connections:
     def holds(self, connection: "Connection") -> None:
         """Schedule a connection's response to be written with others, by the end of this event loop turn."""
         if not self._holding:
-            asyncio.get_running_loop().call_soon(self._write_held)
+            self._loop.call_soon(self._write_held)
         self._holding.append(connection)
         if len(self._holding) >= _ANSWERS_HELD_MAX:
             self._write_held()

@@ -14,7 +14,7 @@ Checked by: tests/http/test_direct_commands.py
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from http import HTTPStatus
-from time import time_ns
+from time import monotonic, time_ns
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -127,7 +127,7 @@ class DirectRoute(msgspec.Struct, frozen=True):
                 request = AttributedRequest(request_id, command, as_logged_caller(caller)[0])
         except Exception:  # noqa: BLE001 - the application finds the same fault, and reports it
             return False
-        _DirectCall(self, scope, responder, partition, request, deadline_s, priority, time_ns()).submit()
+        _DirectCall(self, scope, responder, partition, request, deadline_s, priority, monotonic()).submit()
         return True
 
 
@@ -141,7 +141,7 @@ class _DirectCall(msgspec.Struct):
     request: Request
     deadline_s: float
     priority: Priority
-    start_ns: int
+    start_s: float
     answers: Any = None
     """The future of the partition's `Answers`."""
     aborted: RopewalkError | None = None
@@ -157,15 +157,13 @@ class _DirectCall(msgspec.Struct):
         if self.route.guard is not None:
             self.route.guard.open_requests[id(self.scope)] = self.scope, self._abort
         if answers is None:
-            self._forward(self.deadline_s)
-        else:
-            self.answers = answers
-            answers.add_done_callback(self._finish)
+            answers = self.responder.start_task(self._forward())
+        self.answers = answers
+        answers.add_done_callback(self._finish)
 
-    def _forward(self, left_s: float) -> None:
-        submitting = self.partition.submit([self.request], deadline_s=left_s, priority=self.priority)
-        self.answers = self.responder.start_task(submitting)
-        self.answers.add_done_callback(self._finish)
+    async def _forward(self) -> Answers:
+        left_s = max(0.0, self.deadline_s - (monotonic() - self.start_s))
+        return await self.partition.submit([self.request], deadline_s=left_s, priority=self.priority)
 
     def _abort(self, error: RopewalkError) -> None:
         self.aborted = error
@@ -182,16 +180,17 @@ class _DirectCall(msgspec.Struct):
             response = self._error_response(OutcomeUnknown(f"{reason} The request may have taken effect."))
         except Exception as error:  # noqa: BLE001 - `error_response` logs it
             if isinstance(error, NotLeading) and not isinstance(done, asyncio.Task) and self._has_new_leader():
-                self._forward(max(0.0, self.deadline_s - max(0, time_ns() - self.start_ns) / 1e9))
+                self.answers = self.responder.start_task(self._forward())
+                self.answers.add_done_callback(self._finish)
                 return
             response = self._error_response(error)
         if route.guard is not None:
             del route.guard.open_requests[id(self.scope)]
         if route.samples is not None:
-            has_failed = response.status_code >= _SERVER_ERROR
-            if has_failed or time_ns() - self.start_ns >= SLOW_NS:
+            has_failed, took_ns = response.status_code >= _SERVER_ERROR, (monotonic() - self.start_s) * 1e9
+            if has_failed or took_ns >= SLOW_NS:
                 failed = str(response.status_code) if has_failed else ""
-                note_request(f"POST {route.path}", start_ns=self.start_ns, failed=failed)
+                note_request(f"POST {route.path}", start_ns=time_ns() - int(took_ns), failed=failed)
         self.responder.respond(response)
 
     def _has_new_leader(self) -> bool:

@@ -140,7 +140,7 @@ def exported_traces(service: str, *, are_kept: bool = True) -> Iterator[None]:
 
 def record_steps(parents: Iterable[Span], steps: Iterable[Step], *, position: int) -> None:
     """Add the steps as children to every parent that is being recorded."""
-    recorded = [parent for parent in parents if parent.is_recording()]
+    recorded = [parent for parent in parents if parent is not trace.INVALID_SPAN and parent.is_recording()]
     if not recorded:
         return
     steps = list(steps)

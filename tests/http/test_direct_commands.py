@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -15,7 +16,11 @@ from ropewalk.http.problems import Problem
 from ropewalk.http.requests import request_id_for, request_id_of, with_body
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.node import Node
+from ropewalk.storage.shared_memory import SharedMemory
+from tests import patient_httpx as httpx
+from tests.access.secured import problem, secured
 from tests.http.test_connections import GET, Answer, Client, connected
+from tests.waiting import pause
 
 pytestmark = pytest.mark.anyio
 
@@ -61,7 +66,11 @@ def post(amount: object, headers: str = "") -> bytes:
 class Counted(Edge):
     """An application that counts the requests that reach it."""
 
-    calls = 0
+    def __init__(self, node: Node) -> None:
+        super().__init__(node)
+        self.calls = 0
+        # Another test may have turned tracing on, and sampled requests go to the application.
+        self._samples, self._is_tracing = None, False
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self.calls += 1
@@ -72,8 +81,6 @@ class Counted(Edge):
 async def served(service: Service, *, is_direct: bool = True) -> AsyncIterator[tuple[Client, Counted, Node]]:
     async with open_node(service, open_engine("memory:")) as node:
         edge = Counted(node)
-        # Another test may have turned tracing on, and sampled requests go to the application.
-        edge._samples, edge._is_tracing = None, False
         async with (
             serving_application(edge, port=0, direct_routes=edge.direct_routes if is_direct else ()) as url,
             connected(int(url.rpartition(":")[2])) as client,
@@ -153,3 +160,57 @@ def test_both_paths_give_a_key_the_same_request_id(key: bytes) -> None:
             request_id_for(key, None)
     else:
         assert request_id_for(key, None) == expected
+
+
+@asynccontextmanager
+async def client_of(node: Node) -> AsyncIterator[tuple[httpx.AsyncClient, Counted]]:
+    edge = Counted(node)
+    async with (
+        serving_application(edge, port=0, direct_routes=edge.direct_routes) as url,
+        httpx.AsyncClient(base_url=url) as http,
+    ):
+        yield http, edge
+
+
+ONE = {"counter": "a", "amount": 12}
+
+
+async def test_a_follower_forwards_a_direct_command() -> None:
+    shared = SharedMemory()
+    async with open_node(keyed(), shared.engine()) as one, open_node(keyed(), shared.engine()) as other:
+        for total, node in enumerate((one, other), 1):
+            async with client_of(node) as (http, edge):
+                assert (await http.post("/commands/Add", json=ONE)).json()["reply"] == total
+                assert edge.calls == 0
+
+
+async def test_a_direct_command_needs_its_permission_and_has_its_callers_own_keys(tmp_path: Path) -> None:
+    async with secured(keyed(), tmp_path) as at, client_of(at.node) as (http, edge):
+        ada, ben, guest = await at.key("ada", "client"), await at.key("ben", "client"), await at.key("eve", "guest")
+        for total, caller in enumerate((ada, ben), 1):
+            # The first request puts the credential into the cache.
+            for _ in range(3):
+                response = await http.post("/commands/Add", json=ONE, headers={**caller, "idempotency-key": "k"})
+                assert response.json()["reply"] == total
+        for _ in range(2):
+            assert problem(await http.post("/commands/Add", json=ONE, headers=guest)) == (403, "may_not")
+            assert problem(await http.post("/commands/Add", json=ONE)) == (401, "not_signed_in")
+        assert edge.calls < 10
+        assert not at.node.guard.open_requests
+
+
+async def test_the_guard_can_abort_a_direct_command_that_waits(tmp_path: Path) -> None:
+    async with secured(keyed(), tmp_path) as at, client_of(at.node) as (http, edge):
+        await http.post("/commands/Add", json=ONE, headers=at.admin)
+        paused, requests = at.node.replicas[0].pause(for_s=600), at.node.guard.open_requests
+        await paused.began()
+        async with asyncio.TaskGroup() as tasks:
+            headers = {**at.admin, "ropewalk-deadline": "50"}
+            waiting = tasks.create_task(http.post("/commands/Add", json=ONE, headers=headers))
+            while not at.node.replicas[0].waiting:
+                await pause()
+            [(_, abort)] = requests.values()
+            abort(Rejected("The key was revoked."))
+        await paused.end()
+        assert problem(waiting.result()) == (504, "outcome_unknown")
+        assert (edge.calls, requests, (await at.node.get("a")).value) == (1, {}, 1)

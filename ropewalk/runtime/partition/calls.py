@@ -99,7 +99,8 @@ class Call:
         The service's exception may contain stored data, so it is attached only as the `__cause__`.
         """
         if len(replies) == 1 and not isinstance(only := replies[0], Failure):
-            self.answer(Answers([only], position))
+            if not self.answers.done():
+                self.answers.set_result(Answers([only], position))
             return
         answered = [reply for reply in replies if not isinstance(reply, Failure)]
         if len(answered) == len(replies):
@@ -140,6 +141,8 @@ class CallQueue:
     def __init__(self, bounds: Bounds, *, now_s: Callable[[], float], arrived: asyncio.Event | None = None) -> None:
         self._bounds = bounds
         self._now_s = now_s
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """Kept, because `get_running_loop` makes a system call in Python 3.11."""
         self._waiting: deque[Call] = deque()
         self._in_flight: dict[Call, None] = {}
         self._gone: dict[Call, None] = {}
@@ -181,8 +184,9 @@ class CallQueue:
         self._check_room(len(requests), priority)
         for request in requests:
             vet(request.command)
-        answers: asyncio.Future[Answers] = asyncio.get_running_loop().create_future()
-        call = Call(requests, deadline_s=self._now_s() + deadline_s, answers=answers)
+        if self._loop is None:
+            self._loop = asyncio.get_running_loop()
+        call = Call(requests, deadline_s=self._now_s() + deadline_s, answers=asyncio.Future(loop=self._loop))
         self.offer(call)
         return call
 
@@ -195,7 +199,7 @@ class CallQueue:
                 f"({self._bounds.batch_requests_max} requests, {self._bounds.batch_bytes_max} bytes). Send "
                 "them in several calls."
             )
-        if self._is_full(call) and self._gone:
+        if self._gone and self._is_full(call):
             self._drop_gone()
         if self._is_full(call):
             raise NotAccepted(
@@ -302,7 +306,9 @@ class CallQueue:
 
     def _check_room(self, count: int, priority: Priority) -> None:
         requests, calls = self._requests + count, len(self._waiting) + len(self._in_flight) + 1
-        if self._gone and not self.admission.has_room(priority, requests=requests, calls=calls):
+        if self.admission.has_room(priority, requests=requests, calls=calls):
+            return
+        if self._gone:
             self._drop_gone()
             # Those that are left are being written.
             requests = self._requests + count - self._gone_requests
@@ -355,7 +361,7 @@ class CallQueue:
 def traces_of(calls: Sequence[Call]) -> Sequence[Traced]:
     """Return the trace contexts of the requests in one record of these calls."""
     # Whether somebody traces is asked last: without a provider OpenTelemetry reads the environment each time.
-    if all(call.span is trace.INVALID_SPAN for call in calls) or not is_tracing():
+    if not [call for call in calls if call.span is not trace.INVALID_SPAN] or not is_tracing():
         return ()
     contexts = contexts_of([call.span for call in calls])
     first, runs = 1, []

@@ -555,7 +555,7 @@ class Leader:
             self._watch_retention()
         if self._has_mail:
             self._mail.measure(self._metrics, written.arrivals)
-        record_steps((call.span for call in written.calls), (written.append, applied.step), position=position)
+        record_steps([call.span for call in written.calls], (written.append, applied.step), position=position)
 
     def _watch_retention(self) -> None:
         """Measure the remembered request ids, and log when their size limit begins to shorten the period."""
