@@ -5,22 +5,22 @@ The same input always gives the same advice.
 Checked by: tests/advice/test_rules.py, test_owners.py
 """
 
-import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 import msgspec
 
 from ropewalk.advice.capacity_model import Prediction, predicted
 from ropewalk.advice.failure_modes import DESIGNS, FAILURES, NOT_MANAGED, NOT_YET, SIMPLER, Failure
 from ropewalk.advice.profile import Profile
+from ropewalk.advice.quantities import amount as amount
+from ropewalk.advice.quantities import counted, quantity_text
 from ropewalk.advice.rules import (
     CONSISTENCY,
     CONTRADICTIONS,
     COPIES,
-    DATA_GB_MAX,
-    FULL_YEARS,
     HOSTING,
+    LARGER_SERVER,
     MEASURED,
     NEAR,
     NOT_DISTRIBUTED,
@@ -31,18 +31,33 @@ from ropewalk.advice.rules import (
     Rule,
     first,
 )
+from ropewalk.advice.sensitivity import boundaries, changed, distance, relaxation
+from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, NODES_MAX, request_ms, usual_cores, utilisation
 from ropewalk.advice.workload import NUMBERS, Workload
 
 Placement = Literal["centralised", "distributed"]
 
-_COPIES: Final = {"backups": 1, "asynchronous standby": 2, "synchronous standby": 2}
-"""Number of data copies in each design that has no quorum. A Ropewalk cluster needs three."""
+STAGES: Final = (
+    "one process",
+    "one machine with several workers",
+    "one larger machine",
+    "three nodes with one partition",
+    "three nodes with several partitions",
+    "more than three nodes",
+    "a cluster in each region",
+    "sites that merge later",
+)
+"""The designs, simplest first. The advice is the first that meets the workload's needs."""
 
-_EXCEEDED: Final = ("writes_per_s", "data_gb")
+_TRIED_NODES: Final = 9
+_TRIED_GB: Final = 100
+"""Above these sizes, the advice says that Ropewalk has not been run at that scale."""
+
+_EXCEEDED: Final = ("writes_per_s", "reads_per_s", "data_gb")
 """Inputs that flip the placement once they exceed a threshold. The advice reports the threshold."""
 
-_UNMEASURED: Final = "https://www.dbos.dev/blog/benchmarking-workflow-execution-scalability-on-postgres"
-"""The source cited for a threshold that was not measured here: a published single-server benchmark."""
+_UNMEASURED: Final = "assumed: typical costs, which `ropewalk measure` replaces in part"
+"""The source cited for a threshold that was not measured on this machine."""
 
 
 class Reason(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -83,7 +98,11 @@ class OperationAdvice(msgspec.Struct, frozen=True):
 
 
 class Design(msgspec.Struct, frozen=True):
-    """The recommended deployment. Each site accepts writes and has `copies` replicas of each partition."""
+    """The recommended deployment. Each site accepts writes and has `copies` replicas of each partition.
+
+    `nodes` and `partitions` count one site's, and `workers` one node's. `command` starts one node, and `setup` says
+    what else is needed. `utilisation` is the busy share of the cores at the peak, with one node of a cluster down.
+    """
 
     kind: str
     description: str
@@ -91,6 +110,21 @@ class Design(msgspec.Struct, frozen=True):
     copies: int
     partitions: int
     sites: int
+    nodes: int = 1
+    workers: int = 1
+    stage: str = ""
+    has_cache: bool = False
+    utilisation: float = 0.0
+    command: str = ""
+    setup: str = ""
+    capacity: str = ""
+
+
+class Flip(msgspec.Struct, frozen=True):
+    """The values of one or more inputs at which the advice becomes the design `stage`."""
+
+    at: Mapping[str, float]
+    stage: str
 
 
 class Turn(msgspec.Struct, frozen=True):
@@ -123,7 +157,10 @@ class Failing(msgspec.Struct, frozen=True):
 
 
 class Advice(msgspec.Struct, frozen=True):
-    """The complete advice for a workload. `not_yet` lists recommendations that Ropewalk doesn't support."""
+    """The complete advice for a workload. `not_yet` lists recommendations that Ropewalk doesn't support.
+
+    `simpler` names the inputs that rule out a simpler design, and `larger` the nearest change to a larger one.
+    """
 
     name: str
     profile: str
@@ -140,18 +177,21 @@ class Advice(msgspec.Struct, frozen=True):
     failures: Sequence[Failing]
     others: Sequence[Other]
     not_yet: Sequence[str]
+    simpler: Flip | None = None
+    larger: Flip | None = None
+    model_assumptions: Sequence[str] = ()
 
 
 def advise(workload: Workload, profile: Profile) -> Advice:
     """Return the advice for a workload, using a profile's thresholds."""
     case = Case(workload, profile)
     placement = placement_of(case)
-    design = _design(case, placement)
+    design = design_of(case)
     hosting = first(HOSTING, case)
     return Advice(
         name=workload.name,
         profile=profile.name,
-        decision=_decision(placement, design, hosting.advice),
+        decision=_decision(placement, design),
         placement=placement,
         hosting=hosting.advice,
         operations=[_operation(case._replace(operation=each), design) for each in workload.operations],
@@ -163,8 +203,8 @@ def advise(workload: Workload, profile: Profile) -> Advice:
             if rule.holds(case)
         ],
         assumed=workload.assumed,
-        turns=sorted(_turns(case, placement), key=lambda turn: _distance(workload, turn)),
-        predicted=predicted(profile, copies=design.copies),
+        turns=list(_turns(case, placement)),
+        predicted=predicted(profile, copies=design.copies, request_ms=request_ms(profile)),
         failures=[
             Failing(DESIGNS[kind], FAILURES[kind], NOT_YET.get(kind, ""))
             for kind in (design.kind, SIMPLER.get(design.kind, ""))
@@ -177,43 +217,124 @@ def advise(workload: Workload, profile: Profile) -> Advice:
         ],
         not_yet=[
             *([NOT_YET[design.kind]] if design.kind in NOT_YET else []),
+            *_limits(case),
             *([NOT_MANAGED] if hosting.advice == "managed" else []),
         ],
+        simpler=_simpler(case),
+        larger=_larger(case),
+        model_assumptions=ASSUMPTIONS,
     )
 
 
 def placement_of(case: Case) -> Placement:
     """Return "distributed" if several servers should accept a workload's writes, else "centralised"."""
-    return "distributed" if any(rule.holds(case) for rule in PLACEMENT) else "centralised"
+    is_spread = (
+        case.has_sites
+        or case.workload.write_regions > 1
+        or stage_of(case) > STAGES.index("three nodes with one partition")
+    )
+    return "distributed" if is_spread else "centralised"
+
+
+def stage_of(case: Case) -> int:
+    """Return the index in `STAGES` of the simplest design that meets a workload's needs."""
+    if case.has_sites or case.workload.write_regions > 1:
+        return STAGES.index("sites that merge later" if case.has_sites else "a cluster in each region")
+    size = case.size
+    if size.nodes == 1:
+        return (size.workers > 1) + (size.workers > usual_cores(case.profile))
+    return STAGES.index("three nodes with one partition") + (size.partitions > 1) + (size.nodes > size.copies)
 
 
 def _holding(case: Case, hosting: Rule) -> Iterator[Rule]:
     """Yield the rules that led to the advice, starting with those on whether to distribute."""
     yield from [rule for rule in PLACEMENT if rule.holds(case)] or [NOT_DISTRIBUTED]
     yield first(COPIES, case)
-    if REPLICAS.holds(case):
-        yield REPLICAS
+    yield from (rule for rule in (LARGER_SERVER, REPLICAS) if rule.holds(case))
     yield hosting
 
 
-def _design(case: Case, placement: Placement) -> Design:
-    workload = case.workload
+def design_of(case: Case) -> Design:
+    """Return the simplest design that meets a workload's needs."""
+    workload, size = case.workload, case.size
     kind = first(COPIES, case).advice
-    if placement == "distributed" and kind != "sites":
+    if placement_of(case) == "distributed" and kind != "sites":
         kind = "regions" if workload.write_regions > 1 else "partitions"
-    copies = _COPIES.get(kind, 3)
     sites = max(workload.write_regions, 2 if kind == "sites" else 1)
-    needed = max(
-        workload.writes_per_s / case.profile.writes_per_s_max, case.used_soon, workload.data_gb / DATA_GB_MAX
+    load = case.load(is_cached=case.needs_cache)
+    use = utilisation(load, size, case.profile)
+    percent = f"about {use:.0%}" if use >= 0.01 else "under 1%"
+    costs = "measured and assumed" if case.profile.is_measured else "assumed"
+    return Design(
+        kind,
+        DESIGNS[kind],
+        "sqlite:" if size.nodes == 1 else "nats://",
+        size.copies,
+        size.partitions,
+        sites,
+        nodes=size.nodes,
+        workers=size.workers,
+        stage=STAGES[stage_of(case)],
+        has_cache=case.needs_cache,
+        utilisation=round(use, 3),
+        command=_command(case),
+        setup=_setup(case),
+        capacity=f"{counted(load.writes_per_s, 'write')} and {counted(load.reads_per_s, 'read')} a second"
+        f"{f' for {_part(case)}' if sites > 1 else ''} use {percent} of the processor time"
+        f"{' with a node down' if size.nodes > 1 else ''}, at {costs} costs for small commands.",
     )
-    partitions = max(math.ceil(needed), 2 if kind == "partitions" else 1)
-    return Design(kind, DESIGNS[kind], "sqlite:" if copies < 3 else "nats://", copies, partitions, sites)
 
 
-def _decision(placement: Placement, design: Design, hosting: str) -> str:
+def _command(case: Case) -> str:
+    size = case.size
+    engine = "sqlite:data" if size.nodes == 1 else "'nats://127.0.0.1,a,b,c?folder=data'"
+    workers = f" --workers {size.workers}" if size.workers > 1 else ""
+    site = " --site NAME --peer URL" if case.has_sites else ""
+    return f"ropewalk serve MODULE:SERVICE --engine {engine}{workers}{site}"
+
+
+def _setup(case: Case) -> str:
+    size = case.size
+    if size.nodes == 1:
+        interval = quantity_text(min(case.workload.loss_s, max(case.backup_s, 86_400)), "seconds")
+        steps = [f"Run `ropewalk backup FILE` at most {interval} apart, and keep FILE on another machine."]
+    else:
+        steps = ["Run it on each machine, spread over three zones, with a NATS server on each (hosts a, b, c)."]
+    if case.has_sites:
+        steps.append("Repeat --peer for each other site.")
+    if size.partitions > 1:
+        steps.append(f"Declare the service with partitions={size.partitions}.")
+    return " ".join(steps)
+
+
+def _decision(placement: Placement, design: Design) -> str:
     begin = "Don't distribute" if placement == "centralised" else "Distribute"
-    host = "let a provider manage it" if hosting == "managed" else "host it yourself"
-    return f"{begin}: run {design.description}, and {host}."
+    if design.nodes > 1:
+        run = f"{design.nodes} nodes" + (f" of {design.workers} cores" if design.workers > 1 else "")
+    elif design.workers > 1:
+        run = f"{design.workers} workers on one machine of at least {design.workers} cores"
+    else:
+        run = "one process on one machine"
+    if design.partitions > 1:
+        run += f" with {design.partitions:,} partitions"
+    if design.sites > 1:
+        run += f" {'at' if design.kind == 'sites' else 'in'} each of {design.sites:,} {design.kind}"
+    elif design.kind == "majority":
+        run += ", one to take the writes and two for failover"
+    return f"{begin}: run {run}{', behind a cache or CDN' if design.has_cache else ''}."
+
+
+def _limits(case: Case) -> Iterator[str]:
+    """Yield a warning for each need that the design meets only in part, or at a size that has not been run."""
+    if case.has_sites and case.workload.loss_s == 0:
+        yield "Sites replicate asynchronously. If a whole site is destroyed, the writes it had not sent are lost."
+    if case.size.nodes > _TRIED_NODES:
+        yield f"More than {_TRIED_NODES} nodes have only been simulated. Load-test the cluster, and NATS, first."
+    if (data_gb := case.load().data_gb) > _TRIED_GB:
+        yield (
+            f"Ropewalk is measured up to 10 million keys, not with {quantity_text(data_gb, 'gigabytes')}. Test that "
+            "size first, and keep large files in an object store."
+        )
 
 
 def _operation(case: Case, design: Design) -> OperationAdvice:
@@ -221,7 +342,7 @@ def _operation(case: Case, design: Design) -> OperationAdvice:
     level = LEVELS[rule.advice]
     is_strong = rule.advice == "strong"
     trip_ms = case.profile.region_ms if is_strong and design.sites > 1 else case.profile.zone_ms
-    writes = 0 if design.kind in ("backups", "asynchronous standby") else 1
+    writes = 0 if design.copies == 1 else 1
     reads = 1 if design.copies > 2 and is_strong else 0
     return OperationAdvice(
         name=case.operation.name,
@@ -255,16 +376,33 @@ def _filled(rule: Rule, case: Case) -> str:
     facts: Mapping[str, str] = {
         "value": amount(rule.value(case)) if rule.value else "",
         "limit": amount(rule.limit(case)) if rule.limit else "",
-        "strong": _listed([f'"{name}"' for name in case.strong]),
+        "strong": _operation_names(case.strong),
+        "unmergeable": _operation_names(case.unmergeable),
+        "largest": "a site has no workers" if case.has_sites else f"{NODES_MAX} nodes of {LARGE_CORES} cores",
+        "each": _part(case),
+        "pause": quantity_text(case.workload.write_pause_s, "seconds"),
+        "loss": quantity_text(case.workload.loss_s, "seconds"),
+        "restore": quantity_text(case.restore_s, "seconds"),
+        "backup": quantity_text(case.backup_s, "seconds"),
+        "hit": quantity_text(case.workload.cache_hit, "share"),
         "needs": _listed(case.workload.needs),
     }
     return rule.reason.format_map(facts)
 
 
 def _source(rule: Rule, case: Case) -> str:
-    # Both compare the writes with what one server sustains.
-    is_measured = case.profile.is_measured and (rule.source == MEASURED or rule is NOT_DISTRIBUTED)
-    return case.profile.source if is_measured else rule.source or _UNMEASURED
+    if rule.source != MEASURED and rule is not NOT_DISTRIBUTED:
+        return rule.source
+    return case.profile.source if case.profile.is_measured else _UNMEASURED
+
+
+def _part(case: Case) -> str:
+    return "each site" if case.has_sites else "each region" if case.workload.write_regions > 1 else "the cluster"
+
+
+def _operation_names(names: Sequence[str]) -> str:
+    more = f" (and {len(names) - 1} more)" if len(names) > 1 else ""
+    return f'"{names[0][:60]}"{more}' if names else ""
 
 
 def _listed(names: Sequence[str]) -> str:
@@ -272,49 +410,46 @@ def _listed(names: Sequence[str]) -> str:
     return f"{', '.join(others)} and {last}" if others else last
 
 
-def amount(number: float) -> str:
-    """Format a number with thousands separators. Below 100, keep three significant digits."""
-    return f"{number:,.0f}" if number >= 100 or number == int(number) else f"{number:.3g}"
+def _simpler(case: Case) -> Flip | None:
+    stage = stage_of(case)
+    values = relaxation(case, lambda other: stage_of(other) < stage) if stage else {}
+    return Flip(values, STAGES[stage_of(changed(case, values))]) if values else None
+
+
+def _larger(case: Case) -> Flip | None:
+    stage = stage_of(case)
+    found = boundaries(case, lambda other: stage_of(other) > stage, is_harder=True)
+    # A second region always changes the design, and nobody gets one by drifting.
+    found.pop("write_regions", None)
+    values = dict(list(found.items())[:1])
+    return Flip(values, STAGES[stage_of(changed(case, values))]) if values else None
+
+
+def flip_text(workload: Workload, flip: Flip) -> str:
+    """Describe the inputs of a flip, their values now, and the values that lead to the other design."""
+    now, then = [], []
+    for key, at in flip.at.items():
+        stated, unit = getattr(workload, key), NUMBERS[key].unit
+        now.append(f"{key} = {quantity_text(stated, unit)}{' (assumed)' if key in workload.assumed else ''}")
+        if unit == "rate":
+            value = f"about {amount(float(f'{at:.3g}'))}"
+        elif unit == "seconds" and 0 < at < stated:
+            then.append(f"{key} below {quantity_text(at + 1, unit)}")
+            continue
+        else:
+            value = quantity_text(at, unit)
+        side = "=" if at == NUMBERS[key].least else "from" if at > stated else "up to"
+        then.append(f"{key} {side} {value}")
+    return f"{_listed(now)}. With {_listed(then)}, the advice is {flip.stage}."
 
 
 def _turns(case: Case, placement: Placement) -> Iterator[Turn]:
-    """Yield each input that alone could flip the advice between centralised and distributed, with that value."""
-    workload = case.workload
-    boundaries: dict[str, tuple[float, float]] = {
-        # The last value that is still centralised, and one that is not.
-        "write_pause_s": (1, 0),
-        "writes_per_s": (case.profile.writes_per_s_max, case.profile.writes_per_s_max + 1),
-        "write_regions": (1, 2),
-        "data_gb": (DATA_GB_MAX, DATA_GB_MAX + 1),
-    }
-    if workload.server_used:
-        boundaries["server_used"] = _around(min(workload.growth**-FULL_YEARS, 1.0))
-        boundaries["growth"] = _around(workload.server_used ** (-1 / FULL_YEARS))
-    for key, (below, above) in boundaries.items():
-        asked = NUMBERS[key]
-        changed: Any = min(max(below if placement == "distributed" else above, asked.least), asked.most)
-        turned = placement_of(case._replace(workload=msgspec.structs.replace(workload, **{key: changed})))
-        if turned != placement:
-            turn = Turn(key, below if key in _EXCEEDED else changed, turned, is_near=False)
-            is_near = key not in ("write_pause_s", "write_regions") and _distance(workload, turn) <= NEAR
-            yield msgspec.structs.replace(turn, is_near=is_near)
-
-
-def _around(boundary: float) -> tuple[float, float]:
-    """Return the nearest multiples of 0.001 strictly below and above a boundary."""
-    return (math.ceil(boundary * 1_000) - 1) / 1_000, (math.floor(boundary * 1_000) + 1) / 1_000
-
-
-def _distance(workload: Workload, turn: Turn) -> float:
-    """Return the factor by which a workload input must change to flip the advice.
-
-    For `write_pause_s`, one second is added to both values, so that a pause of zero can be compared.
-    """
-    stated: float = getattr(workload, turn.key)
-    now, then = max(stated, 1e-9), max(turn.at, 1e-9)
-    if turn.key == "write_pause_s":
-        now, then = now + 1, then + 1
-    return max(now / then, then / now)
+    """Yield each input that alone could flip the advice between centralised and distributed, nearest first."""
+    is_harder = placement == "centralised"
+    turned: Placement = "distributed" if is_harder else "centralised"
+    for key, at in boundaries(case, lambda other: placement_of(other) == turned, is_harder=is_harder).items():
+        is_near = key not in ("write_pause_s", "loss_s", "write_regions") and distance(case, key, at) <= NEAR
+        yield Turn(key, at - 1 if is_harder and key in _EXCEEDED else at, turned, is_near)
 
 
 def turning(workload: Workload, turns: Sequence[Turn]) -> str:
@@ -324,8 +459,7 @@ def turning(workload: Workload, turns: Sequence[Turn]) -> str:
     turn = turns[0]
     is_distributed = turn.placement == "distributed"
     if turn.key in _EXCEEDED:
-        # Whole numbers on the right side of a boundary that was measured.
-        to = f"more than {math.ceil(turn.at):,}" if is_distributed else f"{math.floor(turn.at):,} or less"
+        to = f"more than {turn.at:,.0f}" if is_distributed else f"{turn.at:,.0f} or less"
     else:
         to = f"{turn.at:,.3f}".rstrip("0").rstrip(".")
     then = "several servers should take writes" if is_distributed else "one server that takes all writes is enough"
@@ -347,8 +481,9 @@ def engine_text(design: Design) -> str:
 
 def speed_title(advice: Advice, profile: Profile) -> str:
     """Return the heading of the table of predicted write performance."""
-    each = " of each partition" if advice.design.partitions > 1 else ""
-    return f"Expected speed{each}{'' if profile.is_measured else ' (usual values, not measured)'}"
+    measured = "" if profile.is_measured else " (usual values, not measured)"
+    alone = ", without other workers" if advice.design.workers > 1 else ""
+    return f"Top speed of one process over HTTP{alone}{measured}"
 
 
 def with_costs(operation: OperationAdvice) -> dict[str, object]:
@@ -365,7 +500,7 @@ def assumptions(workload: Workload) -> Iterator[tuple[str, str]]:
     """Yield each omitted key with the value that was assumed for it."""
     for key in workload.assumed:
         if key in NUMBERS:
-            yield key, amount(getattr(workload, key))
+            yield key, quantity_text(getattr(workload, key), NUMBERS[key].unit)
         else:
             yield key, "none"
 

@@ -33,12 +33,15 @@ class Prediction(msgspec.Struct, frozen=True):
     round_trip_ms: float
 
 
-def predicted(profile: Profile, *, copies: int) -> Sequence[Prediction]:
-    """Return predictions for 1, 16 and 256 callers: first for `copies` copies, then for 1, 3 and 5."""
-    return [each for count in dict.fromkeys((copies, 1, 3, 5)) for each in _of_copies(profile, count)]
+def predicted(profile: Profile, *, copies: int, request_ms: float = 0.0) -> Sequence[Prediction]:
+    """Return predictions for 1, 16 and 256 callers: first for `copies` copies, then for 1, 3 and 5.
+
+    `request_ms` is the processor time that each call takes outside the partition, such as for HTTP.
+    """
+    return [each for count in dict.fromkeys((copies, 1, 3, 5)) for each in _of_copies(profile, count, request_ms)]
 
 
-def _of_copies(profile: Profile, copies: int) -> Iterator[Prediction]:
+def _of_copies(profile: Profile, copies: int, request_ms: float) -> Iterator[Prediction]:
     apart_ms = profile.apart_ms if copies > 1 else 0.0
     if copies in profile.append_ms:
         appends = np.array(profile.append_ms[copies]) + apart_ms
@@ -47,7 +50,7 @@ def _of_copies(profile: Profile, copies: int) -> Iterator[Prediction]:
     median, slow = np.percentile(appends, [50, 99])
     command_ms = profile.command_ms.get(copies, profile.command_ms[1])
     for callers in CALLERS:
-        busy_ms = (callers - 1) * command_ms
+        busy_ms = (callers - 1) * command_ms + callers * request_ms
         yield Prediction(
             copies,
             callers,

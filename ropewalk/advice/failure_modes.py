@@ -33,25 +33,6 @@ FAILURES: Final[Mapping[str, Sequence[Failure]]] = {
         Failure(_LINK, "callers on the other side", "until the link is back", _ALL),
         Failure(_REGION, "everything", "hours, until a backup is restored elsewhere", "writes up to the last backup"),
     ),
-    "asynchronous standby": (
-        Failure(_PROCESS, "everything", "until it has started again, often a second", _ALL),
-        Failure(_MACHINE, "everything", "1 to 2 minutes; longer if a person decides", "all but the newest seconds"),
-        Failure(
-            _LINK,
-            "callers on the other side",
-            "until the link is back. An automatic takeover would make two servers that take writes",
-            _ALL,
-        ),
-        Failure(_REGION, "everything", "minutes, if the standby is elsewhere", "all but the newest seconds"),
-    ),
-    "synchronous standby": (
-        Failure(_PROCESS, "everything", "until it has started again, often a second", _ALL),
-        Failure(_MACHINE, "everything", "1 to 2 minutes", _ALL),
-        Failure(_LINK, "writes", "until the link is back, or until you decide to go on with one copy", _ALL),
-        Failure(
-            _REGION, "everything", "minutes, if the standby is elsewhere", f"{_ALL}, if the standby is elsewhere"
-        ),
-    ),
     "majority": (
         Failure(_PROCESS, "writes, if it was the server that took them", "usually under a second, at most 9 s", _ALL),
         Failure(
@@ -119,16 +100,12 @@ SIMPLER: Final[Mapping[str, str]] = {
     "sites": "regions",
     "regions": "majority",
     "partitions": "majority",
-    "majority": "synchronous standby",
-    "synchronous standby": "backups",
-    "asynchronous standby": "backups",
+    "majority": "backups",
 }
 """Maps each design to the next simpler one."""
 
 DESIGNS: Final[Mapping[str, str]] = {
     "backups": "one server with backups",
-    "asynchronous standby": "one server with an asynchronous standby",
-    "synchronous standby": "one server with a synchronous standby",
     "majority": "one server that takes all writes, with two more copies that can take over",
     "partitions": "partitions on several servers, each with three copies",
     "regions": "a cluster of three copies in each region, for the keys that have their home there",
@@ -136,14 +113,7 @@ DESIGNS: Final[Mapping[str, str]] = {
 }
 """The description of each design, as shown to users."""
 
-_NO_STANDBY = (
-    "Ropewalk keeps no standby of its data on SQLite. Use PostgreSQL, which does, or run Ropewalk with three copies "
-    "on nats://."
-)
-
 NOT_YET: Final[Mapping[str, str]] = {
-    "asynchronous standby": _NO_STANDBY,
-    "synchronous standby": _NO_STANDBY,
     "regions": "Ropewalk doesn't send writes to a key's home region. Run a cluster in each region, and let your "
     "own program choose the cluster by key.",
 }

@@ -2,6 +2,7 @@
 
 Within a group, the first matching rule decides. The placement rules (P) are the exception: every match is a separate
 reason to distribute. Reasons are templates: `{value}` is the workload's number, and `{limit}` the threshold.
+`{pause}`, `{loss}`, `{restore}` and `{backup}` are durations with their units.
 
 Checked by: tests/advice/test_rules.py
 """
@@ -10,6 +11,15 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from ropewalk.advice.profile import Profile
+from ropewalk.advice.sizing import DATA_GB_MAX as DATA_GB_MAX
+from ropewalk.advice.sizing import (
+    Load,
+    Size,
+    fits,
+    partition_demand,
+    partition_writes_per_s,
+    smallest_size,
+)
 from ropewalk.advice.workload import Operation, Workload
 
 MEASURED: Final = ""
@@ -38,8 +48,17 @@ _TASK_QUEUE = "https://hatchet.run/blog/durable-execution"
 _AVAILABLE = "https://amplab.cs.berkeley.edu/publication/highly-available-transactions-virtues-and-limitations/"
 _STRONG_COSTS = "https://docs.microsoft.com/bs-latn-ba/azure/cosmos-db/consistency-levels-tradeoffs"
 
-DATA_GB_MAX: Final = 60_000
-"""The most data for one server. 50 TB is known to work; beyond it, restores and upgrades take days."""
+CACHED_READS_PER_S: Final = 2_000
+"""The read rate from which a cache is considered: about a third of one process."""
+
+COPIED_GB_PER_S: Final = 0.1
+"""The assumed speed of a backup or a restore."""
+
+BACKUP_S_MIN: Final = 300
+"""The shortest practical time between full backups."""
+
+LARGER_MAX: Final = 2
+"""How many times today's server a larger one is assumed to carry, if the workload states no write rate."""
 
 FULL_YEARS: Final = 2
 """How many years the advice looks ahead. Sharding a server takes about one."""
@@ -51,7 +70,7 @@ STEADY_PEOPLE: Final = 2
 """Minimum database staff for self-hosting: one person can't always be on call."""
 
 BACKUP_S: Final = 3_600
-"""The time between backups of a single server."""
+"""The least time in which a person notices a lost machine, replaces it and restores a backup."""
 
 STANDBY_S: Final = 120
 """Failover time of a managed standby, which takes 60 to 120 seconds."""
@@ -85,8 +104,86 @@ class Case(NamedTuple):
 
     @property
     def used_soon(self) -> float:
-        """Return the largest server's projected utilisation in two years, where 1 is full."""
+        """Return today's server's projected utilisation in two years, where 1 is full."""
         return self.workload.server_used * self.workload.growth**FULL_YEARS
+
+    @property
+    def unmergeable(self) -> list[str]:
+        """Return the sorted names of the operations that two sites can't both accept and merge later."""
+        return sorted(each.name for each in self.workload.operations if each.checks or not each.merges)
+
+    @property
+    def has_sites(self) -> bool:
+        """Return whether writes may never stop, and every operation allows merging later."""
+        return self.workload.write_pause_s == 0 and not self.unmergeable
+
+    @property
+    def backup_s(self) -> float:
+        """Return the shortest time between backups, which then run at most half of the time."""
+        return max(BACKUP_S_MIN, 2 * self.workload.data_gb / COPIED_GB_PER_S)
+
+    @property
+    def restore_s(self) -> float:
+        """Return how long writes stop if a single machine is lost."""
+        return max(BACKUP_S, self.backup_s)
+
+    @property
+    def outgrows_server(self) -> bool:
+        """Return whether today's server is the only evidence of the load, and a larger one would not be enough."""
+        return "writes_per_s" in self.workload.assumed and self.used_soon > LARGER_MAX
+
+    @property
+    def is_replicated(self) -> bool:
+        """Return whether the workload needs three copies for another reason than its load."""
+        workload = self.workload
+        is_restorable = workload.write_pause_s >= self.restore_s and workload.loss_s >= self.backup_s
+        return not is_restorable or workload.write_regions > 1 or self.outgrows_server
+
+    @property
+    def is_cacheable(self) -> bool:
+        """Return whether some reads may be stale: those of an eventual operation, or any if nothing is at stake."""
+        operations = self.workload.operations
+        levels = {first(CONSISTENCY, self._replace(operation=each)).advice for each in operations}
+        return "eventual" in levels or not any(each.is_critical for each in operations)
+
+    def load(self, *, is_cached: bool = True) -> Load:
+        """Return one region's share of the load. A site also stores and applies what the other sites write."""
+        workload = self.workload
+        writes, reads = workload.writes_per_s / workload.write_regions, workload.reads_per_s / workload.write_regions
+        is_all_strong = len(self.strong) == len(workload.operations)
+        if is_cached and self.is_cacheable:
+            # A cache is worth its trouble only for many reads, and more reads than writes.
+            reads = max(min(reads, max(CACHED_READS_PER_S, writes)), reads * (1 - workload.cache_hit))
+        if self.has_sites:
+            return Load(writes, reads, workload.data_gb, merged_per_s=workload.writes_per_s - writes, is_site=True)
+        return Load(writes, reads, workload.data_gb / workload.write_regions, reads_need_leader=is_all_strong)
+
+    @property
+    def size(self) -> Size:
+        """Return the simplest size of each region's machine or cluster."""
+        size = smallest_size(self.load(), self.profile, is_replicated=self.is_replicated)
+        return size._replace(partitions=max(size.partitions, 2)) if self.outgrows_server else size
+
+    @property
+    def needs_cache(self) -> bool:
+        """Return whether the design relies on a cache to answer reads."""
+        return self.load() != self.load(is_cached=False) and not fits(
+            self.load(is_cached=False), self.size, self.profile
+        )
+
+    @property
+    def partitioned_for(self) -> str:
+        """Return "writes" or "reads" if their rate needs several partitions in a cluster, else ""."""
+        size = self.size
+        writes, reads = partition_demand(self.load(), self.profile, size.copies)
+        if size.nodes == 1 or writes + reads <= 1:
+            return ""
+        return "writes" if writes >= reads else "reads"
+
+    @property
+    def partition_per_s(self) -> float:
+        """Return the writes a second to plan for one partition."""
+        return partition_writes_per_s(self.profile, self.size.copies)
 
 
 class Rule(NamedTuple):
@@ -161,7 +258,7 @@ PLACEMENT: Final = (
     ),
     Rule(
         "P2",
-        lambda case: case.workload.write_pause_s == 0,
+        lambda case: case.has_sites,
         "distributed",
         "Writes may never stop. Every takeover takes time, so at least two servers must take writes at any moment.",
         _WHY_DISTRIBUTED,
@@ -170,30 +267,38 @@ PLACEMENT: Final = (
     ),
     Rule(
         "P3",
-        lambda case: case.workload.writes_per_s > case.profile.writes_per_s_max,
+        lambda case: case.partitioned_for == "writes",
         "distributed",
-        "{value} writes a second at the peak are more than the {limit} that one server sustains.",
+        "One partition sustains {limit} writes a second, less what its reads take, and {each} gets {value}.",
         MEASURED,
-        lambda case: case.workload.writes_per_s,
-        lambda case: case.profile.writes_per_s_max,
+        lambda case: case.load().writes_per_s + case.load().merged_per_s,
+        lambda case: case.partition_per_s,
+    ),
+    Rule(
+        "P7",
+        lambda case: case.partitioned_for == "reads",
+        "distributed",
+        "{value} reads a second reach {each}. With the writes, that is more than one partition answers.",
+        MEASURED,
+        lambda case: case.load().reads_per_s,
     ),
     Rule(
         "P4",
-        lambda case: case.used_soon > 1 or case.workload.server_used >= 1,
+        lambda case: case.outgrows_server,
         "distributed",
-        "The largest server is full now or within two years: its load reaches {value} times its capacity. Dividing a "
-        "full server is harder than dividing one with room.",
+        "The load reaches {value} times the capacity of today's server within two years, and a larger server is "
+        "assumed to carry {limit} times. State writes_per_s for a real sizing.",
         _SHARDING,
-        lambda case: max(case.used_soon, case.workload.server_used),
-        lambda _: 1,
+        lambda case: case.used_soon,
+        lambda _: LARGER_MAX,
     ),
     Rule(
         "P5",
-        lambda case: case.workload.data_gb > DATA_GB_MAX,
+        lambda case: case.load().data_gb > DATA_GB_MAX,
         "distributed",
-        "{value} GB are more than the {limit} that one server should hold. Restoring it would take days.",
+        "{value} GB in {each} are more than the {limit} GB that one server should hold.",
         _50_TB,
-        lambda case: case.workload.data_gb,
+        lambda case: case.load().data_gb,
         lambda _: DATA_GB_MAX,
     ),
 )
@@ -202,17 +307,27 @@ NOT_DISTRIBUTED: Final = Rule(
     "P6",
     lambda _: True,
     "centralised",
-    "Nothing here asks for several servers that take writes. One sustains {limit} writes a second, you need {value}, "
-    "and it has fewer ways to fail.",
+    "One machine can take all {value} writes a second, and has fewer ways to fail. Each partition sustains {limit}.",
     _ONE_WRITER,
     lambda case: case.workload.writes_per_s,
-    lambda case: case.profile.writes_per_s_max,
+    lambda case: case.partition_per_s,
+)
+
+LARGER_SERVER: Final = Rule(
+    "S1",
+    lambda case: not case.outgrows_server and (case.used_soon > 1 or case.workload.server_used >= 1),
+    "a larger server",
+    "The load reaches {value} times the capacity of today's server within two years. That calls for a larger "
+    "server, and is no reason to divide the data.",
+    _LARGE_SERVER,
+    lambda case: max(case.used_soon, case.workload.server_used),
+    lambda _: 1,
 )
 
 COPIES: Final = (
     Rule(
         "F5",
-        lambda case: case.workload.write_pause_s == 0,
+        lambda case: case.has_sites,
         "sites",
         "Each site takes writes on its own, also while the link to the others is cut. Changes are merged later.",
         _MODELS,
@@ -222,25 +337,35 @@ COPIES: Final = (
         "F4",
         lambda case: case.workload.write_pause_s < ELECTION_S,
         "majority",
-        "Writes may stop for {value} s. Three copies elect a new leader by majority, usually within a second, but "
-        "within 4 to 9 s if several processes die together.",
+        "You allow a pause of {pause}. Three nodes usually fail over within a second, but take 4 to 9 s if several "
+        "processes die together.",
         _CUT_LINK,
         lambda case: case.workload.write_pause_s,
         lambda _: ELECTION_S,
     ),
     Rule(
         "F3",
-        lambda case: case.workload.write_pause_s < STANDBY_S,
+        lambda case: case.workload.write_pause_s < case.restore_s,
         "majority",
-        "Writes may stop for {value} s, which is too short for a standby. Two copies can't tell a dead partner from "
-        "a cut link; three can decide by majority.",
+        "Writes may stop for {pause}, but replacing a machine and restoring its backup takes about {restore}. Three "
+        "nodes fail over within seconds.",
         _CUT_LINK,
         lambda case: case.workload.write_pause_s,
-        lambda _: STANDBY_S,
+        lambda case: case.restore_s,
+    ),
+    Rule(
+        "F2",
+        lambda case: case.workload.loss_s < case.backup_s,
+        "majority",
+        "At most {loss} of writes may be lost with a machine, but backups are at least {backup} apart. On three "
+        "nodes, a write is on two disks before it is acknowledged.",
+        _REPLICAS,
+        lambda case: case.workload.loss_s,
+        lambda case: case.backup_s,
     ),
     Rule(
         "E5",
-        lambda case: any(rule.holds(case) for rule in PLACEMENT),
+        lambda case: case.size.nodes > 1,
         "majority",
         "Several servers take writes, and any of them may fail. So each partition has three copies, of which two "
         "must have a write before it is acknowledged.",
@@ -248,33 +373,13 @@ COPIES: Final = (
     ),
     Rule(
         "F1",
-        lambda case: case.workload.write_pause_s >= BACKUP_S and case.workload.loss_s >= BACKUP_S,
+        lambda _: True,
         "backups",
-        "Writes may stop for {value} s, and an hour of them may be lost. One server with a backup every hour is "
-        "enough. Restore a backup once before you rely on it.",
+        "Writes may stop for {pause}, and {loss} of them may be lost. So a lost machine can be restored from a "
+        "backup. Try a restore before you rely on it.",
         _AGREEMENT,
         lambda case: case.workload.write_pause_s,
-        lambda _: BACKUP_S,
-    ),
-    Rule(
-        "F2",
-        lambda case: case.workload.loss_s == 0,
-        "synchronous standby",
-        "Writes may stop for {value} s, which is enough for a standby to take over. No acknowledged write may be "
-        "lost, so the standby must be synchronous.",
-        _SYNCHRONOUS,
-        lambda case: case.workload.write_pause_s,
-        lambda _: STANDBY_S,
-    ),
-    Rule(
-        "F2",
-        lambda _: True,
-        "asynchronous standby",
-        "Writes may stop for {value} s, which is enough for a standby to take over. It may miss the newest writes, "
-        "and you accept that.",
-        _STANDBY,
-        lambda case: case.workload.write_pause_s,
-        lambda _: STANDBY_S,
+        lambda case: case.restore_s,
     ),
 )
 
@@ -326,43 +431,48 @@ HOSTING: Final = (
 CONTRADICTIONS: Final = (
     Rule(
         "X1",
-        lambda case: case.workload.write_pause_s == 0 and bool(case.strong),
-        "Accept a pause of some seconds, give each site a share of the stock in advance, or accept now and correct "
-        "later.",
-        "Writes may never stop, but {strong} must always be right. Both can't hold while a link is cut: a site that "
-        "can't ask the others must either wait or guess.",
+        lambda case: case.workload.write_pause_s == 0 and bool(case.unmergeable),
+        "This design accepts a pause of some seconds. To avoid it, give each site its own share in advance, or make "
+        "every operation merge.",
+        "Writes may never stop, but {unmergeable} can't be merged later, so it must wait during a failover.",
         _AVAILABLE,
     ),
     Rule(
         "X2",
-        lambda case: case.hottest_per_s > case.profile.core_per_s,
+        lambda case: case.hottest_per_s > case.partition_per_s,
         "Divide the key, for example into a row for each unit.",
-        "The busiest key gets {value} writes a second, but one processor core applies only {limit}. More machines "
+        "The busiest key gets {value} writes a second, but its partition sustains only {limit}. More machines "
         "don't help a single key.",
         _RESERVATIONS,
         lambda case: case.hottest_per_s,
-        lambda case: case.profile.core_per_s,
+        lambda case: case.partition_per_s,
     ),
     Rule(
         "X3",
         lambda case: case.workload.write_regions >= 2 and bool(case.strong),
-        "Accept the wait, or give each key a home region that decides about it.",
-        "Several regions take writes, but {strong} must always be right. Each such write waits for a round trip to "
-        "another region: about {value} ms.",
+        "This design gives each key a home region, so only calls from other regions wait.",
+        "Several regions take writes, but {strong} must be decided in one place, about {value} ms from the others.",
         _STRONG_COSTS,
         lambda case: case.profile.region_ms,
     ),
     Rule(
         "X4",
         lambda case: (
-            case.workload.write_pause_s >= BACKUP_S
+            case.workload.write_pause_s >= case.restore_s
             and case.workload.loss_s == 0
             # An assumption contradicts nothing.
             and "loss_s" not in case.workload.assumed
         ),
-        "Accept the loss of what is newer than the last backup, or the round trip of a synchronous standby.",
+        "Accept the loss of what is newer than the last backup, or run three nodes.",
         "The pause would allow a single server, but no acknowledged write may be lost, and one disk is one copy.",
         _SYNCHRONOUS,
+    ),
+    Rule(
+        "X5",
+        lambda case: not fits(case.load(), case.size, case.profile),
+        "Send commands in batches, divide the keys among separate deployments, or use another system.",
+        "The load is too much even for the design below, the largest of its kind: {largest}.",
+        MEASURED,
     ),
 )
 """Rules that detect conflicting requirements. Each rule's `advice` lists the ways to resolve it."""
@@ -389,22 +499,23 @@ OTHERS: Final = (
     ),
     Rule(
         "E4",
-        lambda case: "standby" in first(COPIES, case).advice,
+        lambda case: case.size.nodes > 1 and case.workload.write_pause_s >= STANDBY_S,
         "PostgreSQL with a standby",
-        "This is the least that meets your needs: a second server that takes over when the first fails.",
-        _ONE_WRITER,
+        "If you have PostgreSQL with a synchronous standby, its failover of two minutes is soon enough. Ropewalk can "
+        "keep its logs there, with --engine postgresql://, and needs no NATS.",
+        _STANDBY,
     ),
 )
 """Tools that may fit better than Ropewalk, and when."""
 
 REPLICAS: Final = Rule(
     "E7",
-    lambda case: (
-        case.workload.writes_per_s > 0 and case.workload.reads_per_s >= READS_PER_WRITE * case.workload.writes_per_s
-    ),
-    "replicas",
-    "There are {value} reads for each write. Add replicas and caches for reading before you divide the data.",
+    lambda case: case.needs_cache,
+    "a cache",
+    "A cache or CDN is cheaper than more servers. It must answer {hit} of the {value} reads a second (cache_hit), "
+    "and never a strong read.",
     _TWO_CENTRES,
-    lambda case: case.workload.reads_per_s / case.workload.writes_per_s,
-    lambda _: READS_PER_WRITE,
+    lambda case: case.workload.reads_per_s,
+    lambda _: CACHED_READS_PER_S,
 )
+"""The rule for read-heavy workloads: a cache comes before more replicas."""

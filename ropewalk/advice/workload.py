@@ -8,6 +8,8 @@ from typing import Final, Literal, NamedTuple
 
 import msgspec
 
+from ropewalk.advice.quantities import EXAMPLES, Unit
+
 Harm = Literal["none", "annoyance", "money", "safety", "law"]
 Need = Literal["place", "hardware", "settings"]
 
@@ -30,6 +32,11 @@ class Operation(msgspec.Struct, frozen=True, omit_defaults=True):
     own: bool = False
     harm: Harm = "none"
 
+    @property
+    def is_critical(self) -> bool:
+        """Return whether the operation checks a value, or a stale or lost value does serious harm."""
+        return self.checks or self.harm in ("money", "safety", "law")
+
 
 class Workload(msgspec.Struct, frozen=True, kw_only=True):
     """A workload, as the answers to the advisor's questions. `assumed` lists the keys left at defaults."""
@@ -48,6 +55,7 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     needs: tuple[Need, ...] = ()
     database_people: float = 0
     peak_over_mean: float = 3
+    cache_hit: float = 0.9
     assumed: tuple[str, ...] = ()
 
 
@@ -59,16 +67,18 @@ class Number(NamedTuple):
     least: float
     most: float
     is_whole: bool = False
+    unit: Unit = "count"
 
     @property
     def allowed(self) -> str:
         """Describe the valid answers, for use in an error message."""
         kind = "a whole number" if self.is_whole else "a number"
-        return (
+        bounds = (
             f"{kind}, {self.least:g} or more"
             if self.most >= _LARGE
             else f"{kind} from {self.least:g} to {self.most:,}"
         )
+        return f"{bounds}, or {EXAMPLES[self.unit]}" if self.unit in EXAMPLES else bounds
 
 
 _LARGE: Final = 10**15
@@ -77,8 +87,14 @@ _LARGE: Final = 10**15
 NUMBERS: Final = {
     each.key: each
     for each in (
-        Number("write_pause_s", "A machine or a site fails. How many seconds may writes stop?", 0, _LARGE),
-        Number("writes_per_s", "How many writes a second, at the peak of the year that you plan for?", 0, _LARGE),
+        Number("write_pause_s", "A machine or a site fails. How long may writes stop?", 0, _LARGE, unit="seconds"),
+        Number(
+            "writes_per_s",
+            "How many writes a second, at the peak of the year that you plan for?",
+            0,
+            _LARGE,
+            unit="rate",
+        ),
         Number(
             "write_regions",
             "How many regions must accept writes without waiting for another?",
@@ -86,14 +102,19 @@ NUMBERS: Final = {
             1_000,
             is_whole=True,
         ),
-        Number("data_gb", "How much data will there be then, in GB?", 0, _LARGE),
-        Number("server_used", "If it runs today: how full is the largest server at its peak, from 0 to 1?", 0, 1),
-        Number("growth", "By what factor does the load grow in a year?", 0.01, 1_000),
-        Number("loss_s", "How many seconds of acknowledged writes may be lost with a machine?", 0, _LARGE),
-        Number("reads_per_s", "How many reads a second?", 0, _LARGE),
-        Number("hottest_key", "What share of the writes goes to the busiest key, from 0 to 1?", 0, 1),
+        Number("data_gb", "How much data will there be then, in GB?", 0, _LARGE, unit="gigabytes"),
+        Number(
+            "server_used", "If it runs today: how full is its server at its peak, from 0 to 1?", 0, 1, unit="share"
+        ),
+        Number("growth", "By what factor does the load grow in a year?", 0.01, 1_000, unit="factor"),
+        Number(
+            "loss_s", "How many seconds of acknowledged writes may be lost with a machine?", 0, _LARGE, unit="seconds"
+        ),
+        Number("reads_per_s", "How many reads a second?", 0, _LARGE, unit="rate"),
+        Number("hottest_key", "What share of the writes goes to the busiest key, from 0 to 1?", 0, 1, unit="share"),
         Number("database_people", "How many people run databases as part of their job?", 0, 1_000_000),
-        Number("peak_over_mean", "How many times the mean load is the peak?", 1, 1_000_000),
+        Number("peak_over_mean", "How many times the mean load is the peak?", 1, 1_000_000, unit="factor"),
+        Number("cache_hit", "What share of the reads could a cache answer, from 0 to 1?", 0, 1, unit="share"),
     )
 }
 """The numeric questions by key, in the order in which they are asked."""

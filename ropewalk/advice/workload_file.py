@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ropewalk.advice.quantities import parse_quantity
 from ropewalk.advice.workload import HARMS, NEEDS, NUMBERS, Number, Operation, Workload
 from ropewalk.errors import Rejected
 
@@ -20,6 +21,9 @@ Path = tuple[str | int, ...]
 
 BYTES_MAX: Final = 1_000_000
 """The maximum size of a workload file, checked before parsing. No real workload needs this much."""
+
+RELAXED_S: Final = 3_600
+"""The pause and the loss that are assumed if no operation checks a value or can do serious harm."""
 
 _FLAGS: Final = ("checks", "merges", "follows", "own")
 _KEYS: Final = ("name", *NUMBERS, "needs", "operations")
@@ -44,8 +48,11 @@ class WrongAnswer(Rejected):
         self.path = path
 
 
-def read_workload(content: bytes, *, name: str) -> Workload:
-    """Parse a workload file. `name` is used if the file has no name. Raises BadWorkload if it is invalid."""
+def read_workload(content: bytes, *, name: str, overrides: Mapping[str, float] | None = None) -> Workload:
+    """Parse a workload file. Raises BadWorkload if it is invalid.
+
+    `name` is used if the file has no name. `overrides` replace the file's values.
+    """
     if len(content) > BYTES_MAX:
         raise BadWorkload(f"The file has {len(content):,} bytes. Use at most {BYTES_MAX:,}.")
     try:
@@ -58,7 +65,7 @@ def read_workload(content: bytes, *, name: str) -> Workload:
     except (tomllib.TOMLDecodeError, RecursionError, ValueError) as error:
         raise BadWorkload(_not_toml(text, error)) from error
     try:
-        return workload_of(document, name=name)
+        return workload_of({**document, **(overrides or {})}, name=name)
     except WrongAnswer as wrong:
         # What is missing belongs behind the last line.
         line = _line_of(text, wrong.path) or text.count("\n") + 1
@@ -124,7 +131,7 @@ def _repeated(text: str, place: int) -> re.Match[str] | None:
 def _allowed(key: str) -> str:
     """Return a sentence that describes a key's valid values, or "" for an unknown key."""
     if key in NUMBERS:
-        return f" Use {NUMBERS[key].allowed}, without commas or units."
+        return f" Use {NUMBERS[key].allowed}. Put a value with commas or units in quotes."
     if key in _FLAGS:
         return " Use true or false."
     choices = {"harm": HARMS, "needs": NEEDS}.get(key)
@@ -155,6 +162,8 @@ def workload_of(answers: Mapping[str, Any], *, name: str) -> Workload:
         assumed.append("harm")
     if "reads_per_s" not in given:
         given["reads_per_s"] = given.get("writes_per_s", Workload.__struct_defaults__[1])
+    if not any(each.is_critical for each in given["operations"]):
+        given = {"write_pause_s": RELAXED_S, "loss_s": RELAXED_S, **given}
     return Workload(**given, assumed=tuple(assumed))
 
 
@@ -186,8 +195,9 @@ def _check_keys(stated: Mapping[str, Any], allowed: Sequence[str], place: Path) 
 def checked(asked: Number, value: object) -> float:
     """Validate and return the answer to a numeric question. Raises WrongAnswer if it is invalid."""
     kind = int if asked.is_whole else int | float
-    if isinstance(value, kind) and not isinstance(value, bool) and asked.least <= value <= asked.most:
-        return value
+    number = parse_quantity(value, asked.unit) if isinstance(value, str) else value
+    if isinstance(number, kind) and not isinstance(number, bool) and asked.least <= number <= asked.most:
+        return number
     raise WrongAnswer((asked.key,), f"{asked.key} is {_shown(value)}. Use {asked.allowed}.")
 
 

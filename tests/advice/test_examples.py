@@ -15,7 +15,7 @@ KINDS = {
     "clinical": "sites",
     "commerce": "majority",
     "logistics": "partitions",
-    "media": "asynchronous standby",
+    "media": "majority",
     "club": "backups",
 }
 

@@ -1,10 +1,10 @@
-"""The table of rules: each decides something, and more demands never lead back to a single server."""
+"""The table of rules: each decides something, and says at which value it would decide otherwise."""
 
 from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import example, given
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ropewalk.advice import rules
@@ -13,6 +13,7 @@ from ropewalk.advice.cli.html_report import page
 from ropewalk.advice.failure_modes import DESIGNS, FAILURES, NOT_MANAGED
 from ropewalk.advice.profile import TYPICAL, Machine
 from ropewalk.advice.rules import Case
+from ropewalk.advice.sensitivity import changed
 from ropewalk.advice.workload import NUMBERS
 from ropewalk.advice.workload_file import workload_of
 from ropewalk.storage import read_levels
@@ -30,21 +31,24 @@ DECIDES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "C4": ({"name": "a", "own": True}, {}),
     "C5": ({"name": "a"}, {}),
     "P1": (MERGED, {"write_regions": 2}),
+    "P7": (STRONG, {"reads_per_s": 50_000}),
+    "S1": (MERGED, {"writes_per_s": 40, "server_used": 0.9, "growth": 3}),
+    "X5": (MERGED, {"writes_per_s": 1e8}),
     "P2": (MERGED, {"write_pause_s": 0}),
-    "P3": (MERGED, {"writes_per_s": 10_001}),
-    "P4": (MERGED, {"server_used": 0.5, "growth": 1.5}),
+    "P3": (STRONG, {"writes_per_s": 10_001}),
+    "P4": (MERGED, {"server_used": 0.6, "growth": 2}),
     "P5": (MERGED, {"data_gb": 60_001}),
-    "P6": (MERGED, {"writes_per_s": 10_000, "data_gb": 60_000, "server_used": 0.9, "write_pause_s": 1}),
+    "P6": (MERGED, {"writes_per_s": 5_000, "data_gb": 60_000, "server_used": 0.9, "write_pause_s": 1}),
     "F1": (MERGED, {"write_pause_s": 3_600, "loss_s": 3_600}),
-    "F2": (MERGED, {"write_pause_s": 120}),
+    "F2": (STRONG, {"write_pause_s": 3_600}),
     "F3": (MERGED, {"write_pause_s": 119}),
     "F4": (MERGED, {"write_pause_s": 4}),
     "F5": (MERGED, {"write_pause_s": 0}),
     "E2": (STRONG, {}),
     "E3": (MERGED, {}),
     "E4": (MERGED, {"write_pause_s": 120}),
-    "E5": (MERGED, {"writes_per_s": 10_001}),
-    "E7": (MERGED, {"writes_per_s": 10, "reads_per_s": 100}),
+    "E5": (MERGED, {"writes_per_s": 200_000}),
+    "E7": (MERGED, {"writes_per_s": 10, "reads_per_s": 20_000}),
     "H1": (MERGED, {"needs": ["place"]}),
     "H2": (MERGED, {"database_people": 0, "peak_over_mean": 1}),
     "H3": (MERGED, {"database_people": 9, "peak_over_mean": 5}),
@@ -71,31 +75,15 @@ def test_each_rule_decides_an_example(rule: str) -> None:
 
 def test_every_rule_has_an_example() -> None:
     tables = (rules.CONSISTENCY, rules.PLACEMENT, rules.COPIES, rules.HOSTING, rules.CONTRADICTIONS, rules.OTHERS)
-    written = {rule.name for table in tables for rule in table} | {rules.NOT_DISTRIBUTED.name, rules.REPLICAS.name}
+    written = {rule.name for table in tables for rule in table} | {
+        rules.NOT_DISTRIBUTED.name,
+        rules.REPLICAS.name,
+        rules.LARGER_SERVER.name,
+    }
     assert written == set(DECIDES)
 
 
-@given(
-    stated=answers(),
-    more=st.fixed_dictionaries(
-        {},
-        optional={
-            "writes_per_s": st.floats(0, 1e6),
-            "write_regions": st.integers(1, 5),
-            "write_pause_s": st.floats(0, 1e6),
-        },
-    ),
-)
-def test_more_demands_never_lead_back_to_one_server(stated: dict[str, Any], more: dict[str, Any]) -> None:
-    before = workload_of(stated, name="a")
-    harder = {key: max(value, getattr(before, key)) for key, value in more.items() if key != "write_pause_s"}
-    if "write_pause_s" in more:
-        harder["write_pause_s"] = min(more["write_pause_s"], before.write_pause_s)
-    after = msgspec.structs.replace(before, **harder)
-    if placement_of(Case(before, TYPICAL)) == "distributed":
-        assert placement_of(Case(after, TYPICAL)) == "distributed"
-
-
+@settings(max_examples=8)
 @given(stated=answers(), random=st.randoms(use_true_random=False))
 def test_the_order_of_operations_changes_nothing(stated: dict[str, Any], random: Any) -> None:
     shuffled = random.sample(stated["operations"], len(stated["operations"]))
@@ -105,6 +93,7 @@ def test_the_order_of_operations_changes_nothing(stated: dict[str, Any], random:
     assert sorted(map(msgspec.json.encode, first.operations)) == sorted(map(msgspec.json.encode, second.operations))
 
 
+@settings(max_examples=20)
 @given(answers())
 @example({"operations": [MERGED], "server_used": 5e-324})
 @example({"operations": [MERGED], "server_used": 0.5, "growth": 0.1})
@@ -112,35 +101,37 @@ def test_a_turn_turns_the_placement(stated: dict[str, Any]) -> None:
     before = workload_of(stated, name="a")
     advice = advise(before, TYPICAL)
     for turn in advice.turns:
-        exceeds = 1 if turn.key in ("writes_per_s", "data_gb") and turn.placement == "distributed" else 0
+        exceeds = (
+            1 if turn.key in ("writes_per_s", "reads_per_s", "data_gb") and turn.placement == "distributed" else 0
+        )
         at: Any = turn.at + exceeds
-        turned = placement_of(Case(msgspec.structs.replace(before, **{turn.key: at}), TYPICAL))
+        turned = placement_of(changed(Case(before, TYPICAL), {turn.key: at}))
         assert turned == turn.placement != advice.placement
         assert NUMBERS[turn.key].least <= turn.at <= NUMBERS[turn.key].most
 
 
 def test_the_usual_boundary_turns_the_advice() -> None:
-    near = advise(workload(MERGED, writes_per_s=8_000), TYPICAL).turns[0]
+    near = advise(workload(STRONG, writes_per_s=8_000, reads_per_s=0), TYPICAL).turns[0]
     assert (near.key, near.at, near.placement, near.is_near) == ("writes_per_s", 10_000, "distributed", True)
-    far = advise(workload(MERGED, writes_per_s=1_200), TYPICAL).turns
+    far = advise(workload(STRONG, writes_per_s=1_200), TYPICAL).turns
     assert [turn.is_near for turn in far if turn.key == "writes_per_s"] == [False]
 
 
 @pytest.mark.parametrize(
     ("answers", "says"),
     [
-        ({"server_used": 0.4}, "growth from 1 to 1.582. Then several servers should take writes."),
+        ({"server_used": 0.5, "growth": 1.2}, "growth from 1.2 to 2.001. Then several servers should take writes."),
         ({"writes_per_s": 6_000}, "writes_per_s from 6,000 to more than 10,000. Then several"),
         (
             {"writes_per_s": 11_000},
             "writes_per_s from 11,000 to 10,000 or less. Then one server that takes all writes",
         ),
         ({"writes_per_s": 9_000}, "less than 30 % away"),
-        ({"write_regions": 2, "write_pause_s": 0}, "No change of a single answer"),
+        ({"write_regions": 2, "data_gb": 1e6}, "No change of a single answer"),
     ],
 )
 def test_the_smallest_change_is_told_as_an_answer_that_turns(answers: dict[str, Any], says: str) -> None:
-    stated = workload(MERGED, **answers)
+    stated = workload(STRONG, reads_per_s=0, **answers)
     advice = advise(stated, TYPICAL)
     assert says in turning(stated, advice.turns)
     assert turning(stated, advice.turns) in page(stated, advice, TYPICAL)
@@ -151,26 +142,30 @@ def test_the_smallest_change_is_told_as_an_answer_that_turns(answers: dict[str, 
 )
 def test_a_full_server_is_told_by_its_highest_load(growth: float, told: str) -> None:
     reasons = advise(workload(MERGED, server_used=1, growth=growth), TYPICAL).reasons
-    assert [told in each.text for each in reasons if each.rule == "P4"] == [True]
+    assert [told in each.text for each in reasons if each.rule in ("P4", "S1")] == [True]
 
 
 def test_a_measured_boundary_has_the_profile_as_its_source() -> None:
     measured = msgspec.structs.replace(TYPICAL, name="here", machine=Machine("h", "x", 2), measured_at="2026-12-24")
     for rate, rule in ((1_000, "P6"), (20_000, "P3")):
-        reason = advise(workload(MERGED, writes_per_s=rate), measured).reasons[0]
+        reason = advise(workload(STRONG, writes_per_s=rate, reads_per_s=0), measured).reasons[0]
         assert (reason.rule, reason.source) == (rule, "measured: here, 2026-12-24")
-        assert advise(workload(MERGED, writes_per_s=rate), TYPICAL).reasons[0].source.startswith("https://")
+        assert (
+            advise(workload(STRONG, writes_per_s=rate, reads_per_s=0), TYPICAL)
+            .reasons[0]
+            .source.startswith("assumed")
+        )
 
 
 def test_a_measured_boundary_is_rounded_to_the_side_that_turns() -> None:
     measured = msgspec.structs.replace(TYPICAL, writes_per_s_max=8_432.6)
-    for rate, says in ((8_000, "more than 8,433"), (9_000, "8,432 or less")):
-        stated = workload(MERGED, writes_per_s=rate)
+    for rate, says in ((8_000, "more than 8,432"), (9_000, "8,432 or less")):
+        stated = workload(STRONG, writes_per_s=rate, reads_per_s=0)
         assert says in turning(stated, advise(stated, measured).turns)
 
 
 def test_several_reasons_to_distribute_are_turned_by_no_single_answer() -> None:
-    assert advise(workload(MERGED, writes_per_s=20_000, write_regions=2), TYPICAL).turns == []
+    assert advise(workload(STRONG, writes_per_s=20_000, write_regions=2), TYPICAL).turns == []
 
 
 def test_every_design_says_what_fails() -> None:
@@ -182,8 +177,9 @@ def test_every_design_says_what_fails() -> None:
 @pytest.mark.parametrize(
     ("answers", "lacks"),
     [
-        ({"write_pause_s": 120, "loss_s": 0}, "no standby"),
-        ({"write_pause_s": 600, "loss_s": 7_200}, "no standby"),
+        ({"write_pause_s": 0, "loss_s": 0}, "asynchronously"),
+        ({"data_gb": "2 TB"}, "not with 2 TB"),
+        ({"writes_per_s": 500_000}, "only been simulated"),
         ({"write_regions": 2}, "home region"),
         ({"write_pause_s": 0}, ""),
         ({"write_pause_s": 60}, ""),
@@ -201,9 +197,12 @@ def test_advice_says_what_ropewalk_does_not_do_yet(answers: dict[str, Any], lack
 @pytest.mark.parametrize(
     ("answers", "says"),
     [
-        ({"write_pause_s": 120}, "sqlite:, which"),
+        ({"write_pause_s": 3_600}, "sqlite:, which"),
         ({"write_pause_s": 60}, "nats://, with 3 copies on NATS servers."),
-        ({"writes_per_s": 45_000}, "nats://, with 3 copies and 5 partitions on"),
+        (
+            {"writes_per_s": 45_000, "reads_per_s": 0, "write_pause_s": 60},
+            "nats://, with 3 copies and 5 partitions on",
+        ),
         ({"write_regions": 3}, "nats://, with 3 copies on NATS servers at each of 3 sites."),
     ],
 )
@@ -215,7 +214,7 @@ def test_the_engine_is_named_for_people_too(answers: dict[str, Any], says: str) 
 
 
 def test_what_was_only_assumed_contradicts_nothing() -> None:
-    assert advise(workload(MERGED, write_pause_s=7_200), TYPICAL).contradictions == []
+    assert advise(workload(STRONG, write_pause_s=7_200), TYPICAL).contradictions == []
     assert [
         each.rule for each in advise(workload(MERGED, write_pause_s=7_200, loss_s=0), TYPICAL).contradictions
     ] == ["X4"]

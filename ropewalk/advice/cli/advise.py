@@ -3,6 +3,7 @@
 Checked by: tests/advice/cli/test_advise.py
 """
 
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import click
@@ -13,17 +14,18 @@ from ropewalk.advice.advisor import (
     advise,
     amount,
     assumptions,
-    engine_text,
+    flip_text,
     speed_title,
     turning,
     with_costs,
 )
 from ropewalk.advice.cli.html_report import page
 from ropewalk.advice.cli.questionnaire import NAME, ask, save
+from ropewalk.advice.cli.summary import summary
 from ropewalk.advice.profile import Profile
 from ropewalk.advice.profile_store import NoProfile, find
-from ropewalk.advice.workload import Workload
-from ropewalk.advice.workload_file import BadWorkload, read_workload, workload_of
+from ropewalk.advice.workload import NUMBERS, Workload
+from ropewalk.advice.workload_file import BadWorkload, WrongAnswer, checked, read_workload, workload_of
 from ropewalk.cli.tables import print_table
 from ropewalk.cli.terminal import open_console, say
 
@@ -37,11 +39,27 @@ class BadInput(click.ClickException):
 @click.command("advise")
 @click.argument("file", required=False, type=click.Path(exists=True, dir_okay=False, path_type=Path))
 @click.option("--profile", help="Measured boundaries to use, or `typical`. Default: the newest of this machine.")
+@click.option(
+    "--set",
+    "settings",
+    multiple=True,
+    metavar="KEY=VALUE",
+    help='Replace a number of the workload, as in data_gb="2 TB". May be repeated.',
+)
+@click.option("--details", is_flag=True, help="Also print all reasons, sources, failure modes and speeds.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option(
     "--html", type=click.Path(dir_okay=False, path_type=Path), help="Also write the advice as a page to this file."
 )
-def advise_command(*, file: Path | None, profile: str | None, as_json: bool, html: Path | None) -> None:
+def advise_command(
+    *,
+    file: Path | None,
+    profile: str | None,
+    as_json: bool,
+    html: Path | None,
+    settings: Sequence[str] = (),
+    details: bool = False,
+) -> None:
     """Decide whether to distribute a workload, how consistent each operation must be, and who should run it.
 
     FILE describes the workload in TOML. Without one, the command asks at most twelve questions and offers to save
@@ -49,10 +67,11 @@ def advise_command(*, file: Path | None, profile: str | None, as_json: bool, htm
 
     Exits with 2 if the file or the profile can't be used.
     """
+    overrides = dict(map(_setting, settings))
     try:
         boundaries = find(profile)
-        answers = ask(boundaries) if file is None else {}
-        workload = workload_of(answers, name=NAME) if file is None else _read(file)
+        answers = ask(boundaries, overrides) if file is None else {}
+        workload = workload_of(answers, name=NAME) if file is None else _read(file, overrides)
     except (NoProfile, OSError) as error:
         raise BadInput(str(error)) from error
     advice = advise(workload, boundaries)
@@ -60,10 +79,22 @@ def advise_command(*, file: Path | None, profile: str | None, as_json: bool, htm
         _write(html, page(workload, advice, boundaries))
     if as_json:
         say(msgspec.json.format(msgspec.json.encode(advice)).decode())
-    else:
+    elif details:
         show(workload, advice, boundaries)
+    else:
+        say("\n".join(summary(workload, advice)))
     if file is None:
         save(answers)
+
+
+def _setting(text: str) -> tuple[str, float]:
+    key, _, value = (part.strip() for part in text.partition("="))
+    if key not in NUMBERS:
+        raise BadInput(f"--set {text}: Use KEY=VALUE with one of these keys: {', '.join(NUMBERS)}.")
+    try:
+        return key, checked(NUMBERS[key], value)
+    except WrongAnswer as error:
+        raise BadInput(f"--set: {error}") from error
 
 
 def _write(file: Path, text: str) -> None:
@@ -73,22 +104,24 @@ def _write(file: Path, text: str) -> None:
         raise BadInput(f"{file} can't be written: {error.strerror}.") from error
 
 
-def _read(file: Path) -> Workload:
+def _read(file: Path, overrides: Mapping[str, float]) -> Workload:
     try:
-        return read_workload(file.read_bytes(), name=file.stem)
+        return read_workload(file.read_bytes(), name=file.stem, overrides=overrides)
     except BadWorkload as error:
         raise BadInput(f"{file}, {error}") from error
 
 
 def show(workload: Workload, advice: Advice, profile: Profile) -> None:
-    """Print advice in human-readable form."""
+    """Print the complete advice in human-readable form."""
     console = open_console()
     say(f"{advice.name} (profile {advice.profile})\n")
     for each in advice.contradictions:
         console.print("This can't hold together:", style="bold red")
         say(f"{each.text} {each.ways_out}\n  {each.source}\n")
     console.print(advice.decision, style="bold green")
-    say(engine_text(advice.design))
+    say(f"  {advice.design.command}\n{advice.design.setup}\n{advice.design.capacity}")
+    for flip in filter(None, (advice.simpler, advice.larger)):
+        say(flip_text(workload, flip))
     for text in advice.not_yet:
         say(f"! {text}")
     for reason in advice.reasons:
@@ -129,6 +162,9 @@ def show(workload: Workload, advice: Advice, profile: Profile) -> None:
     for other in advice.others:
         console.print(f"\nPerhaps better: {other.tool}", style="bold")
         say(f"{other.text}\n  {other.source}")
+    console.print("\nThe sizing assumes", style="bold")
+    for text in advice.model_assumptions:
+        say(f"- {text}")
     if workload.assumed:
         taken = ", ".join(f"{key} = {value}" for key, value in assumptions(workload))
         say(f"\nNot stated, so assumed: {taken}.")

@@ -15,11 +15,14 @@ from ropewalk.advice.advisor import (
     amount,
     assumptions,
     engine_text,
+    flip_text,
     speed_title,
     turning,
     with_costs,
 )
 from ropewalk.advice.profile import Profile
+from ropewalk.advice.quantities import counted
+from ropewalk.advice.sizing import partition_writes_per_s
 from ropewalk.advice.workload import Workload
 from ropewalk.console.markup import Markup, el, html_page
 
@@ -70,6 +73,10 @@ def _parts(workload: Workload, advice: Advice, profile: Profile) -> Iterator[Mar
         )
     yield el("p", advice.decision, class_="decision")
     yield el("p", engine_text(advice.design))
+    yield el("p", el("code", advice.design.command))
+    yield el("p", f"{advice.design.setup} {advice.design.capacity}")
+    for flip in filter(None, (advice.simpler, advice.larger)):
+        yield el("p", flip_text(workload, flip))
     for text in advice.not_yet:
         yield el("p", text, class_="not-yet")
     yield design_drawing(advice.design)
@@ -105,6 +112,8 @@ def _parts(workload: Workload, advice: Advice, profile: Profile) -> Iterator[Mar
     for other in advice.others:
         yield el("h2", f"Perhaps better: {other.tool}")
         yield el("p", f"{other.text} [{sources[other.source]}]")
+    yield el("h2", "The sizing assumes")
+    yield el("ul", *(el("li", text) for text in advice.model_assumptions))
     if workload.assumed:
         yield el("h2", "Assumed")
         yield el("p", ", ".join(f"{key} = {value}" for key, value in assumptions(workload)))
@@ -171,7 +180,7 @@ def _site(design: Design, site: int, middle: float) -> Iterator[Markup]:
         if number:
             yield el("path", d=f"M{middle} {top - _STEP + high} V{top} m-5 -7 l5 7 l5 -7", class_="arrow")
     if design.partitions > 1:
-        text = f"{amount(design.partitions)} partitions, each led by one of these servers"
+        text = f"{amount(design.partitions)} partitions, on {counted(design.nodes, 'node')}"
         yield _text(
             text if design.sites == 1 else f"{amount(design.partitions)} partitions", middle, 56 + _STEP * len(names)
         )
@@ -205,11 +214,11 @@ def ceilings_chart(writes_per_s: float, profile: Profile) -> Markup:
 
 
 def _bars(profile: Profile) -> Iterator[tuple[str, float]]:
-    """Yield each engine's peak write rate, then the single-server limit derived from them."""
+    """Yield each engine's peak write rate, then the limit of one partition."""
     engines = dict.fromkeys(each.engine for each in profile.ceilings)
     for engine in engines:
         yield f"{engine}, measured", max(each.writes_per_s for each in profile.ceilings if each.engine == engine)
-    yield "what one server should get" if engines else "usual limit of one server", profile.writes_per_s_max
+    yield "planned for one partition", partition_writes_per_s(profile, 1)
 
 
 def _text(words: str, x: float, y: float, *, anchor: str = "middle") -> Markup:

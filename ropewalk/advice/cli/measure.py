@@ -19,6 +19,7 @@ from ropewalk.advice.measurement.measure import STEPS, Wanted, measure
 from ropewalk.advice.measurement.postgresql import parameters_of
 from ropewalk.advice.profile import TYPICAL_NAME, Profile
 from ropewalk.advice.profile_store import keep
+from ropewalk.advice.sizing import partition_writes_per_s
 from ropewalk.cli.processes import without_access
 from ropewalk.cli.tables import print_table
 from ropewalk.cli.terminal import error_console, say
@@ -116,7 +117,7 @@ def _show(profile: Profile, kept: Path) -> None:
     print_table(titles, [_rounded(each) for each in profile.ceilings])
     for what, why in profile.left_out.items():
         say(f"Not measured: {what}. {why}")
-    say(f"\nPlan with at most {profile.writes_per_s_max:,.0f} writes/s on one server: 70 % of the highest rate.")
+    say(f"\nPlan with at most {partition_writes_per_s(profile, 1):,.0f} writes/s for each partition.")
     for name, took in profile.round_trips_ms.items():
         say(f"Round trip to {name}: {took:.3g} ms")
     say(f"\nKept as profile {profile.name} in {kept}. `ropewalk advise` uses it from now on.")

@@ -9,9 +9,10 @@ from typing import Any, Final
 
 import click
 
-from ropewalk.advice.advisor import advise, amount
+from ropewalk.advice.advisor import design_of
 from ropewalk.advice.profile import Profile
-from ropewalk.advice.rules import REPLICAS
+from ropewalk.advice.quantities import quantity_text
+from ropewalk.advice.rules import CONTRADICTIONS, HOSTING, Case, first
 from ropewalk.advice.workload import HARMS, NEEDS, NUMBERS, Number
 from ropewalk.advice.workload_file import WrongAnswer, checked, to_toml, workload_of
 from ropewalk.cli.terminal import say
@@ -19,6 +20,9 @@ from ropewalk.cli.terminal import say
 NAME: Final = "Your workload"
 
 _ALWAYS: Final = ("write_pause_s", "writes_per_s", "write_regions")
+
+_NEVER: Final = ("cache_hit", "peak_over_mean")
+"""Keys that only a file or --set gives, which keeps the questions to twelve."""
 
 _FLAGS: Final = {
     "checks": "It checks a value that must be right, such as a balance or a free seat",
@@ -31,10 +35,13 @@ _LARGE: Final = 1e9
 """A value above every threshold, used to test whether an answer can change the advice."""
 
 
-def ask(profile: Profile) -> dict[str, Any]:
-    """Prompt on the terminal, and return the answers by key. An empty answer means the default."""
-    say("Press Enter for the value in brackets.\n", err=True)
-    answers: dict[str, Any] = {}
+def ask(profile: Profile, given: Mapping[str, float] | None = None) -> dict[str, Any]:
+    """Prompt on the terminal, and return the answers by key. An empty answer means the default.
+
+    Keys in `given` are not asked for.
+    """
+    say("Press Enter for the value in brackets. You can type units, as in 5 minutes or 2 TB.\n", err=True)
+    answers: dict[str, Any] = dict(given or {})
     for number, key in enumerate(_order(answers, profile), start=1):
         begin = f"{number}. "
         if key == "operations":
@@ -43,8 +50,8 @@ def ask(profile: Profile) -> dict[str, Any]:
             what = "What do you need that no provider offers?"
             if needs := _several(f"{begin}{what} {', '.join(NEEDS)}", NEEDS):
                 answers[key] = needs
-        elif (given := _number(NUMBERS[key], begin, answers)) is not None:
-            answers[key] = given
+        elif (value := _number(NUMBERS[key], begin, answers)) is not None:
+            answers[key] = value
     return answers
 
 
@@ -64,11 +71,11 @@ def save(answers: Mapping[str, Any]) -> None:
 
 def _order(answers: Mapping[str, Any], profile: Profile) -> Iterator[str]:
     """Yield the keys to prompt for, skipping those that earlier answers have made irrelevant."""
+    # The operations come first, because the defaults of the others depend on them.
+    yield "operations"
     for key in NUMBERS:
-        if key in _ALWAYS or _matters(key, answers, profile):
+        if key not in (*answers, *_NEVER) and (key in _ALWAYS or _matters(key, answers, profile)):
             yield key
-        if key == "write_pause_s":
-            yield "operations"
         if key == "hottest_key" and _matters("needs", answers, profile):
             yield "needs"
 
@@ -82,21 +89,20 @@ def _matters(key: str, answers: Mapping[str, Any], profile: Profile) -> bool:
         extremes = (asked.least, min(asked.most, _LARGE))
     outcomes = set()
     for extreme in extremes:
-        advice = advise(workload_of({**answers, key: extreme}, name=NAME), profile)
-        told = [each.rule for each in advice.contradictions]
-        told += [each.rule for each in advice.reasons if each.rule == REPLICAS.name]
-        outcomes.add((advice.placement, advice.hosting, advice.design.copies, *told))
+        case = Case(workload_of({**answers, key: extreme}, name=NAME), profile)
+        design = design_of(case)
+        conflicts = [rule.name for rule in CONTRADICTIONS if rule.holds(case)]
+        outcomes.add((design.command, design.partitions, design.nodes, first(HOSTING, case).advice, *conflicts))
     return len(outcomes) > 1
 
 
 def _number(asked: Number, begin: str, answers: Mapping[str, Any]) -> float | None:
     """Prompt for a number. Return None for the default, which may depend on earlier answers."""
-    usual = amount(getattr(workload_of({"operations": [{"name": NAME}], **answers}, name=NAME), asked.key))
+    usual = quantity_text(getattr(workload_of(answers, name=NAME), asked.key), asked.unit)
     while typed := click.prompt(f"{begin}{asked.question} [{usual}]", default="", show_default=False, err=True):
-        text = typed.replace(",", "").replace("_", "")
         try:
-            return checked(asked, int(text) if text.isdecimal() else float(text))
-        except (ValueError, WrongAnswer):
+            return checked(asked, typed)
+        except WrongAnswer:
             say(f"{typed!r} can't be used. Type {asked.allowed}.", err=True)
     return None
 

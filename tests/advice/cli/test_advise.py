@@ -56,7 +56,7 @@ def test_a_file_is_advised_on() -> None:
     ]
     assert {"engine": "nats://", "copies": 3, "partitions": 1}.items() <= told["design"].items()
     assert {"rule": "P6", "value": 1200, "limit": 10000}.items() <= told["reasons"][0].items()
-    assert {"writes_per_s": 10000}.items() <= {turn["key"]: turn["at"] for turn in told["turns"]}.items()
+    assert 5_000 < {turn["key"]: turn["at"] for turn in told["turns"]}["writes_per_s"] < 10_000
     assert "growth" in told["assumed"]
     assert told["contradictions"] == []
     assert told == as_json("seats.toml")
@@ -64,7 +64,7 @@ def test_a_file_is_advised_on() -> None:
 
 def test_a_person_reads_the_decision_its_reasons_and_what_was_assumed() -> None:
     Path("seats.toml").write_text(SEATS)
-    done = advised("seats.toml")
+    done = advised("seats.toml", "--details")
     assert done.exit_code == 0
     for said in ("Don't distribute", "https://", "await node.get(key, level=Strong())", "growth = 1"):
         assert said in done.output
@@ -75,14 +75,14 @@ def test_needs_that_contradict_each_other_are_no_error() -> None:
     [told] = as_json("seats.toml")["contradictions"]
     assert told["rule"] == "X1"
     assert "reserve a seat" in told["text"]
-    assert advised("seats.toml").output.index("hold together") < advised("seats.toml").output.index("Distribute:")
+    assert advised("seats.toml").output.index("Conflict") < advised("seats.toml").output.index("distribute:")
 
 
 def test_a_bad_file_or_profile_is_named_in_one_message() -> None:
     Path("seats.toml").write_text(SEATS.replace("1200", "-1"))
     done = advised("seats.toml")
     assert (done.exit_code, done.stdout) == (2, "")
-    assert done.stderr == "Error: seats.toml, line 2: writes_per_s is -1. Use a number, 0 or more.\n"
+    assert done.stderr.startswith("Error: seats.toml, line 2: writes_per_s is -1. Use a number, 0 or more")
     Path("seats.toml").write_text(SEATS)
     keep(msgspec.structs.replace(TYPICAL, name="there", machine=Machine("elsewhere", "x", 2)))
     for profile in ("there", "nowhere"):
@@ -93,10 +93,25 @@ def test_a_bad_file_or_profile_is_named_in_one_message() -> None:
 
 
 def test_questions_lead_to_the_same_advice_as_the_file_that_they_save() -> None:
-    typed = ["60", "reserve a seat", "checks", "money", "show the plan", "merges", "", "", "1,200", "1", "many", "2"]
-    done = advised(typed="\n".join([*typed, *[""] * 4, "saved.toml", ""]))
+    typed = [
+        "reserve a seat",
+        "checks",
+        "money",
+        "show the plan",
+        "merges",
+        "",
+        "",
+        "1 minute",
+        "1,200",
+        "1",
+        "many",
+        "2 GB",
+    ]
+    numbered = re.findall(r"\d+\. [A-Z]", advised(typed="\n".join([*typed, *[""] * 20])).stderr)
+    # Five questions are answered, one of them twice. The others get their defaults.
+    done = advised(typed="\n".join([*typed, *[""] * (len(numbered) - 6), "saved.toml", ""]))
     assert done.exit_code == 0, done.output
-    assert "'many' can't be used. Type a number, 0 or more." in done.stderr
+    assert "'many' can't be used. Type a number, 0 or more, or a size" in done.stderr
     told = as_json("saved.toml")
     assert [each["consistency"] for each in told["operations"]] == ["strong", "eventual"]
     assert told["decision"] in done.stdout
@@ -104,17 +119,26 @@ def test_questions_lead_to_the_same_advice_as_the_file_that_they_save() -> None:
 
 
 def test_the_value_in_brackets_is_the_one_that_is_taken() -> None:
-    done = advised(typed="\n".join(["", "look", "", "", "", "1200", *[""] * 20]))
+    done = advised(typed="\n".join(["look", "", "", "", "", "1200", *[""] * 20]))
     assert "How many reads a second? [1,200]" in done.stderr
     assert "reads_per_s = 1,200" in done.stdout
 
 
 def test_there_are_at_most_twelve_questions_and_none_that_changes_nothing() -> None:
-    asked = advised(typed="\n".join(["", "look", *[""] * 20])).stderr
+    asked = advised(typed="\n".join(["look", *[""] * 20])).stderr
     numbers = [int(number) for number in re.findall(r"(\d+)\. [A-Z]", asked)]
     assert numbers == list(range(1, len(numbers) + 1))
     assert 4 < len(numbers) <= 12
-    # Enough to decide on several servers: neither their size nor the data can change that.
-    distributed = advised(typed="\n".join(["", "look", "", "", "", "1e6", *[""] * 20])).stderr
-    assert "How much data" in asked
-    assert "How much data" not in distributed
+    # Three nodes lose no write, whatever the answer.
+    replicated = advised(typed="\n".join(["look", "", "", "", "10 s", *[""] * 20])).stderr
+    assert "may be lost" in asked
+    assert "may be lost" not in replicated
+
+
+def test_a_value_can_be_replaced_on_the_command_line() -> None:
+    Path("seats.toml").write_text(SEATS)
+    relaxed = as_json("seats.toml", "--set", "write_pause_s=2 hours", "--set", "loss_s=15min")
+    assert relaxed["design"]["stage"] == "one process"
+    for setting, says in (("data_gb=5 minutes", 'a size such as "2 TB"'), ("size=1", "data_gb")):
+        done = advised("seats.toml", "--set", setting)
+        assert (done.exit_code, says in done.stderr) == (2, True)

@@ -1,0 +1,76 @@
+"""The advice on one screen: the design, its command line, and the input that decided it.
+
+Checked by: tests/advice/cli/test_summary.py
+"""
+
+import textwrap
+from collections.abc import Iterator
+from typing import Final
+
+from ropewalk.advice.advisor import LEVELS, Advice, assumptions, flip_text
+from ropewalk.advice.rules import PLACEMENT, REPLICAS
+from ropewalk.advice.workload import Workload
+
+LINES_MAX: Final = 24
+COLUMNS_MAX: Final = 100
+
+_FOOTER: Final = "--details adds all reasons, sources, failure modes and speeds. --set KEY=VALUE tries another value."
+_MAIN_RULES: Final = {*(rule.name for rule in PLACEMENT), REPLICAS.name, "S1", "F1", "F2", "F3", "F4", "F5"}
+
+
+def summary(workload: Workload, advice: Advice) -> list[str]:
+    """Return at most 24 lines of at most 100 columns. The least important paragraphs are left out if needed."""
+    paragraphs = list(_paragraphs(workload, advice))
+    while sum(len(lines) for _, lines in paragraphs) >= LINES_MAX:
+        paragraphs.remove(max(reversed(paragraphs), key=lambda paragraph: paragraph[0]))
+    return [*(line for _, lines in paragraphs for line in lines), _FOOTER]
+
+
+def _paragraphs(workload: Workload, advice: Advice) -> Iterator[tuple[int, list[str]]]:
+    """Yield each paragraph's lines with its rank, where 0 is the most important."""
+    yield 0, [f"{_clipped(advice.name, 30)} (profile {_clipped(advice.profile, 28)})"]
+    for each in advice.contradictions:
+        yield 1, _labelled("Conflict", f"{each.text} {each.ways_out}")
+    yield 9, [""]
+    yield 0, textwrap.wrap(advice.decision, COLUMNS_MAX)
+    command = f"  {advice.design.command}"
+    if len(command) > COLUMNS_MAX:
+        command = command.replace(" --site ", " \\\n    --site ")
+    yield 0, command.splitlines()
+    yield 2, textwrap.wrap(advice.design.setup, COLUMNS_MAX)
+    yield 9, [""]
+    if advice.simpler:
+        yield 0, _labelled("Decided by", flip_text(workload, advice.simpler))
+    if advice.larger:
+        yield (
+            3 if advice.simpler else 0,
+            _labelled("Next step" if advice.simpler else "Decided by", flip_text(workload, advice.larger)),
+        )
+    for number, reason in enumerate(each for each in advice.reasons if each.rule in _MAIN_RULES):
+        yield 4 if reason.rule == REPLICAS.name else 6, _labelled("" if number else "Why", reason.text)
+    yield 4, _labelled("Capacity", advice.design.capacity)
+    for text in advice.not_yet[: -1 if advice.hosting == "managed" else None]:
+        yield 3, _labelled("Limit", text)
+    for other in advice.others:
+        if other.rule == "E4":
+            yield 7, _labelled("Or", other.text)
+    levels = {level: [each.name for each in advice.operations if each.consistency == level] for level in LEVELS}
+    groups = (f"{level}: {_clipped(', '.join(names), 40)}" for level, names in levels.items() if names)
+    yield 5, _labelled("Consistency", "; ".join(groups))
+    # The others change at most the advice on hosting, which is in the details.
+    shown = ("write_pause_s", "loss_s", "writes_per_s", "reads_per_s", "data_gb", "write_regions")
+    if assumed := [f"{key} = {value}" for key, value in assumptions(workload) if key in shown]:
+        yield 5, _labelled("Assumed", ", ".join(assumed))
+    yield 9, [""]
+
+
+def _labelled(label: str, text: str) -> list[str]:
+    return textwrap.wrap(_printable(text), COLUMNS_MAX, initial_indent=f"{label:13}", subsequent_indent=" " * 13)
+
+
+def _clipped(text: str, length: int) -> str:
+    return _printable(text if len(text) <= length else f"{text[: length - 1]}…")
+
+
+def _printable(text: str) -> str:
+    return "".join(each if each.isprintable() else " " for each in text)

@@ -1,0 +1,175 @@
+"""Sizing: the fewest nodes, workers and partitions that carry a load.
+
+The model adds up processor time. Any worker may receive a call, and forwards it unless it has the partition. A write
+is applied on each of its partition's replicas, so it costs the same on nine nodes as on three, apart from forwarding.
+A size fits if the average process and the busiest one have room, with one node of a cluster down.
+
+The cost of a command comes from the profile. The other costs are assumptions, which `ASSUMPTIONS` lists for the user.
+
+Checked by: tests/advice/test_sizing.py
+"""
+
+import math
+from bisect import bisect_left
+from typing import Final, NamedTuple
+
+from ropewalk.advice.profile import TYPICAL, Profile
+from ropewalk.core.limits import PARTITIONS_MAX
+from ropewalk.core.placement import REPLICAS
+
+REQUEST_MS: Final = 0.1
+"""Processor time for one HTTP request. In `make bench`, one process serves 8,652 single transfers a second."""
+
+FORWARD_MS: Final = 0.06
+"""Processor time to forward a call, half of it in each process. Measured: 0.02 in large batches, 0.125 alone."""
+
+LOG_MS: Final = 0.1
+"""Processor time of three NATS servers for one write. With it, the model meets the benchmark of three replicas."""
+
+PLANNED_USE: Final = 0.7
+"""The share of all cores to plan for. Above it, callers queue."""
+
+BUSIEST_USE: Final = 0.9
+"""The share of its core that a process may use if it leads a partition and also serves HTTP."""
+
+LEADER_USE: Final = 0.5
+"""The share of a core that one partition may use. Its process needs the rest for HTTP."""
+
+USUAL_CORES: Final = 8
+"""The cores of a machine, unless a measured one has more."""
+
+LARGE_CORES: Final = 32
+"""The cores of the largest machine that the advice plans with."""
+
+NODES_MAX: Final = 50
+"""The most nodes that placement has been simulated with."""
+
+DATA_GB_MAX: Final = 60_000
+"""The most data for one server. 50 TB is known to work in PostgreSQL; beyond it, restores and upgrades take days."""
+
+ASSUMPTIONS: Final = (
+    f"An HTTP request takes {REQUEST_MS} ms of processor time, a forwarded call {FORWARD_MS} ms more, and NATS "
+    f"{LOG_MS} ms for a write. A slower measured machine raises these in proportion.",
+    "Each call is one request and one small command. Batches cost far less, and your own code may cost far more.",
+    f"Capacity grows with workers up to {LARGE_CORES} cores, and with nodes up to {NODES_MAX}. This is extrapolated "
+    "from two cores.",
+    f"Cores are at most {PLANNED_USE:.0%} busy at the peak, with one node of a cluster down.",
+    "Keys spread evenly over partitions, and load and data over regions.",
+)
+
+
+class Load(NamedTuple):
+    """The load on one machine or cluster.
+
+    `merged_per_s` counts the writes that arrive from other sites. A site can't grow beyond three processes: it has no
+    workers, and each of its nodes has every partition.
+    """
+
+    writes_per_s: float
+    reads_per_s: float = 0
+    data_gb: float = 0
+    merged_per_s: float = 0
+    reads_need_leader: bool = False
+    is_site: bool = False
+
+
+class Size(NamedTuple):
+    """The size of one machine or cluster. Each node has one core for each of its `workers`."""
+
+    nodes: int
+    workers: int
+    partitions: int
+
+    @property
+    def copies(self) -> int:
+        """Return the number of nodes that have each partition."""
+        return min(self.nodes, REPLICAS)
+
+
+_STEPS: Final = (
+    *((nodes, workers) for nodes in (1, REPLICAS) for workers in range(1, LARGE_CORES + 1)),
+    *((nodes, LARGE_CORES) for nodes in range(REPLICAS + 1, NODES_MAX + 1)),
+)
+"""Pairs of nodes and workers, simplest first: more workers, then three nodes, and only then more nodes."""
+
+
+def smallest_size(load: Load, profile: Profile, *, is_replicated: bool) -> Size:
+    """Return the simplest size that fits a load, or the largest size if none does."""
+
+    def size_at(step: tuple[int, int]) -> Size:
+        nodes, workers = step
+        needed = max(sum(partition_demand(load, profile, min(nodes, REPLICAS))), load.data_gb / DATA_GB_MAX)
+        # Beyond three nodes, a node without a partition to lead would only forward.
+        least = nodes if nodes > REPLICAS else 1
+        return Size(nodes, workers, min(max(math.ceil(needed), least), PARTITIONS_MAX))
+
+    if load.is_site:
+        return Size(REPLICAS, 1, min(size_at((REPLICAS, 1)).partitions, REPLICAS))
+    is_alone = not is_replicated and fits(load, size_at((1, LARGE_CORES)), profile)
+    steps = _STEPS[:LARGE_CORES] if is_alone else _STEPS[LARGE_CORES:]
+    index = bisect_left(steps, True, key=lambda step: fits(load, size_at(step), profile))
+    return size_at(steps[min(index, len(steps) - 1)])
+
+
+def fits(load: Load, size: Size, profile: Profile) -> bool:
+    """Return whether a size carries a load."""
+    demand = sum(partition_demand(load, profile, size.copies))
+    if demand > size.partitions or load.data_gb * size.copies > DATA_GB_MAX * size.nodes:
+        return False
+    use = utilisation(load, size, profile)
+    # The average process, less its share of the partitions' work, plus all the work of one partition.
+    busiest = use + LEADER_USE * (min(demand, 1) - demand / _processes(size))
+    return use <= PLANNED_USE and busiest <= BUSIEST_USE
+
+
+def utilisation(load: Load, size: Size, profile: Profile) -> float:
+    """Return the busy share of all cores, with one node of a cluster down."""
+    processes, slowdown = _processes(size), _slowdown(profile)
+    apply_ms = profile.command_ms[1]
+    replicated_ms = _command_ms(profile, size.copies)
+    if size.copies > 1:
+        replicated_ms += (size.copies - 1) * apply_ms + LOG_MS * slowdown
+    readers = 1 if load.reads_need_leader else min(size.copies, max(size.nodes - 1, 1))
+    write_ms = (REQUEST_MS + FORWARD_MS * (1 - 1 / processes)) * slowdown + replicated_ms
+    read_ms = (REQUEST_MS + FORWARD_MS * (1 - readers / processes)) * slowdown + apply_ms / 2
+    busy_ms = load.writes_per_s * write_ms + load.reads_per_s * read_ms + load.merged_per_s * replicated_ms
+    return busy_ms / 1e3 / processes
+
+
+def partition_demand(load: Load, profile: Profile, copies: int) -> tuple[float, float]:
+    """Return how many partitions the writes would fill, and how many the reads."""
+    readers = 1 if load.reads_need_leader else max(copies - 1, 1)
+    read_ms = FORWARD_MS / 2 * _slowdown(profile) + profile.command_ms[1] / 2
+    return (
+        (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies),
+        load.reads_per_s / readers * read_ms / 1e3 / LEADER_USE,
+    )
+
+
+def partition_writes_per_s(profile: Profile, copies: int) -> float:
+    """Return the writes a second to plan for one partition, if other workers share the HTTP requests."""
+    leader_ms = _command_ms(profile, copies) + FORWARD_MS / 2 * _slowdown(profile)
+    return min(profile.writes_per_s_max, round(LEADER_USE * 1e3 / leader_ms, 3))
+
+
+def request_ms(profile: Profile) -> float:
+    """Return the processor time of an HTTP request on the profile's machine."""
+    return REQUEST_MS * _slowdown(profile)
+
+
+def usual_cores(profile: Profile) -> int:
+    """Return the number of cores above which a machine counts as a larger one."""
+    return max(profile.machine.cores if profile.machine else 0, USUAL_CORES)
+
+
+def _processes(size: Size) -> int:
+    return max(size.nodes - 1, 1) * size.workers
+
+
+def _command_ms(profile: Profile, copies: int) -> float:
+    # A disturbed measurement must not make three copies cheaper than one.
+    return max(profile.command_ms.get(copies, 0), profile.command_ms[1])
+
+
+def _slowdown(profile: Profile) -> float:
+    return max(profile.command_ms[1] / TYPICAL.command_ms[1], 1)

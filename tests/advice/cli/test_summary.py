@@ -1,0 +1,28 @@
+"""The advice on one screen."""
+
+from typing import Any
+
+from hypothesis import example, given, settings
+
+from ropewalk.advice.advisor import advise
+from ropewalk.advice.cli.summary import summary
+from ropewalk.advice.profile import TYPICAL
+from ropewalk.advice.workload_file import workload_of
+from tests.advice.workloads import answers
+
+MANY = [{"name": "a long name\n" * 20, "checks": True}] * 40
+
+
+@settings(max_examples=20, deadline=None)
+@given(answers())
+@example({"operations": MANY, "write_pause_s": 0, "write_regions": 9, "writes_per_s": 1e15, "hottest_key": 1})
+def test_the_summary_fits_one_screen_and_keeps_what_matters_most(stated: dict[str, Any]) -> None:
+    workload = workload_of(stated, name="x" * 300)
+    advice = advise(workload, TYPICAL)
+    lines = "\n".join(summary(workload, advice)).splitlines()
+    assert len(lines) <= 24
+    assert max(map(len, lines)) <= 100
+    text = " ".join(" ".join(lines).replace("\\", "").split())
+    for needed in (advice.decision, advice.design.command, "Decided by"):
+        assert needed in text
+    assert text.count("Conflict") == len(advice.contradictions)

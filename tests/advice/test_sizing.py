@@ -1,0 +1,125 @@
+"""The advice is the simplest design that carries the load, and one that Ropewalk can run."""
+
+import shlex
+from typing import Any
+
+import msgspec
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from ropewalk.advice.advisor import STAGES, advise, design_of, stage_of
+from ropewalk.advice.profile import TYPICAL
+from ropewalk.advice.rules import Case
+from ropewalk.advice.sensitivity import HARDER, changed
+from ropewalk.advice.sizing import LARGE_CORES, NODES_MAX, Size, fits
+from ropewalk.advice.workload_file import workload_of
+from ropewalk.cli.serve import serve
+from ropewalk.core.limits import PARTITIONS_MAX
+from tests.advice.workloads import answers, workload
+
+PAY = {"name": "pay", "checks": True}
+COUNT = {"name": "count", "merges": True}
+POST = {"name": "post", "own": True}
+
+SLOW = msgspec.structs.replace(TYPICAL, command_ms={1: 0.05, 3: 0.12}, writes_per_s_max=3_000)
+
+cases = st.builds(
+    lambda stated, profile: Case(workload_of(stated, name="a"), profile), answers(), st.sampled_from([TYPICAL, SLOW])
+)
+
+LADDER: list[tuple[dict[str, Any], dict[str, Any]]] = [
+    (COUNT, {"writes_per_s": 40, "server_used": 0.9, "growth": 5}),
+    (COUNT, {"writes_per_s": 8_000}),
+    (COUNT, {"writes_per_s": 40_000}),
+    (PAY, {"writes_per_s": 3_000, "write_pause_s": 0}),
+    (PAY, {"writes_per_s": 20_000}),
+    (PAY, {"writes_per_s": 200_000}),
+    (PAY, {"write_regions": 2, "write_pause_s": 0}),
+    (COUNT, {"write_pause_s": 0, "writes_per_s": 20_000}),
+]
+
+
+@pytest.mark.parametrize(("stage", "example"), list(zip(STAGES, LADDER, strict=True)))
+def test_each_design_is_advised_with_options_that_serve_has(stage: str, example: Any) -> None:
+    design = design_of(Case(workload(example[0], **example[1]), TYPICAL))
+    assert design.stage == stage
+    options = {word for word in shlex.split(design.command) if word.startswith("--")}
+    assert options <= {name for option in serve.params for name in option.opts}
+
+
+@given(cases, st.sampled_from(["writes_per_s", "reads_per_s", "data_gb"]), st.floats(1, 30))
+def test_more_load_never_gives_a_simpler_design(case: Case, key: str, factor: float) -> None:
+    more = changed(case, {key: getattr(case.workload, key) * factor})
+    assert stage_of(more) >= stage_of(case)
+    assert more.size[:2] >= case.size[:2]
+
+
+@given(cases, st.sampled_from(["write_pause_s", "loss_s"]), st.floats(0, 1))
+def test_less_tolerance_never_gives_a_simpler_design(case: Case, key: str, factor: float) -> None:
+    assert stage_of(changed(case, {key: getattr(case.workload, key) * factor})) >= stage_of(case)
+
+
+@given(cases)
+def test_a_design_carries_its_load_and_would_not_with_one_node_or_worker_less(case: Case) -> None:
+    design = design_of(case)
+    size, load = Size(design.nodes, design.workers, design.partitions), case.load(is_cached=design.has_cache)
+    assert size.partitions <= PARTITIONS_MAX
+    assert fits(load, size, case.profile) or size[:2] == ((3, 1) if load.is_site else (NODES_MAX, LARGE_CORES))
+    if size.nodes > 3:
+        assert not fits(load, size._replace(nodes=size.nodes - 1), case.profile)
+    elif size.workers > 1:
+        assert not fits(load, size._replace(workers=size.workers - 1), case.profile)
+
+
+@given(cases)
+def test_sites_are_advised_only_if_every_operation_can_merge(case: Case) -> None:
+    if design_of(case).kind == "sites":
+        assert all(each.merges and not each.checks for each in case.workload.operations)
+
+
+@settings(max_examples=20, deadline=None)
+@given(cases)
+def test_the_values_of_a_flip_lead_to_the_design_that_it_names(case: Case) -> None:
+    advice = advise(case.workload, case.profile)
+    assert (advice.simpler is None) == (stage_of(case) == 0)
+    for flip, direction in ((advice.simpler, -1), (advice.larger, 1)):
+        if flip is not None:
+            assert set(flip.at) <= set(HARDER)
+            flipped = stage_of(changed(case, flip.at))
+            assert (STAGES[flipped], (flipped - stage_of(case)) * direction > 0) == (flip.stage, True)
+
+
+def test_a_region_is_sized_for_its_own_share() -> None:
+    world = Case(workload(PAY, writes_per_s=120_000, data_gb=200_000, write_regions=4), TYPICAL)
+    assert world.size == Case(workload(PAY, writes_per_s=30_000, data_gb=50_000), TYPICAL).size
+
+
+def test_a_site_also_applies_the_writes_of_the_others() -> None:
+    load = Case(workload(COUNT, writes_per_s=400, write_regions=4, write_pause_s=0), TYPICAL).load()
+    assert (load.writes_per_s, load.merged_per_s, load.data_gb) == (100, 300, 10)
+
+
+@pytest.mark.parametrize(("reads_per_s", "has_cache"), [(5, False), (4_000, False), (30_000, True)])
+def test_a_blog_gets_a_cache_when_it_needs_one_and_no_replicas(reads_per_s: int, *, has_cache: bool) -> None:
+    design = design_of(Case(workload(POST, writes_per_s=0.01, reads_per_s=reads_per_s), TYPICAL))
+    assert (design.stage, design.has_cache) == ("one process", has_cache)
+
+
+def test_a_site_gets_no_workers_and_says_when_that_is_too_little() -> None:
+    advice = advise(workload(COUNT, writes_per_s=20_000, write_pause_s=0), TYPICAL)
+    assert (advice.design.workers, [each.rule for each in advice.contradictions]) == (1, ["X5"])
+
+
+def test_a_bank_gets_no_cache() -> None:
+    assert not design_of(Case(workload(PAY, POST, reads_per_s=100_000), TYPICAL)).has_cache
+
+
+def test_no_speed_in_the_table_exceeds_the_limit_in_the_reason() -> None:
+    advice = advise(workload(PAY, writes_per_s=30_000), TYPICAL)
+    assert max(each.writes_per_s for each in advice.predicted) <= (advice.reasons[0].limit or 0)
+
+
+def test_a_slower_machine_needs_more_workers() -> None:
+    stated = workload(COUNT, writes_per_s=10_000)
+    assert Case(stated, SLOW).size.workers > Case(stated, TYPICAL).size.workers
