@@ -19,7 +19,9 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import not_found
 from ropewalk.http.requests import parse_bounded_int
 from ropewalk.http.router import Router, check_limit
+from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
+from ropewalk.runtime.placed_partition import replica_of
 
 
 class ListDeadLetters(msgspec.Struct, frozen=True):
@@ -68,7 +70,7 @@ class Retried(msgspec.Struct, frozen=True):
 
 
 def listed_aside(node: Node) -> Iterator[AsideView]:
-    """Yield all dead letters of a node's service and its companions."""
+    """Yield all dead letters of a service and its companions. Raises NotAccepted if the node lacks a replica."""
     for own in _with_companions(node).values():
         for leader in own.replicas:
             for each in leader.dead_letters():
@@ -83,23 +85,33 @@ async def retry_aside(node: Node, asked: RetryAside) -> Retried:
     """
     tried = left = 0
     nodes = [each for name, each in _with_companions(node).items() if asked.service in (None, name)]
-    leaders = [
-        leader for each in nodes for leader in each.replicas if asked.partition in (None, leader.identity.partition)
+    selected = [
+        (own, handle)
+        for own in nodes
+        for number, handle in enumerate(own.partitions)
+        if asked.partition in (None, number)
     ]
-    if not leaders:
+    if not selected:
         raise not_found(f"This node has no partition {asked.partition} of {asked.service or node.service.name}.")
-    waiting = {
-        leader: [each.number for each in leader.dead_letters() if not asked.numbers or each.number in asked.numbers]
-        for leader in leaders
-    }
-    runs_any = any(not leader.has_ended for leader, numbers in waiting.items() if numbers)
-    for leader, numbers in waiting.items():
-        # If all have stopped, the first one refuses and tells why.
-        if numbers and not (leader.has_ended and runs_any):
-            await leader.retry_dead_letters(numbers)
-            tried += len(numbers)
-            left += sum(each.number in numbers for each in leader.dead_letters())
+    waiting = []
+    for own, handle in selected:
+        letters = await _dead_letters(own, handle)
+        if numbers := [each.number for each in letters if not asked.numbers or each.number in asked.numbers]:
+            waiting.append((own, handle, numbers))
+    # If all have stopped, the first one refuses and tells why.
+    running = [each for each in waiting if (local := replica_of(each[1])) is None or not local.has_ended]
+    for own, handle, numbers in running or waiting:
+        position = await handle.retry_dead_letters(numbers)
+        tried += len(numbers)
+        left += sum(each.number in numbers for each in await _dead_letters(own, handle, position=position))
     return Retried(tried, left)
+
+
+async def _dead_letters(node: Node, handle: PartitionHandle, *, position: int = 0) -> list[DeadLetter]:
+    """Return a partition's dead letters from a state that includes `position`, whichever node has a replica."""
+    if (local := replica_of(handle)) is not None and local.partition.applied.position >= position:
+        return local.dead_letters()
+    return await node.cluster.replica_calls.dead_letters(handle.log_name, position=position)
 
 
 def _with_companions(node: Node) -> dict[str, Node]:
@@ -124,7 +136,12 @@ def _view(service: str, partition: int, each: DeadLetter) -> AsideView:
 async def _list(node: Node, body: ListDeadLetters, _: CallOptions) -> AsidePage:
     check_limit(body.limit, most=ASIDE_LISTED_MAX)
     start = parse_bounded_int("after", str(body.after), most=2**63)
-    items, end = list(listed_aside(node)), start + body.limit
+    items: list[AsideView] = []
+    end = start + body.limit
+    for name, own in _with_companions(node).items():
+        for number, handle in enumerate(own.partitions):
+            if len(items) <= end:
+                items += [_view(name, number, each) for each in await _dead_letters(own, handle)]
     return AsidePage(items[start:end], str(end) if len(items) > end else None)
 
 

@@ -9,6 +9,7 @@ import msgspec
 
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import Leader
+from ropewalk.runtime.placed_partition import replica_of
 from ropewalk.runtime.retention import remembered_s
 
 
@@ -47,6 +48,8 @@ class Health(msgspec.Struct, frozen=True):
 
     `warnings` need an operator's attention, such as nearly full storage, but don't affect `serves`. They concern the
     whole node, so companions don't repeat them.
+
+    `partitions` are this node's replicas. `elsewhere` has the numbers of the others, whose calls it forwards.
     """
 
     service: str
@@ -54,6 +57,7 @@ class Health(msgspec.Struct, frozen=True):
     partitions: Sequence[PartitionHealth]
     beside: Sequence["Health"]
     warnings: Sequence[str] = ()
+    elsewhere: Sequence[int] = ()
 
 
 class WholeHealth(msgspec.Struct, frozen=True):
@@ -76,8 +80,10 @@ def health_of(node: Node) -> Health:
 
 def _service(node: Node) -> Health:
     beside = [_service(each) for each in node.companions.values()]
-    serves = all(each.serves for each in node.replicas) and all(each.serves for each in beside)
-    return Health(node.service.name, serves, [_partition(leader) for leader in node.local_replicas], beside)
+    replicas = [_partition(each) for each in node.local_replicas]
+    serves = all(each.serves for each in node.local_replicas) and all(each.serves for each in beside)
+    elsewhere = [number for number, each in enumerate(node.partitions) if replica_of(each) is None]
+    return Health(node.service.name, serves, replicas, beside, elsewhere=elsewhere)
 
 
 def _partition(leader: Leader) -> PartitionHealth:

@@ -1,10 +1,9 @@
 """The handle of a partition whose replica may come to this node and leave it again.
 
     PlacedPartition ──► LocalPartition     while this node has a replica
-                    └─► RemotePartition    otherwise: the leader answers
+                    └─► RemotePartition    otherwise: the leader answers, or for a stale read any replica
 
 Promise:    a caller can keep the handle; a read or subscription that a departing replica ends goes on at the leader.
-Not given:  a stale read while no node leads the partition, if there is no replica here.
 Checked by: tests/runtime/test_placement.py
 """
 
@@ -25,7 +24,10 @@ from ropewalk.runtime.handles import Answers, EventWatch, FeedPage, PartitionHan
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.remote_partition import RemoteEventWatch, RemotePartition
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
+from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel, Strong
+
+if TYPE_CHECKING:
+    from ropewalk.runtime.cluster.stale_reads import StaleReads
 
 T = TypeVar("T")
 
@@ -42,6 +44,8 @@ class PlacedPartition:
         self.remote = remote
         self.clock_ns = clock_ns
         self.local: LocalPartition | None = None
+        self.stale_reads: StaleReads | None = None
+        """Set when the node joins its cluster, and so can find the other replicas."""
 
     @property
     def log_name(self) -> str:
@@ -81,6 +85,8 @@ class PlacedPartition:
             except NotAccepted:
                 if self.local is local:
                     raise
+        if self.stale_reads is not None and not isinstance(level, Strong):
+            return await self.stale_reads.read(query, level=level, deadline_s=deadline_s)
         return await self.remote.read(query, level=level, deadline_s=deadline_s)
 
     async def keys(
@@ -92,6 +98,8 @@ class PlacedPartition:
         deadline_s: float = DEADLINE_DEFAULT_S,
     ) -> tuple[Sequence[str], Position]:
         """Return the first `limit` keys after `after`, and the position of the state that was read."""
+        if self.local is None and self.stale_reads is not None and not isinstance(level, Strong):
+            return await self.stale_reads.keys(after=after, limit=limit, level=level, deadline_s=deadline_s)
         return await self._read(lambda at: at.keys(after=after, limit=limit, level=level, deadline_s=deadline_s))
 
     async def read_events(self, after: int | None, *, limit: int = EVENTS_READ_MAX, wait_s: float = 0.0) -> FeedPage:
@@ -102,6 +110,8 @@ class PlacedPartition:
         self, look: Callable[[Callable[[bytes], bytes], int], T], *, level: ReadLevel = ANY_STALENESS
     ) -> T:
         """Call `look` on one consistent state that satisfies `level`, and return its result."""
+        if self.local is None and self.stale_reads is not None and not isinstance(level, Strong):
+            return await self.stale_reads.read_snapshot(look, level=level)
         return await self._read(lambda at: at.read_snapshot(look, level=level))
 
     async def last_accepted(self, sender: str) -> int:

@@ -9,17 +9,17 @@ Not given:  that times in a service's own values, in its events or in remembered
 Checked by: tests/runtime/test_rewind.py
 """
 
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final, cast
 
 import msgspec
 
-from ropewalk.core.machine import Rewindable
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.clock_watch import clock_leads_ns, duration_text
 from ropewalk.runtime.cluster import Cluster
+from ropewalk.runtime.cluster.replica_requests import CheckTime, RewindTime, TimeLead
 from ropewalk.runtime.guarded_clock import GuardedClock
-from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import PlacedPartition
 
 AHEAD_MIN_S: Final = 60
 """Partitions less far ahead than this are not rewound: the clock catches up within 16 minutes."""
@@ -38,24 +38,25 @@ class Ahead(msgspec.Struct, frozen=True):
 async def rewind(cluster: Cluster, *, dry_run: bool = False) -> Sequence[Ahead]:
     """Set each partition that is ahead back to this node's clock, and return those partitions.
 
-    This node takes over their leadership. Raises Rejected if a service or node does not support rewinding, or the
-    nodes' clocks differ. Raises NotAccepted if a partition can't be led or written now.
+    This node takes over the leadership of those that it has a replica of. Raises Rejected if a service or node does
+    not support rewinding, or the nodes' clocks differ. Raises NotAccepted if a partition can't be reached or written.
     """
-    partitions = [each for each in cluster.partitions.values() if each.clock_behind_s > AHEAD_MIN_S]
-    if not partitions:
+    calls = cluster.replica_calls
+    checked = {log: await calls.ask_any(log, CheckTime(AHEAD_MIN_S), TimeLead) for log in cluster.handles}
+    ahead = {log: (name, time) for log, (name, time) in checked.items() if time.ahead_s > AHEAD_MIN_S}
+    if not ahead:
         return []
-    if unable := sorted({each.identity.service for each in partitions if not _can_rewind(each)}):
+    if unable := sorted({log.rpartition("/")[0] for log, (_, time) in ahead.items() if not time.can_rewind}):
         raise Rejected(
             f"The time of {', '.join(unable)} can't be set back: the data relies on times that only rise. Nothing "
             "was changed. Restore a backup from before the clock was wrong, or let the clock catch up."
         )
-    await _check_nodes(cluster, partitions[0])
-    ahead = [Ahead(each.log_name, round(each.clock_behind_s)) for each in partitions]
-    for partition in () if dry_run else partitions:
-        if not partition.leads:
-            await cluster.move(partition.log_name, cluster.name)
-        await partition.rewind()
-    return ahead
+    await _check_nodes(cluster, cast(PlacedPartition, cluster.handles[next(iter(ahead))]).clock_ns)
+    for log, (name, time) in () if dry_run else ahead.items():
+        if not time.leads:
+            await cluster.move(log, name)
+        await calls.ask(name, log, RewindTime(), int)
+    return [Ahead(log, round(time.ahead_s)) for log, (_, time) in ahead.items()]
 
 
 def ahead_warnings(cluster: Cluster) -> Iterator[str]:
@@ -70,14 +71,8 @@ def ahead_warnings(cluster: Cluster) -> Iterator[str]:
         )
 
 
-def _can_rewind(partition: LocalPartition) -> bool:
-    machine = partition.partition.machine
-    return isinstance(machine, Rewindable) and machine.can_rewind(int(partition.clock_behind_s * _NANOSECONDS))
-
-
-async def _check_nodes(cluster: Cluster, partition: LocalPartition) -> None:
+async def _check_nodes(cluster: Cluster, clock: Callable[[], int]) -> None:
     """Raise unless every responding node supports rewinding and agrees with this node's clock."""
-    clock = partition.clock_ns
     if cluster.switchboard is None:
         return
     if not isinstance(clock, GuardedClock):

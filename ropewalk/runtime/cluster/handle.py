@@ -14,6 +14,7 @@ from ropewalk.core.replica_moves import Moves
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
 from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.runtime.cluster.backup_sources import BackupSources
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer, LogPlacer
 from ropewalk.runtime.cluster.membership import (
     Member,
@@ -23,13 +24,17 @@ from ropewalk.runtime.cluster.membership import (
     describe_partition,
     merge_workers,
 )
+from ropewalk.runtime.cluster.pins import Pins, pins_at
 from ropewalk.runtime.cluster.purge import PATIENCE_S, PurgedLog, Purger, purges_at
+from ropewalk.runtime.cluster.replica_calls import ReplicaCalls, replicas_at
 from ropewalk.runtime.cluster.replica_comparison import ReplicaComparer, Verified
 from ropewalk.runtime.cluster.replica_mover import Placement, ReplicaMover
 from ropewalk.runtime.cluster.rpc import FIRST_S, ClusterRpc, NodeReply, NodeRequest
+from ropewalk.runtime.cluster.stale_reads import StaleReads
 from ropewalk.runtime.consistent_cut import PauseHandler, look_at_once, pauses_at, take_cut
 from ropewalk.runtime.handles import EventReader, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.worker import Worker
 from ropewalk.storage.roster import PlacingEngine
@@ -74,8 +79,13 @@ class Cluster:
         self._balancer = Balancer(partitions, self._membership, self._rpc)
         self._upgrades = UpgradeGuard(partitions, self._membership, self._rpc)
         self._placer = LogPlacer(partitions, lambda: self.is_drained)
-        self._comparer = ReplicaComparer(partitions, self._membership, self._rpc)
-        self.purger = Purger(partitions, self._membership, self._rpc, self.start)
+        self._comparer = ReplicaComparer(partitions, self._membership, self._rpc, self._handles)
+        self.replica_calls = ReplicaCalls(partitions, self._membership, self._rpc)
+        self._pins = Pins(self._rpc, self.start)
+        self.backups = BackupSources(self.replica_calls, self._pins)
+        self.purger = Purger(
+            partitions, self._handles, self._membership, self._rpc, self.replica_calls, self._pins, self.start
+        )
 
     @property
     def partitions(self) -> Mapping[str, LocalPartition]:
@@ -198,6 +208,7 @@ class Cluster:
         self.warning_sources.append(
             lambda: [f"{self.name} can't add a replica of {log}. {why}" for log, why in mover.failures.items()]
         )
+        self.purger.pausing_moves = mover.paused
         await mover.load()
 
     async def leave_to_older(self) -> None:
@@ -251,7 +262,7 @@ class Cluster:
         """
         if before_ns is not None and (type(before_ns) is not int or before_ns < 0):
             raise invalid("before_ns", before_ns, "whole nanoseconds since 1970")
-        if not self.partitions:
+        if not self.handles:
             raise Rejected("This process has no replica. Purge in the one that leads, or with `ropewalk purge`.")
         return await self.purger.purge(before_ns=before_ns, within_s=within_s)
 
@@ -273,6 +284,11 @@ class Cluster:
         async with AsyncExitStack() as stack:
             self._started = await stack.enter_async_context(open_tasks())
             stack.callback(self._end_started)
+            for address, handler in (pins_at, self._pins.answer), (replicas_at, self.replica_calls.answer):
+                await stack.enter_async_context(self._rpc.transport.answering(address(self.name), handler))
+            for handle in self.handles.values():
+                if isinstance(handle, PlacedPartition):
+                    handle.stale_reads = StaleReads(handle.remote, self.replica_calls, self.start)
             await stack.enter_async_context(self._rpc.serving(self._describe, self._handle))
             pausing = PauseHandler(self._partitions)
             await stack.enter_async_context(self._rpc.transport.answering(pauses_at(self.name), pausing.answer))

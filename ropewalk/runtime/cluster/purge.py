@@ -8,8 +8,10 @@ The node that is asked leads these steps, and each ends on all nodes before the 
                ── a barrier record: every snapshot from here on is clean, whichever node writes it ──
     replace    each replica writes snapshots, deletes older files, and trims the log; hooks run
 
+No replica is added or dropped meanwhile: a new one could copy a snapshot that is not clean, and miss its rewrite.
+
 Promise:    a purge succeeds only if every known node has finished every step. Repeating it is harmless.
-Not given:  anything about a node that has been away for more than a day; the engine's servers' own files.
+Not given:  anything about a node that was replaced, or away for more than a day; the engine's servers' own files.
 Checked by: tests/access/test_purge.py
 """
 
@@ -17,18 +19,25 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from typing import Final, Literal
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
+from typing import Final, Literal, cast
 
 import msgspec
 
 from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, described, sentence
 from ropewalk.host.tasks import open_tasks
+from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.net.rpc import Blocked
 from ropewalk.runtime.cluster.membership import BUSY_S, Membership
+from ropewalk.runtime.cluster.pins import Pins, RemotePin
+from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
+from ropewalk.runtime.cluster.replica_requests import FixPurgeTime
 from ropewalk.runtime.cluster.rpc import MOVE_S, ClusterRpc
-from ropewalk.runtime.handles import EventReader
+from ropewalk.runtime.handles import EventReader, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.partition.purge import POLL_S, mark, replace_files, rewrite_stores
+from ropewalk.runtime.partition.purge import POLL_S, replace_files, rewrite_stores
+from ropewalk.runtime.placed_partition import PlacedPartition
 
 LOG = logging.getLogger("ropewalk")
 
@@ -37,6 +46,8 @@ PATIENCE_S: Final = 60.0
 
 _ANSWER_S: Final = 2.0
 """How long a node works on a step before it tells the leading node to ask again."""
+
+_NO_MOVES: Final = "no moves"
 
 _StepName = Literal["prepare", "rewrite", "replace"]
 
@@ -76,11 +87,17 @@ class Purger:
     def __init__(
         self,
         partitions: Callable[[], Mapping[str, LocalPartition]],
+        handles: Callable[[], Mapping[str, PartitionHandle]],
         membership: Membership,
         rpc: ClusterRpc,
+        calls: ReplicaCalls,
+        pins: Pins,
         start: Callable[[Coroutine[object, object, object]], None],
     ) -> None:
         self._partitions, self._membership, self._rpc, self._start = partitions, membership, rpc, start
+        self._handles, self._calls, self._pins = handles, calls, pins
+        self.pausing_moves: Callable[[], AbstractAsyncContextManager[None]] = nullcontext
+        pins.kinds[_NO_MOVES] = lambda _: self.pausing_moves()
         self.hooks_before: list[Callable[[], Awaitable[None]]] = []
         self.hooks_after: list[Callable[[], Awaitable[None]]] = []
         self.event_readers: list[EventReader] = []
@@ -88,30 +105,33 @@ class Purger:
         self._purging, self._rewriting = asyncio.Lock(), asyncio.Lock()
 
     async def purge(self, *, before_ns: int | None, within_s: float = PATIENCE_S) -> list[PurgedLog]:
-        """Purge all partitions of this node, on every node.
+        """Purge all partitions, on every node that has them.
 
         Raises NotAccepted if nothing was forgotten yet, and OutcomeUnknown if the purge is unfinished.
         """
-        async with self._purging:
-            partitions = dict(sorted(self._partitions().items()))
+        async with self._purging, AsyncExitStack() as stack:
+            partitions = {log: cast(PlacedPartition, each) for log, each in sorted(self._handles().items())}
             try:
                 names = await self._names()
+                pins = await self._pause_moves(stack, names, within_s)
                 times, events = {}, {}
-                for log, local in partitions.items():
-                    await mark(local)
+                for log in partitions:
                     # Fixed now, so that no event is forgotten that subscribers have had no time to receive.
-                    times[log] = local.partition.time_ns + 1
-                    if before_ns is not None:
-                        times[log] = min(times[log], before_ns)
-                    events[log] = local.partition.feed.last_before(times[log])
+                    _, (times[log], events[log]) = await self._calls.ask_any(
+                        log, FixPurgeTime(before_ns), tuple[int, int]
+                    )
                 await self._on_all(names, "prepare", events, within_s)
             except RopewalkError as error:
                 raise NotAccepted(f"Nothing was purged. {sentence(error)}") from error
             try:
-                positions = {log: await local.forget_before(times[log]) for log, local in partitions.items()}
-                await self._on_all(names, "rewrite", positions, within_s)
-                barriers = {log: await mark(local) for log, local in partitions.items()}
+                positions = {log: await each.forget_before(times[log]) for log, each in partitions.items()}
+                rewritten = await self._on_all(names, "rewrite", positions, within_s)
+                barriers = {log: await each.forget_before(0) for log, each in partitions.items()}
                 done = await self._on_all(names, "replace", barriers, within_s)
+                for pin in pins:
+                    await pin.renew()
+                if moved := [name for name in names if done[name].keys() != rewritten[name].keys()]:
+                    raise NotAccepted(f"The replicas of {', '.join(moved)} have changed meanwhile.")
                 if joined := sorted({*await self._names()} - {*names}):
                     raise NotAccepted(f"{', '.join(joined)} has joined meanwhile.")
             except RopewalkError as error:
@@ -134,6 +154,20 @@ class Purger:
             raise NotAccepted(f"{silent} does not answer, and has files too. Start it.")
         return [member.name for member in members]
 
+    async def _pause_moves(self, stack: AsyncExitStack, names: Sequence[str], within_s: float) -> list[RemotePin]:
+        """Keep all nodes from adding and dropping replicas until `stack` is closed."""
+        pins = []
+        for name in names if self._rpc.transport is not None else ():
+            try:
+                pins.append(await stack.enter_async_context(self._pins.pinning(name, _NO_MOVES, within_s=within_s)))
+            except TimeoutError:
+                raise NotAccepted(f"{name} is still adding a replica. Purge when it has finished.") from None
+            except Unreachable as error:
+                # An earlier release moves no replicas, and a node that has ended fails the first step.
+                if isinstance(error, Blocked):
+                    raise
+        return pins
+
     async def _on_all(
         self,
         names: Sequence[str],
@@ -147,6 +181,8 @@ class Purger:
             done = {node: await task for node, task in running.items()}
         if failures := [f"On {node}: {sentence(each.failure)}" for node, each in done.items() if each.failure]:
             raise NotAccepted(" ".join(failures))
+        if unreached := ", ".join(log for log in numbers if not any(log in each.logs for each in done.values())):
+            raise NotAccepted(f"No node has a replica of {unreached} now.")
         return {node: each.logs for node, each in done.items()}
 
     async def _on(self, node: str, step: _Step) -> _Done:
@@ -188,13 +224,14 @@ class Purger:
                 number = step.numbers[log]
                 if local.has_ended or local.only_shows:
                     raise NotAccepted(f"It doesn't run there. {local.stopped_because}")
-                if step.name == "prepare":
-                    await self._wait_for_readers(log, number, step.within_s)
-                elif step.name == "rewrite":
+                if step.name == "rewrite":
                     async with self._rewriting:
                         await rewrite_stores(local, after=Position(number))
-                else:
+                elif step.name == "replace":
                     kept[log] = await replace_files(local, barrier=Position(number), within_s=step.within_s)
+            # A subscriber may run on a node that has no replica of the log that it reads.
+            for log, number in step.numbers.items() if step.name == "prepare" else ():
+                await self._wait_for_readers(log, number, step.within_s)
             log = ""
             for hook in self.hooks_after if step.name == "replace" else ():
                 await hook()

@@ -18,8 +18,10 @@ from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.cluster.membership import BUSY_S, Membership
 from ropewalk.runtime.cluster.rpc import ClusterRpc, NodeReply, NodeRequest
+from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.log_scrubber import LogScrubber
+from ropewalk.runtime.partition.replica import Replica
 
 _READ_S: Final = 5.0
 """How long to wait for a log check before telling the caller to retry. Less than its deadline."""
@@ -70,13 +72,18 @@ class ReplicaComparer:
     """Compares replicas: `verify` queries the nodes, which respond with `digest_at` and `check_log`."""
 
     def __init__(
-        self, partitions: Callable[[], Mapping[str, LocalPartition]], membership: Membership, rpc: ClusterRpc
+        self,
+        partitions: Callable[[], Mapping[str, LocalPartition]],
+        membership: Membership,
+        rpc: ClusterRpc,
+        handles: Callable[[], Mapping[str, PartitionHandle]] | None = None,
     ) -> None:
+        self._handles = handles or partitions
         self._partitions = partitions
         self._membership = membership
         self._rpc = rpc
         self._digesting: dict[tuple[str, int], _Digesting] = {}
-        self.scrubber = LogScrubber(lambda log: partitions()[log].replica)
+        self.scrubber = LogScrubber(self._replica)
 
     async def verify(self) -> list[Verified]:
         """Compare the replicas of each partition at the same record, and have the nodes check their logs."""
@@ -87,12 +94,12 @@ class ReplicaComparer:
             members = await self._membership.members(wait_s=BUSY_S)
         silent = {*self._membership.unresponsive}
         settled = {(log, member.name) for member in members for log in member.only_showing}
-        settled |= {(log, name) for log in self._partitions() for name in silent}
-        for log in sorted(self._partitions()):
+        settled |= {(log, name) for log in self._handles() for name in silent}
+        for log in sorted(self._handles()):
             attempts: list[Verified] = []
             for ahead in _AHEAD:
                 attempts.insert(0, await self._verify(log, ahead, silent))
-                if all((log, name) in settled for name in attempts[0].missing):
+                if attempts[0].digests and all((log, name) in settled for name in attempts[0].missing):
                     break
             # A node that never answers leads to distances that the others may not reach in time.
             found.append(max(attempts, key=lambda each: len(each.digests)))
@@ -114,7 +121,21 @@ class ReplicaComparer:
         async with asyncio.TaskGroup() as tasks:
             for name in verified.digests:
                 tasks.create_task(ask(name))
+        unread = await self._without_dropped(verified.log, unread)
+        if not verified.digests and verified.log not in self._partitions():
+            unread[self._rpc.name] = f"No replica of {verified.log} answers."
         return msgspec.structs.replace(verified, damaged=damaged, unread=unread)
+
+    async def _without_dropped(self, log: str, failures: Mapping[str, str]) -> dict[str, str]:
+        """Return the failures by node, except those of nodes that have dropped their replica since."""
+        members = await self._membership.members() if failures else ()
+        dropped = {member.name for member in members if all(each.log != log for each in member.partitions)}
+        return {name: reason for name, reason in failures.items() if name not in dropped}
+
+    def _replica(self, log: str) -> Replica:
+        if (local := self._partitions().get(log)) is None:
+            raise NotAccepted(f"It has no replica of {log} now.")
+        return local.replica
 
     async def _verify(self, log: str, ahead: int, silent: Collection[str]) -> Verified:
         """Compare a partition's replicas at the position `ahead` records from now, skipping `silent` nodes."""
@@ -126,7 +147,7 @@ class ReplicaComparer:
             if each.log == log
         }
         there = {name: each for name, each in having.items() if name not in silent}
-        position = max(each.position for each in there.values()) + ahead
+        position = max([each.position for each in there.values()], default=0) + ahead
         digests: dict[str, str] = {}
         missing = {name: f"{name} does not answer." for name in having if name in silent}
         reached: dict[str, int] = {}
@@ -146,7 +167,7 @@ class ReplicaComparer:
             # A partition that nobody writes to doesn't get there by itself.
             while not {*arrived, *digests, *missing}.issuperset(there):
                 with suppress(RopewalkError):
-                    await self._partitions()[log].position()
+                    await self._handles()[log].position()
                 await asyncio.sleep(0)
 
         async with background_tasks(write()), asyncio.TaskGroup() as tasks:
@@ -155,6 +176,7 @@ class ReplicaComparer:
         # One that opened its term with the record that was meant gives the state after the next one.
         last = max(reached.values(), default=0)
         early = {name: f"it was at position {each}" for name, each in reached.items() if each != last}
+        missing = await self._without_dropped(log, missing)
         return Verified(log, last, {k: v for k, v in digests.items() if k not in early}, missing | early)
 
     async def digest_at(self, log: str, position: int, *, polls: bool = False) -> NodeReply:
@@ -166,7 +188,7 @@ class ReplicaComparer:
         ends_s = loop.time() + _DIGEST_S
         digesting = self._digesting.pop((log, position), None)
         if digesting is None:
-            replica = self._partitions()[log].replica
+            replica = self._replica(log)
             await replica.checkpoints.pin()
             unpin = replica.checkpoints.unpin
         else:

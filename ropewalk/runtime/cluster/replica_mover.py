@@ -12,8 +12,8 @@ import asyncio
 import logging
 import math
 import socket
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -22,7 +22,7 @@ from msgspec.structs import replace
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.placement import REPLICAS, Roster, RosterEntry, ServiceSize, nodes_of, place
 from ropewalk.core.replica_moves import MovePlanner, Moves, ReplicaReport
-from ropewalk.errors import Rejected, RopewalkError, described, invalid
+from ropewalk.errors import NotAccepted, Rejected, RopewalkError, described, invalid
 from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer
 from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, merge_workers
@@ -92,6 +92,9 @@ class ReplicaMover:
         """When this process last wrote its entry. A restart is a sign of life too."""
         self._woken = asyncio.Event()
         self._turn = asyncio.Lock()
+        self._moving, self._pauses = asyncio.Lock(), 0
+        self._undeleted: set[str] = set()
+        """The dropped replicas whose files could not be deleted."""
         self._running: Sequence[Member] | None = None
         rpc.note_handlers[_ROSTER_CHANGED] = self._wake
 
@@ -158,6 +161,21 @@ class ReplicaMover:
                 raise
         self._woken.set()
 
+    @asynccontextmanager
+    async def paused(self) -> AsyncIterator[None]:
+        """Finish the moves in progress, and begin no other until the block ends.
+
+        Raises NotAccepted if this node has files of a replica that it doesn't run.
+        """
+        self._pauses += 1
+        try:
+            async with self._moving:
+                if left := ", ".join(sorted(self._undeleted - self._replicas.local.keys())):
+                    raise NotAccepted(f"{self._rpc.name} could not delete its files of {left}. Restart it.")
+            yield
+        finally:
+            self._pauses -= 1
+
     async def run(self) -> None:
         """Move replicas until cancelled."""
         pause_s = _MOVING_S
@@ -199,7 +217,10 @@ class ReplicaMover:
             await self._announce()
         # One that keeps failing must not hold up the others.
         add = sorted(moves.missing, key=lambda log: log in self.failures)[: len(moves.add)]
-        moved = await asyncio.gather(*map(self._add, add), self._drop_all(moves.drop, members))
+        if self._pauses:
+            return False
+        async with self._moving:
+            moved = await asyncio.gather(*map(self._add, add), self._drop_all(moves.drop, members))
         if any(moved[: len(add)]) and not is_small:
             await self._announce()
         return any(moved)
@@ -280,6 +301,7 @@ class ReplicaMover:
         try:
             await self._replicas.drop(log)
         except RopewalkError as error:
+            self._undeleted.add(log)
             LOG.warning("The files of %s stay until this node's next start: %s", log, error)
         else:
             LOG.info("Dropped the replica of %s.", log)

@@ -41,7 +41,10 @@ class LogScrubber:
             while True:
                 log, result = await self._wanted.get()
                 try:
-                    result.set_result(await find_damage(self._replica_of(log)))
+                    damage = await find_damage(self._replica_of(log))
+                    # This raises if the replica was dropped meanwhile. Its log was closed, and no longer held.
+                    self._replica_of(log)
+                    result.set_result(damage)
                 except (RopewalkError, OSError, KeyError) as error:
                     fail_future(result, error)
                 asyncio.get_running_loop().call_later(_KEPT_S, self._forget, log, result)

@@ -1,0 +1,242 @@
+"""The source of one partition's part of a backup: its storage here, or a pinned replica on another node.
+
+Another node sends the part's frames as one stream of bytes, in chunks that the reader requests one by one.
+
+Promise:    a part is complete, or reading it raises; neither node buffers more than a frame and a chunk.
+Checked by: tests/runtime/test_backup.py, tests/runtime/test_absent_replicas.py
+"""
+
+import asyncio
+import math
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from itertools import count
+from typing import Final, TypeVar
+
+import msgspec
+
+from ropewalk.core.chain import Position
+from ropewalk.core.codec import Checksum
+from ropewalk.core.limits import READ_RECORDS_MAX
+from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, RopewalkError, sentence
+from ropewalk.runtime.cluster.pins import PinHandler, Pins, RemotePin
+from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
+from ropewalk.storage.backup_format import PIECE_BYTES, Content, End, Frame, Piece, Records
+from ropewalk.storage.engine import Storage
+from ropewalk.storage.log import Log, SharedLog
+from ropewalk.storage.segment_store import Blob, open_blob
+from ropewalk.storage.snapshots import read_stored
+
+T = TypeVar("T")
+
+_BEHIND_S: Final = 10.0
+"""How long to wait for a lagging server of a shared log."""
+
+_CHUNK_BYTES: Final = 512 * 1_024
+"""The size of a chunk, which is below any server's `max_payload`."""
+
+_ATTEMPTS: Final = 3
+"""How often a chunk is requested if responses are lost or late."""
+
+_KIND: Final = "backup"
+_LENGTH_BYTES: Final = 4
+_FRAMES: Final = msgspec.msgpack.Decoder(Records | Content | Piece | End)
+
+
+class _FindBase(msgspec.Struct, frozen=True, tag=True):
+    """A request for the position of the newest snapshot up to `through`."""
+
+    through: Position
+
+
+class _ReadChunk(msgspec.Struct, frozen=True, tag=True):
+    """A request for the chunk `number` of the part from the snapshot at `base` to the record at `through`."""
+
+    base: Position
+    through: Position
+    number: int
+
+
+_REQUESTS: Final = msgspec.msgpack.Decoder(_FindBase | _ReadChunk)
+
+
+class StoredPart:
+    """A partition's part of a backup, read from its storage in this process."""
+
+    def __init__(self, log: str, storage: Storage) -> None:
+        self._log, self._storage = log, storage
+
+    async def base(self, through: Position) -> Position:
+        """Return the position of the newest snapshot up to `through`."""
+        return max(each for each in await self._storage.snapshots.positions() if each <= through)
+
+    async def frames(self, base: Position, through: Position) -> AsyncIterator[Frame]:
+        """Yield the records after `base`, its snapshot and its blobs. Raises Damaged if they are corrupt."""
+        storage = self._storage
+        async for payloads in _records(storage.log, after=base, through=through):
+            yield Records(payloads)
+        stored, blobs = await read_stored(storage.snapshots, base)
+        yield Content("", len(stored))
+        for start in range(0, len(stored), PIECE_BYTES):
+            yield Piece(stored[start : start + PIECE_BYTES])
+        del stored
+        for name, size, expected in blobs:
+            yield Content(name, size)
+            where = f"{self._log}: the blob {name!r}"
+            async for piece in _blob(open_blob(storage.shelf, name), expected, where=where):
+                yield Piece(piece)
+
+
+class RemotePart:
+    """A partition's part of a backup, read from another node. Its methods are those of `StoredPart`."""
+
+    def __init__(self, log: str, pin: RemotePin) -> None:
+        self._log, self._pin = log, pin
+
+    async def base(self, through: Position) -> Position:
+        """Return the position of the newest snapshot up to `through`."""
+        return Position(await self._ask(_FindBase(through), int))
+
+    async def frames(self, base: Position, through: Position) -> AsyncIterator[Frame]:
+        """Yield the part's frames. Raises NotAccepted if the other node stops sending them."""
+        buffer, numbers = bytearray(), count()
+
+        async def take(size: int) -> bytearray:
+            while len(buffer) < size:
+                if not (chunk := await self._ask(_ReadChunk(base, through, next(numbers)), bytes)):
+                    raise NotAccepted(f"{self._pin.name} sent only a part of {self._log}. Take another backup.")
+                buffer.extend(chunk)
+            taken = buffer[:size]
+            del buffer[:size]
+            return taken
+
+        while True:
+            frame = _FRAMES.decode(await take(int.from_bytes(await take(_LENGTH_BYTES), "little")))
+            if isinstance(frame, End):
+                return
+            yield frame
+
+    async def _ask(self, request: _FindBase | _ReadChunk, type_: type[T]) -> T:
+        for _ in range(_ATTEMPTS - 1):
+            with suppress(NotAccepted, OutcomeUnknown):
+                return await self._pin.use(request, type_)
+        try:
+            return await self._pin.use(request, type_)
+        except (NotAccepted, OutcomeUnknown) as error:
+            raise NotAccepted(
+                f"Can't read {self._log} from {self._pin.name}: {sentence(error)} Take another backup."
+            ) from error
+
+
+class BackupSources:
+    """Pins replicas for this node's backups, and for those of other nodes."""
+
+    def __init__(self, calls: ReplicaCalls, pins: Pins) -> None:
+        self._calls, self._pins = calls, pins
+        pins.kinds[_KIND] = self._sending
+
+    @asynccontextmanager
+    async def pinned(self, log: str) -> AsyncIterator[StoredPart | RemotePart]:
+        """Pin a replica of a partition until the block ends, here if there is one. It is not dropped meanwhile.
+
+        Raises NotAccepted if no replica can be pinned.
+        """
+        async with AsyncExitStack() as stack:
+
+            async def pin_at(name: str) -> RemotePart:
+                pinning = self._pins.pinning(name, _KIND, log, within_s=math.inf)
+                return RemotePart(log, await stack.enter_async_context(pinning))
+
+            part: StoredPart | RemotePart
+            try:
+                part = await stack.enter_async_context(self._pinned_here(log))
+            except NotAccepted:
+                if self._calls.has_replica(log):
+                    raise
+                part = await self._calls.first_of(log, pin_at)
+            yield part
+
+    @asynccontextmanager
+    async def _pinned_here(self, log: str) -> AsyncIterator[StoredPart]:
+        local = self._calls.replica(log)
+        async with local.keeping():
+            if self._calls.replica(log) is not local:
+                raise NotAccepted(f"The replica of {log} was dropped meanwhile.")
+            yield StoredPart(log, local.replica.storage)
+
+    @asynccontextmanager
+    async def _sending(self, log: str) -> AsyncIterator[PinHandler]:
+        async with self._pinned_here(log) as part:
+            yield _Sender(part).answer
+
+
+class _Sender:
+    """Sends one part in chunks. It keeps the last chunk, or the error in its place, for a repeated request."""
+
+    def __init__(self, part: StoredPart) -> None:
+        self._part = part
+        self._chunks: AsyncIterator[bytes] | None = None
+        self._number, self._chunk = -1, b""
+        self._failure: RopewalkError | None = None
+        self._turn = asyncio.Lock()
+
+    async def answer(self, encoded: bytes) -> Position | bytes:
+        request = _REQUESTS.decode(encoded)
+        if isinstance(request, _FindBase):
+            return await self._part.base(request.through)
+        async with self._turn:
+            self._chunks = self._chunks or _chunks(self._part.frames(request.base, request.through))
+            if request.number == self._number + 1:
+                try:
+                    self._chunk = await anext(self._chunks, b"")
+                except RopewalkError as error:
+                    self._failure = error
+                self._number += 1
+            if self._failure is not None:
+                raise self._failure
+            return self._chunk if request.number == self._number else b""
+
+
+async def _chunks(frames: AsyncIterator[Frame]) -> AsyncIterator[bytes]:
+    """Yield the frames and then `End`, each after its length, in chunks."""
+    buffer = bytearray()
+    frame: Frame | None = None
+    while not isinstance(frame, End):
+        frame = await anext(frames, End())
+        body = msgspec.msgpack.encode(frame)
+        buffer += len(body).to_bytes(_LENGTH_BYTES, "little") + body
+        while len(buffer) > _CHUNK_BYTES:
+            yield bytes(buffer[:_CHUNK_BYTES])
+            del buffer[:_CHUNK_BYTES]
+    yield bytes(buffer)
+
+
+async def _records(log: Log, *, after: Position, through: Position) -> AsyncIterator[list[bytes]]:
+    """Yield a log's raw records after `after`, up to `through`.
+
+    Another process may have written the last ones.
+    """
+    ends_s = asyncio.get_running_loop().time() + _BEHIND_S
+    while after < through:
+        records = await log.read(after=after, limit=min(READ_RECORDS_MAX, through - after))
+        if records:
+            after = records[-1].position
+            yield [payload for _, payload in records]
+        elif isinstance(log, SharedLog) and asyncio.get_running_loop().time() < ends_s:
+            await log.wait(after=after, deadline_s=_BEHIND_S)
+        else:
+            raise Damaged(f"The log ends at position {after}, but it had reached {through}.")
+
+
+async def _blob(blob: Blob, expected: bytes, *, where: str) -> AsyncIterator[bytes]:
+    state, size = Checksum(), len(blob.view)
+    for start in range(0, size, PIECE_BYTES):
+        piece = await asyncio.to_thread(_piece, blob, start, min(start + PIECE_BYTES, size))
+        state.update(piece)
+        yield piece
+    if state.digest() != expected:
+        raise Damaged(f"{where} is damaged. Restore it from another backup.")
+
+
+def _piece(blob: Blob, start: int, stop: int) -> bytes:
+    return bytes(blob.read(start, stop))

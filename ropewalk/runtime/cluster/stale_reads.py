@@ -1,0 +1,151 @@
+"""Reads that need no leader, on a node without the partition's replica.
+
+    the leader ── gone or silent ──► each replica, if it is fresh enough ── none is ──► the leader, for longer …
+
+A follower learns how fresh it is only when it is read. So while Stale reads go to the leader, the followers get an
+empty one now and then.
+
+Promise:    a Stale or AtLeast read is answered while any responding replica satisfies its level.
+Checked by: tests/runtime/test_absent_replicas.py
+"""
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final, TypeVar
+
+from ropewalk.core.chain import Position
+from ropewalk.core.limits import DEADLINE_DEFAULT_S
+from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
+from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
+from ropewalk.runtime.cluster.replica_requests import Freshness, ListKeys, QueryResults, RunQueries
+from ropewalk.runtime.handles import ReadAnswer
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast, Stale
+
+T = TypeVar("T")
+
+_FIRST_S: Final = 0.25
+"""How long the leader has to answer in the first round. It grows with each round, so a slow query ends too."""
+
+_AVOID_LEADER_S: Final = 1.0
+"""How long reads go straight to the replica that answered in the leader's place."""
+
+
+class StaleReads:
+    """The Stale and AtLeast reads of one partition. The methods are those of `PartitionHandle`."""
+
+    def __init__(
+        self, leader: RemotePartition, calls: ReplicaCalls, start: Callable[[Coroutine[object, object, object]], None]
+    ) -> None:
+        self._start, self._refreshed_s, self._is_refreshing = start, -math.inf, False
+        self._leader, self._calls, self._log = leader, calls, leader.log_name
+        self._now_s = asyncio.get_running_loop().time
+        self._substitute, self._substitute_until_s = "", 0.0
+
+    async def read(self, query: bytes, *, level: Stale | AtLeast, deadline_s: float) -> ReadAnswer:
+        """Answer an encoded query from a state that satisfies `level`."""
+
+        async def at(name: str) -> ReadAnswer:
+            results = await self._query(name, [query], level)
+            return ReadAnswer(results.answers[0], results.position)
+
+        return await self._first(
+            partial(self._leader.read, query, level=level, deadline_s=deadline_s), at, level, deadline_s
+        )
+
+    async def keys(
+        self, *, after: str | None, limit: int, level: Stale | AtLeast, deadline_s: float
+    ) -> tuple[Sequence[str], Position]:
+        """Return the first `limit` keys after `after`, and the position of the state that was read."""
+
+        async def at(name: str) -> tuple[Sequence[str], Position]:
+            request = ListKeys(after, limit, self._freshness(level))
+            return await self._calls.ask(name, self._log, request, tuple[list[str], Position])
+
+        at_leader = partial(self._leader.keys, after=after, limit=limit, level=level, deadline_s=deadline_s)
+        return await self._first(at_leader, at, level, deadline_s)
+
+    async def read_snapshot(self, look: Callable[[Callable[[bytes], bytes], int], T], *, level: Stale | AtLeast) -> T:
+        """Call `look` on one consistent state. It is restarted whenever it makes a new query."""
+
+        async def at(name: str) -> T:
+            queries: list[bytes] = []
+            while True:
+                results = await self._query(name, queries, level)
+                try:
+                    return look(_Answers(zip(queries, results.answers, strict=True)).__getitem__, results.last_event)
+                except _NewQuery as new:
+                    queries.append(new.args[0])
+
+        return await self._first(lambda: self._leader.read_snapshot(look, level=level), at, level, DEADLINE_DEFAULT_S)
+
+    async def _query(self, name: str, queries: Sequence[bytes], level: Stale | AtLeast) -> QueryResults:
+        return await self._calls.ask(name, self._log, RunQueries(queries, self._freshness(level)), QueryResults)
+
+    def _freshness(self, level: Stale | AtLeast) -> Freshness:
+        if isinstance(level, Stale):
+            return Freshness(max_age_s=level.max_age_s)
+        return Freshness(position=level.token.at(self._log))
+
+    async def _first(
+        self,
+        at_leader: Callable[[], Awaitable[T]],
+        at: Callable[[str], Awaitable[T]],
+        level: Stale | AtLeast,
+        deadline_s: float,
+    ) -> T:
+        """Return the first answer of the leader or a replica. Raises NotAccepted after `deadline_s`."""
+        ends_s, round_s = self._now_s() + deadline_s, _FIRST_S
+        if isinstance(level, Stale) and level != ANY_STALENESS and not self._is_refreshing:
+            interval_s = max(level.max_age_s / 2, _FIRST_S)
+            if self._now_s() - self._refreshed_s >= interval_s:
+                self._refreshed_s, self._is_refreshing = self._now_s(), True
+                self._start(self._refresh_followers(Stale(interval_s / 2)))
+        if self._now_s() < self._substitute_until_s:
+            with suppress(TimeoutError, NotAccepted, OutcomeUnknown):
+                async with asyncio.timeout(round_s):
+                    return await at(self._substitute)
+        while True:
+            with suppress(TimeoutError, Unreachable, OutcomeUnknown):
+                async with asyncio.timeout(round_s):
+                    return await at_leader()
+            # The node that last led comes last: it has just had its turn.
+            names = self._calls.nodes_with(self._log)
+            for name in () if await self._has_leader() else names[1:] + names[:1]:
+                with suppress(TimeoutError, NotAccepted, OutcomeUnknown):
+                    async with asyncio.timeout(max(_FIRST_S, min(2 * round_s, ends_s - self._now_s()))):
+                        result = await at(name)
+                    self._substitute, self._substitute_until_s = name, self._now_s() + _AVOID_LEADER_S
+                    return result
+            if (left_s := ends_s - self._now_s()) <= 0:
+                raise NotAccepted(f"No replica of {self._log} reached the read level within {deadline_s:.3g} s.")
+            round_s = max(_FIRST_S, min(4 * round_s, left_s))
+
+    async def _refresh_followers(self, level: Stale) -> None:
+        for name in self._calls.nodes_with(self._log)[1:]:
+            with suppress(RopewalkError):
+                await self._query(name, (), level)
+        self._is_refreshing = False
+
+    async def _has_leader(self) -> bool:
+        """Return True if a leader responds. A query that is only slow must not run on every replica too."""
+        try:
+            await self._leader.ping()
+        except (NotAccepted, OutcomeUnknown):
+            return False
+        return True
+
+
+class _NewQuery(Exception):
+    """Raised inside a `look` function for a query whose answer has not been fetched yet."""
+
+
+class _Answers(dict[bytes, bytes]):
+    """The fetched answers, by query."""
+
+    def __missing__(self, query: bytes) -> bytes:
+        raise _NewQuery(query)
