@@ -77,8 +77,8 @@ async def _check_nodes(cluster: Cluster, clock: Callable[[], int]) -> None:
         return
     if not isinstance(clock, GuardedClock):
         raise Rejected("This node does not use the system clock, so its time can't be compared with the others.")
-    others = {member.name for member in await cluster.members()} - {cluster.name}
-    leads_ns = await clock_leads_ns(cluster.name, clock, cluster.switchboard, wait_s=_ANSWER_S)
+    others = {member.name for member in await cluster.nodes()} - {cluster.node_name}
+    leads_ns = await clock_leads_ns(cluster.node_name, clock, cluster.switchboard, wait_s=_ANSWER_S)
     if older := sorted(others - leads_ns.keys()):
         raise NotAccepted(
             f"No clock reading came from {', '.join(older)}. Nothing was changed. A node of release 0.2.0 sends "
@@ -87,6 +87,6 @@ async def _check_nodes(cluster: Cluster, clock: Callable[[], int]) -> None:
     for name, lead_ns in sorted(leads_ns.items()):
         if abs(lead_ns) > AHEAD_MIN_S * _NANOSECONDS:
             raise Rejected(
-                f"The clocks of {cluster.name} and {name} differ by {duration_text(abs(lead_ns))}. Nothing was "
+                f"The clocks of {cluster.node_name} and {name} differ by {duration_text(abs(lead_ns))}. Nothing was "
                 "changed. Correct the wrong clock first."
             )

@@ -16,12 +16,14 @@ from ropewalk.runtime import Placement
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.cluster.pins import LEASE_S, RemotePin
 from ropewalk.runtime.guarded_clock import GuardedClock
+from ropewalk.runtime.node import open_nodes
 from ropewalk.runtime.restore import restore
 from ropewalk.runtime.rewind import rewind
+from ropewalk.runtime.worker import Worker
 from ropewalk.storage.backup_format import read_frames
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import AtLeast, Stale
-from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import virtual_loop
 from tests import patient_httpx as httpx
 from tests.access.test_purge import FILLER, MARKER, Put, backup_of, notes
@@ -229,6 +231,25 @@ async def test_any_replica_that_is_fresh_enough_answers_while_no_node_leads():
             await nodes[2].get("visits", level=Stale(0.001), deadline_s=1)
         assert not nodes[1 - leader].replicas[0].leads
         may_append.set()
+
+
+@virtual
+async def test_a_worker_backs_up_purges_and_rewinds_the_partitions_of_the_others():
+    service, true_ns, wrong_ns = REMINDERS, virtual_loop().now_ns, YEAR_S * S
+    rpc = MemoryRpcTransport()
+    async with AsyncExitStack() as stack:
+        nodes = []
+        for number in range(2):
+            worker = Worker(number, 2, [service], rpc=rpc, barrier=lambda _: passed(0), homes={}, secret="")
+            clock = GuardedClock(lambda: true_ns() + wrong_ns, uptime_ns=true_ns)
+            opening = open_nodes([service], MemoryEngine(), clock_ns=clock, worker=worker, check=False)
+            nodes.append((await stack.enter_async_context(opening))[service.name])
+        cluster, wrong_ns = nodes[1].cluster, 0
+        await nodes[1].call(Remind(MARKER, 60))
+        assert MARKER.encode() in await backup_of(nodes[1])
+        assert [each.partition for each in await rewind(cluster)] == ["reminders/0"]
+        assert [each.nodes for each in await cluster.purge()] == [[cluster.node_name]]
+        assert [(each.log, each.digests) for each in await cluster.verify()] == [("reminders/0", {})]
 
 
 @pytest.mark.slow

@@ -253,6 +253,9 @@ class Cluster:
 
         The nodes also check their logs. If that outlasts this call, it continues: call again for the result.
         """
+        if self.worker is not None and self.mover is None:
+            # The workers of a single node: each partition has one replica, as in a single process.
+            return [Verified(log, 0, {}, {self.node_name: "This node is alone."}) for log in sorted(self.handles)]
         return await self._comparer.verify()
 
     async def purge(self, *, before_ns: int | None = None, within_s: float = PATIENCE_S) -> list[PurgedLog]:
