@@ -83,6 +83,7 @@ def _merged(parts: Sequence[Health]) -> Health:
         partitions=[partitions[number] for number in sorted(partitions)],
         beside=[_merged(companion) for companion in zip(*[part.beside for part in parts], strict=True)],
         warnings=list(dict.fromkeys(warning for part in parts for warning in part.warnings)),
+        elsewhere=[number for number in parts[0].elsewhere if number not in partitions],
     )
 
 
