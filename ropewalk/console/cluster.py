@@ -10,6 +10,7 @@ Checked by: tests/console/test_cluster.py
 
 from collections.abc import Mapping, Sequence
 from functools import cached_property
+from itertools import zip_longest
 from typing import Final
 
 import msgspec
@@ -82,6 +83,41 @@ class NodeNote(msgspec.Struct, frozen=True):
     surplus: Sequence[str] = ()
     is_emptied: bool = False
     has_events: bool = False
+    node: str = ""
+    """The name of its node, if this is the report of one of a node's `workers`."""
+    workers: int = 1
+
+
+def merge_worker_notes(notes: Sequence[NodeNote]) -> list[NodeNote]:
+    """Return one report for each node, with those of its workers combined."""
+    nodes: dict[str, list[NodeNote]] = {}
+    for note in notes:
+        nodes.setdefault(note.node or note.name, []).append(note)
+    return [_merged(name, workers) if workers[0].node else workers[-1] for name, workers in nodes.items()]
+
+
+def _merged(name: str, workers: Sequence[NodeNote]) -> NodeNote:
+    warnings = list(dict.fromkeys(warning for each in workers for warning in each.warnings))
+    if len(workers) < workers[0].workers:
+        warnings.append(f"Only {len(workers)} of the {workers[0].workers} workers of {name} answer. See its log.")
+    # The charts end now, and may begin at different times.
+    writes = zip_longest(*[reversed(each.writes) for each in workers], fillvalue=0)
+    slow_ms = zip_longest(*[reversed(each.slow_ms) for each in workers], fillvalue=0)
+    return msgspec.structs.replace(
+        workers[0],
+        name=name,
+        node="",
+        is_drained=all(each.is_drained for each in workers),
+        partitions=[partition for each in workers for partition in each.partitions],
+        dead_letters={endpoint: count for each in workers for endpoint, count in each.dead_letters.items()},
+        writes=[*map(sum, writes)][::-1],
+        slow_ms=[*map(max, slow_ms)][::-1],
+        warnings=warnings,
+        adding=[log for each in workers for log in each.adding],
+        surplus=[log for each in workers for log in each.surplus],
+        is_emptied=all(each.is_emptied for each in workers),
+        has_events=any(each.has_events for each in workers),
+    )
 
 
 class Copy(msgspec.Struct, frozen=True):

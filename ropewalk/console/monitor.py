@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ropewalk.console.cluster import SLOT_S, SLOTS, NodeNote, PartitionNote, Picture, changes_of
+from ropewalk.console.cluster import SLOT_S, SLOTS, NodeNote, PartitionNote, Picture, changes_of, merge_worker_notes
 from ropewalk.console.limits import GONE_S, SILENT_S
 from ropewalk.console.messages import GetSeen, Seen, Tell
 from ropewalk.errors import RopewalkError
@@ -133,7 +133,7 @@ class Monitor:
     def note(self) -> NodeNote:
         """Return this node's status report."""
         total, free = self._disk()
-        own, mover = self._cluster.partitions, self._cluster.mover
+        own, mover, worker = self._cluster.partitions, self._cluster.mover, self._cluster.worker
         return NodeNote(
             self._cluster.name,
             self._cluster.url or "",
@@ -152,6 +152,8 @@ class Monitor:
             surplus=[log for log in mover.moves.surplus if log in own] if mover else (),
             is_emptied=mover is not None and mover.is_emptied,
             has_events=any(each.partition.feed.last for each in own.values()),
+            node="" if worker is None else self._cluster.node_name,
+            workers=1 if worker is None else worker.count,
         )
 
     def _disk(self) -> tuple[int, int]:
@@ -190,7 +192,7 @@ class Monitor:
             # One that answered the last time may have done so until a moment ago: nobody has asked since.
             if heard_s == self._asked_s:
                 self._heard[name] = max(heard_s, now_s - SILENT_S), note
-        for note in notes or [self.note()]:
+        for note in merge_worker_notes(notes or [self.note()]):
             self._heard[note.name] = now_s, note
         self._asked_s = now_s
         if self._own is not None:
@@ -205,9 +207,9 @@ class Monitor:
                 elif silent_s and heard_s < now_s:
                     # The node that leads the console's log asks all the time.
                     self._heard[name] = min(heard_s, now_s - silent_s), note
-        placed = {} if self._cluster.mover is None else self._cluster.mover.placement
+        placed = self._cluster.placement
         placement = {log: placed.get(log, ()) for log in self._cluster.handles}
-        return Picture(self._cluster.name, self._clock_ns(), self._nodes(now_s), placement)
+        return Picture(self._cluster.node_name, self._clock_ns(), self._nodes(now_s), placement)
 
     def _nodes(self, now_s: float) -> list[NodeNote]:
         """Return each node's report with how long it has been unresponsive, and drop nodes that are gone."""

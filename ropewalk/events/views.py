@@ -30,6 +30,7 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.runtime.guarded_clock import guarded
 from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
 from ropewalk.runtime.monotonic_clock import SteadyClock
+from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.storage.read_levels import Stale
 from ropewalk.storage.views.port import Generation, Present, Tables, View
 from ropewalk.storage.views.tables import MemoryTables
@@ -41,6 +42,9 @@ LOG = logging.getLogger("ropewalk")
 _NANOSECONDS: Final = 1_000_000_000
 _FOLLOW_AGAIN_S: Final = 1.0
 _LOOK_AGAIN_S: Final = 0.1
+_LEADER_S: Final = 1.0
+"""How long a read waits to learn the view's age from the leader of a partition that has no replica here."""
+
 _KEYS_MAX: Final = 1_000
 _FOLDED_AT_ONCE: Final = 256
 """Events folded at a time, so that the event loop is blocked for only a few milliseconds."""
@@ -256,13 +260,28 @@ class ReadModel(Generic[V]):
 
     async def _look(self) -> None:
         """Refresh the last known event of each partition."""
-        serving = self._serving
+        remote = []
         for number, partition in enumerate(self._service.partitions):
-            try:
-                self._see(number, await partition.read_events(serving.after(self._logs[number]), limit=1))
-            except RopewalkError:
-                # It does not serve, or does not keep what comes next: nobody knows how old the view is.
-                self._seen[number] = None
+            if isinstance(partition, PlacedPartition) and partition.local is None:
+                remote.append(number)
+            else:
+                await self._look_at(number, partition)
+        if remote:
+            await asyncio.gather(*map(self._look_at_leader, remote))
+
+    async def _look_at_leader(self, number: int) -> None:
+        try:
+            async with asyncio.timeout(_LEADER_S):
+                await self._look_at(number, self._service.partitions[number])
+        except TimeoutError:
+            self._seen[number] = None
+
+    async def _look_at(self, number: int, partition: PartitionHandle) -> None:
+        try:
+            self._see(number, await partition.read_events(self._serving.after(self._logs[number]), limit=1))
+        except RopewalkError:
+            # It does not serve, or does not keep what comes next: nobody knows how old the view is.
+            self._seen[number] = None
 
     def _see(self, number: int, page: FeedPage) -> None:
         """Record a partition's progress and its time, which may be ahead of the local clock."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from types import MappingProxyType
 from typing import cast
 
 import msgspec
@@ -80,8 +81,8 @@ def test_partitions_notice_that_their_servers_have_no_majority_though_nobody_wri
 class Answering:
     """A cluster of which some nodes answer."""
 
-    name = "a"
-    mover = None
+    node_name = "a"
+    placement = MappingProxyType({})
     handles = ()
 
     def __init__(self, *names: str) -> None:

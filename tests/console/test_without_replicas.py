@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from msgspec.structs import replace
 
 from ropewalk.console.alerts import Facts
-from ropewalk.console.cluster import NodeNote, PartitionNote, Picture
+from ropewalk.console.cluster import NodeNote, PartitionNote, Picture, merge_worker_notes
 from ropewalk.console.replica_map import replica_map
 from ropewalk.coordination.locks.client import connected
 from ropewalk.coordination.locks.service import coordination_of
@@ -91,6 +91,29 @@ def test_locks_are_shown_while_an_operator_moves_all_replicas_to_the_other_node(
             assert "coordination/1: leader" in (await full.http.get("/console/nodes")).text
 
     asyncio.run(main())
+
+
+def test_the_next_page_of_a_table_with_private_fields_opens_on_another_node():
+    async def main():
+        async with full_and_empty(hotel()) as (full, empty):
+            arrivals = [{"name": "arrive", "arguments": {"id": n, "mail_address": "a"}} for n in range(101)]
+            (await empty.http.post("/commands", json=arrivals)).raise_for_status()
+            after = (await full.data("/tables/hotel/Guest"))["next"]
+            assert [row["id"] for row in (await empty.data("/tables/hotel/Guest", after=after))["rows"]] == [100]
+
+    asyncio.run(main())
+
+
+def test_a_nodes_workers_are_shown_as_one_node():
+    first, second = (PartitionNote("bank", n, leads=True, term=1, position=1) for n in range(2))
+    [node] = merge_worker_notes(
+        [
+            NodeNote("a_1", partitions=[second], writes=[5], slow_ms=[9], node="a", workers=3),
+            NodeNote("a", partitions=[first], writes=[1, 2], slow_ms=[3, 4], node="a", workers=3),
+        ]
+    )
+    assert (node.name, {*node.partitions}, node.writes, node.slow_ms) == ("a", {first, second}, [1, 7], [3, 9])
+    assert node.warnings == ["Only 2 of the 3 workers of a answer. See its log."]
 
 
 def moving():

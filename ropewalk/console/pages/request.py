@@ -26,6 +26,7 @@ from ropewalk.http.problems import Problem, bad_request, not_found
 from ropewalk.runtime.node import Node
 from ropewalk.storage.read_levels import ANY_STALENESS
 
+_CURSORS: Final = "console-cursors"
 _LATEST_MAX: Final = 16
 _LINE_CHARS: Final = 1_000
 
@@ -42,8 +43,16 @@ class Desk:
         self._facts: Facts | None = None
         self.cursors: dict[str, bytes] = {}
         """The latest cursors of tables with private fields, by the random names that links have instead."""
+        self._cluster = next(iter(sources.nodes.values())).cluster
+        self._cluster.note(_CURSORS, lambda name: self.cursors.get(name.decode(), b""))
         self.latest: dict[tuple[str, str], tuple[tuple[int, ...], Shown]] = {}
         """Cached pages of the newest events by service and key, with the day and last event numbers of each."""
+
+    async def cursor_named(self, name: str) -> bytes | None:
+        """Return one of the `cursors`. Another worker or node may have served the page that links to it."""
+        if name in self.cursors:
+            return self.cursors[name]
+        return next(filter(None, await self._cluster.notes(_CURSORS, name.encode())), None)
 
     def keep_latest(self, about: tuple[str, str], through: tuple[int, ...], page: Shown) -> None:
         """Cache a page of the newest events for all its viewers, until newer events arrive."""

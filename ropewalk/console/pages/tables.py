@@ -48,7 +48,7 @@ async def show_timers(desk: Desk, asked: Asked) -> Shown:
     node, code = _app(desk, name)
     renamed = [_stored_names(each.row_type, each.private) for each in code.tables.values()]
     private = desk.sources.private[name].union(*renamed)
-    timers, cursor = await timer_page(node, start=_start(desk, asked), limit=ROWS_PAGE)
+    timers, cursor = await timer_page(node, start=await _start(desk, asked), limit=ROWS_PAGE)
     timers = [msgspec.structs.replace(each, arguments=masked(each.arguments, private)) for each in timers]
     rows = [
         (each.command, clock(each.due_ns, now_ns), _wait(each.due_ns - now_ns), line_of(each.arguments, ()))
@@ -112,7 +112,7 @@ async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
     rows: list[dict[str, Any] | None] = []
     after = None
     if is_ready and is_valid:
-        rows, cursor = await row_page(node, name, chosen, texts, start=_start(desk, asked), limit=ROWS_PAGE)
+        rows, cursor = await row_page(node, name, chosen, texts, start=await _start(desk, asked), limit=ROWS_PAGE)
         has_secrets = bool(definition.private) or any(map(is_secret, definition.fields))
         after = cursor and (_hidden(desk, cursor) if has_secrets else cursor.hex())
     private = _stored_names(definition.row_type, definition.private)
@@ -220,9 +220,12 @@ def _hidden(desk: Desk, cursor: bytes) -> str:
     return name
 
 
-def _start(desk: Desk, asked: Asked) -> bytes:
+async def _start(desk: Desk, asked: Asked) -> bytes:
     after = asked.get("after")
     try:
-        return desk.cursors[after] if after.startswith(_HIDDEN_MARK) else bytes.fromhex(after)
-    except (KeyError, ValueError):
-        raise asked.invalid("after") from None
+        cursor = await desk.cursor_named(after) if after.startswith(_HIDDEN_MARK) else bytes.fromhex(after)
+    except ValueError:
+        cursor = None
+    if cursor is None:
+        raise asked.invalid("after")
+    return cursor

@@ -7,6 +7,7 @@ Checked by: tests/coordination/jobs/test_worker.py, test_schedules.py
 
 import asyncio
 from collections.abc import Callable, Collection, Coroutine, Sequence
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -22,14 +23,16 @@ from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.coordination.jobs.worker import JobKind, running_jobs
 from ropewalk.core.codec import encode_message
 from ropewalk.core.ordered_store import StoreSizes
-from ropewalk.errors import Rejected
-from ropewalk.host.tasks import open_tasks
+from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
 from ropewalk.observability.metrics import JOB_QUEUES, QueueDepth
 from ropewalk.runtime.extensions import FALLBACK_OPERATIONS, MAY_BEGIN_EMPTY, ExtensionKey, extend
 from ropewalk.runtime.node import Node
+from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.read_levels import ANY_STALENESS
 from ropewalk.storage.segment_store import open_store
 
 JOB_KINDS: Final = ExtensionKey[Sequence[JobKind] | None]("ropewalk.job_kinds", default=None)
@@ -54,6 +57,9 @@ _SIZES: Final = StoreSizes(recent_blocks=16)
 
 _LOOK_S: Final = 1.0
 """How often the scheduler looks again while a due time waits for an earlier run, or for the log's clock."""
+
+_FETCH_S: Final = 5.0
+"""How often a node without a replica of the queue asks for its metrics."""
 
 _ASLEEP_MAX_S: Final = 10.0
 """The scheduler's longest sleep, and so its delay in noticing that the clock has jumped."""
@@ -103,18 +109,35 @@ def definitions_of(service: Service) -> messages.Define:
 
 
 async def _measure_and_work(node: Node, own: Node) -> None:
-    with JOB_QUEUES.reporting(node.name, lambda: _depths(own)):
-        await _work(node, own)
-        await asyncio.Event().wait()
+    fetched: list[QueueDepth] = []
+    with JOB_QUEUES.reporting(node.name, lambda: _local_depths(own) if own.local_replicas else fetched):
+        async with background_tasks(_fetch_depths(node, own, fetched)):
+            await _work(node, own)
+            await asyncio.Event().wait()
 
 
-def _depths(own: Node) -> list[QueueDepth]:
-    """Return the depths of the queues in this node's replica, if it has one."""
-    if not own.local_replicas:
-        return []
+async def _fetch_depths(node: Node, own: Node, fetched: list[QueueDepth]) -> None:
+    """Keep `fetched` up to date while this node has no replica of the queue. One worker does so for its node."""
+    queue, worker = own.partitions[0], own.cluster.worker
+    while isinstance(queue, PlacedPartition) and (worker is None or worker.owns(own.name, 0)):
+        views: list[messages.QueueView] = []
+        if queue.local is None:
+            with suppress(RopewalkError):
+                views = await read(
+                    node, messages.ListQueues(queue.clock_ns()), list[messages.QueueView], level=ANY_STALENESS
+                )
+        fetched[:] = _depths(views, queue.clock_ns())
+        await asyncio.sleep(_FETCH_S)
+
+
+def _local_depths(own: Node) -> list[QueueDepth]:
     [local] = own.local_replicas
     now_ns = local.clock_ns()
     answer = local.partition.machine.read(encode_message(messages.ListQueues(now_ns)))
+    return _depths(msgspec.msgpack.decode(answer, type=list[messages.QueueView]), now_ns)
+
+
+def _depths(views: Sequence[messages.QueueView], now_ns: int) -> list[QueueDepth]:
     return [
         QueueDepth(
             each.name,
@@ -122,7 +145,7 @@ def _depths(own: Node) -> list[QueueDepth]:
             0.0 if each.oldest_ns is None else max(0, now_ns - each.oldest_ns) / 1e9,
             each.workers,
         )
-        for each in msgspec.msgpack.decode(answer, type=list[messages.QueueView])
+        for each in views
     ]
 
 
