@@ -193,11 +193,15 @@ class HttpTarget:
 
     async def _outcome(
         self, request: HttpRequest, until: Deadline, *, is_again: bool = False
-    ) -> httpx.Response | Unreachable | Rejected | OutcomeUnknown:
+    ) -> httpx.Response | NotAccepted | Rejected | OutcomeUnknown:
         try:
-            return await self._ask(request, until, is_again=is_again)
+            response = await self._ask(request, until, is_again=is_again)
         except (Unreachable, Rejected, OutcomeUnknown) as error:
             return error
+        # "Not this time" says nothing about another attempt, which may have taken effect.
+        if request.key and response.status_code in _NO_ROOM and isinstance(busy := error_of(response), NotAccepted):
+            return busy
+        return response
 
     async def _ask(self, request: HttpRequest, until: Deadline, *, is_again: bool = False) -> httpx.Response:
         """Send a request once, and return the response whatever its status."""
@@ -383,6 +387,9 @@ def seeing(level: ReadLevel) -> tuple[dict[str, str | float], dict[str, str]]:
 def _check_key(key: str) -> None:
     if not (key.isascii() and key.isprintable()):
         raise Rejected(f"Invalid key {key!r}. Use printable ASCII characters. Nothing was sent.")
+    # HTTP drops such spaces, so two keys could become one, or none.
+    if key != key.strip():
+        raise Rejected(f"Invalid key {key!r}. It must not begin or end with a space. Nothing was sent.")
 
 
 def error_of(response: httpx.Response) -> RopewalkError:

@@ -6,7 +6,10 @@ from contextlib import aclosing, asynccontextmanager
 import httpx
 import pytest
 
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.plain_client import PlainClient, is_plain
+from ropewalk.http.transport import HttpRequest, HttpTarget
+from ropewalk.net.resilience.deadlines import deadline_in
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 LAST = b"HTTP/1.1 200 OK\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n"
@@ -72,6 +75,45 @@ def test_a_header_with_a_line_break_is_not_sent(headers):
 
     with pytest.raises(httpx.LocalProtocolError):
         asyncio.run(send())
+
+
+def test_a_chunked_response_and_one_that_ends_with_its_connection_are_read_and_a_redirect_is_not_followed():
+    chunked = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n1\r\no\r\n1\r\nk\r\n0\r\n\r\n"
+    moved = b"HTTP/1.1 307 Moved\r\nLocation: /other\r\nContent-Length: 0\r\n\r\n"
+
+    async def main():
+        async with scripted([chunked, moved, b"HTTP/1.1 200 OK\r\n\r\nall"], [chunked[:-5]]) as http:
+            responses = [await get(http) for _ in range(3)]
+            assert [(each.status_code, each.text) for each in responses] == [(200, "ok"), (307, ""), (200, "all")]
+            with pytest.raises(httpx.RemoteProtocolError):
+                await get(http)
+
+    asyncio.run(main())
+
+
+BUSY = b'HTTP/1.1 503 Busy\r\nContent-Length: 12\r\n\r\n{"type":"x"}'
+
+
+@pytest.mark.parametrize(
+    ("key", "scripts", "error"),
+    [
+        ("k", [[OK, BUSY]], NotAccepted),
+        ("k", [[OK, b""], [BUSY]], OutcomeUnknown),
+        (" ", [[OK]], Rejected),
+        ("k ", [[OK]], Rejected),
+    ],
+)
+def test_a_keyed_request_is_said_to_have_no_effect_only_if_no_attempt_can_have_had_one(key, scripts, error):
+    async def send():
+        async with scripted(*scripts) as http:
+            target = HttpTarget(http._url, lambda: http)
+            deadline = deadline_in(600, now_s=asyncio.get_running_loop().time())
+            # As long polls, so that a slow machine causes no hedged attempts.
+            await target.send(HttpRequest("GET", "/", wait_s=600), deadline=deadline)
+            with pytest.raises(error):
+                await target.send(HttpRequest("POST", "/", key=key, wait_s=600), deadline=deadline)
+
+    asyncio.run(send())
 
 
 def test_tls_and_proxies_are_left_to_httpx(monkeypatch):
