@@ -80,8 +80,11 @@ class TaskMirror:
                     if not await self.catch_up(queue):
                         await asyncio.sleep(_BATCH_S)
                     if now_s() >= compare_s:
-                        async with self._lock:
-                            await self._compare(queue, [*self._open], {})
+                        for chunk in chunks([*self._open]):
+                            async with self._lock:
+                                await self._compare(queue, chunk, {})
+                            # New tasks don't wait for the comparison of many old ones.
+                            await self.catch_up(queue)
                         compare_s = now_s() + _COMPARE_S + _COMPARE_EACH_S * len(self._open)
                     wait_s = max(_BATCH_S, compare_s - now_s()) if self._open else _IDLE_S
                     # If events were missed, the next `catch_up` deals with it.
