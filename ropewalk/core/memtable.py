@@ -108,7 +108,7 @@ def merged(sources: Sequence[Iterator[Rows]], *, reverse: bool = False) -> Itera
         # No source has unread keys up to this one.
         ends = [cursor.keys[0 if reverse else -1] for cursor in cursors if cursor.source is not None]
         end = (max if reverse else min)(ends, default=None)
-        rows: dict[bytes, bytes] = {}
+        parts: list[Rows] = []
         for cursor in cursors:
             keys = cursor.keys
             if end is None:
@@ -116,9 +116,15 @@ def merged(sources: Sequence[Iterator[Rows]], *, reverse: bool = False) -> Itera
             else:
                 ready = slice(bisect_left(keys, end), None) if reverse else slice(bisect_right(keys, end))
             if some := keys[ready]:
-                rows.update(zip(some, cursor.values[ready], strict=True))
+                parts.append((some, cursor.values[ready]))
                 del keys[ready], cursor.values[ready]
-        if rows:
+        if len(parts) == 1:
+            # Usual for keys that are written in ascending order, as a queue's are.
+            yield parts[0]
+        elif parts:
+            rows: dict[bytes, bytes] = {}
+            for keys, values in parts:
+                rows.update(zip(keys, values, strict=True))
             keys = sorted(rows)
             yield keys, list(map(rows.__getitem__, keys))
         cursors = [cursor for cursor in cursors if cursor.keys or cursor.source is not None]

@@ -44,7 +44,7 @@ from ropewalk.errors import Damaged, NotAccepted, RopewalkError, invariant
 _MIB: Final = 1_048_576
 
 _WORK_PER_BYTE: Final = 4
-"""Bytes that each flush and compaction processes per byte written. With 2, the largest would only just keep up."""
+"""Bytes that a flush, and by default each compaction, processes per byte written."""
 
 _READS_PER_BYTE: Final = 64
 """Bytes read that count as one processed. It bounds a step that drops large values, and so writes almost nothing."""
@@ -72,6 +72,8 @@ class StoreSizes(msgspec.Struct, frozen=True):
     """Bytes written between two rounds of flushing and compaction."""
     recent_blocks: int = 0
     """Blocks that stay decoded after a lookup. A few help a reader that gets consecutive keys one by one."""
+    compacted_per_byte: int = _WORK_PER_BYTE
+    """The pace of compactions. With 2 the largest only just keeps up, and slows writes by half as much."""
 
 
 class _SavedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -334,7 +336,8 @@ class OrderedStore:
         try:
             jobs: list[_Flush | _Run] = [*self._flushes[:1], *(run for run in self._runs if run.inputs)]
             for job in jobs:
-                self._advance(job, _WORK_PER_BYTE * written)
+                pace = _WORK_PER_BYTE if isinstance(job, _Flush) else self._sizes.compacted_per_byte
+                self._advance(job, pace * written)
         except NotAccepted:
             # The log has these writes, and the checkpoint reports the full disk.
             if len(self._flushes) > _UNFLUSHED_MAX:

@@ -52,8 +52,8 @@ QUEUE_FEEDERS: Final = ExtensionKey[Sequence[Callable[[Node], Coroutine[object, 
 )
 """Functions that enqueue jobs from other logs. They run on the node that leads the queue."""
 
-_SIZES: Final = StoreSizes(recent_blocks=16)
-"""A backlog is read from disk in the order of its keys."""
+_SIZES: Final = StoreSizes(recent_blocks=16, compacted_per_byte=2)
+"""A backlog is read from disk in the order of its keys. Compacting it must not take much from the rate of jobs."""
 
 _LOOK_S: Final = 1.0
 """How often the scheduler looks again while a due time waits for an earlier run, or for the log's clock."""
