@@ -8,9 +8,8 @@ long.
 Checked by: tests/storage/test_segment_store.py
 """
 
-from typing import Final
-
-import numpy as np
+from functools import cache
+from typing import Any, Final
 
 _WORDS: Final = 8_192
 PIECE_BYTES: Final = 8 * _WORDS
@@ -21,15 +20,23 @@ A larger chunk would cause extra reads.
 
 SUM_BYTES: Final = 8
 
-_FACTORS: Final = np.arange(_WORDS, dtype="<u8") * np.uint64(0x9E37_79B9_7F4A_7C15) | np.uint64(1)
-"""The checksum's odd multipliers, derived from the golden ratio's first 64 bits."""
-
 
 def sums_of(content: bytes | memoryview) -> bytes:
     """Return the checksums of all chunks of `content`, 8 bytes each. The last chunk is zero-padded."""
+    # Imported here: NumPy takes a tenth of a second, and a start verifies no chunk.
+    import numpy as np
+
     whole = len(content) // PIECE_BYTES * PIECE_BYTES
-    sums: bytes = (np.frombuffer(content[:whole], "<u8").reshape(-1, _WORDS) @ _FACTORS).tobytes()
+    sums: bytes = (np.frombuffer(content[:whole], "<u8").reshape(-1, _WORDS) @ _factors()).tobytes()
     if whole < len(content):
         last = bytes(content[whole:]).ljust(PIECE_BYTES, b"\0")
-        sums += (np.frombuffer(last, "<u8").reshape(1, _WORDS) @ _FACTORS).tobytes()
+        sums += (np.frombuffer(last, "<u8").reshape(1, _WORDS) @ _factors()).tobytes()
     return sums
+
+
+@cache
+def _factors() -> Any:
+    """Return the checksum's odd multipliers, derived from the golden ratio's first 64 bits."""
+    import numpy as np
+
+    return np.arange(_WORDS, dtype="<u8") * np.uint64(0x9E37_79B9_7F4A_7C15) | np.uint64(1)

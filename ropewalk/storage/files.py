@@ -21,6 +21,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, reason_of
 from ropewalk.host.folders import make_folder, sync_path
+from ropewalk.storage.checksums import sums_of
 from ropewalk.storage.segment_store import Blob, CheckedSegmentStore, Checks, Sums
 
 _SNAPSHOT = re.compile(r"(\d{20})\.snapshot")
@@ -247,8 +248,6 @@ class FileSegmentStore(CheckedSegmentStore):
         return SqliteTable(self._folder / _SCRATCH_TABLE)
 
     def _sync(self, name: str, blob: Blob) -> Sums:
-        from ropewalk.storage.checksums import sums_of
-
         path, puts = self._path(name), self._puts
         # Linux tells of a failed write once, and then takes the file for clean: a second sync would succeed without
         # writing anything. So the file is written again, in place, since views of it are in use.

@@ -21,6 +21,7 @@ import msgspec
 from ropewalk.core.codec import Checksum
 from ropewalk.core.ordered_store import OrderedStore, StoreSizes
 from ropewalk.errors import Damaged
+from ropewalk.storage.checksums import PIECE_BYTES, SUM_BYTES, sums_of
 
 _PART_BYTES: Final = 1_048_576
 
@@ -80,9 +81,6 @@ class Checks:
     def expect(self, sums: Sums) -> None:
         """Verify later reads against these checksums."""
         self.sums = sums
-        # Imported where there are blobs: most services have none, and NumPy takes a tenth of a second.
-        from ropewalk.storage.checksums import PIECE_BYTES
-
         self.unread = bytearray(b"\1") * -(-self.size // PIECE_BYTES)
 
 
@@ -120,8 +118,6 @@ class Blob:
         if not sums.pieces:
             self._check_whole(sums)
             return
-        from ropewalk.storage.checksums import PIECE_BYTES, SUM_BYTES, sums_of
-
         stop = len(self.view) if stop is None else min(stop, len(self.view))
         first, last = start // PIECE_BYTES, -(-stop // PIECE_BYTES)
         if unread.find(1, first, last) >= 0:
@@ -138,8 +134,6 @@ class Blob:
             self.check(0, size)
 
     def _check_whole(self, sums: Sums) -> None:
-        from ropewalk.storage.checksums import sums_of
-
         state, pieces = Checksum(), []
         for part in self._parts(0, len(self.view)):
             state.update(part)

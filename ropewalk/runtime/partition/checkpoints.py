@@ -38,6 +38,9 @@ LOG = logging.getLogger("ropewalk")
 
 _HOLD_S: Final = 3_600.0
 
+SCRUB_AFTER_S: Final = 0.5
+"""The delay of scrubbing at a start. It loads NumPy, which would slow the first requests."""
+
 _MAKE_ROOM_S: Final = (0.25, 30.0)
 """The first and the longest pause between early snapshots. It doubles while they free too little."""
 
@@ -243,14 +246,15 @@ class Checkpoints:
             self._verified = position
         return True
 
-    async def check_blobs(self) -> None:
+    async def check_blobs(self, *, after_s: float = 0.0) -> None:
         """Scrub the blobs that an earlier process left, at a throttled rate, and log any damage.
 
         Run it in the background after a start. Blobs that are needed meanwhile are checked when they are read.
         """
         shelf = self._storage.shelf
-        if isinstance(shelf, CheckedSegmentStore):
-            await check_slowly(self._blob_names(), shelf.check, log_name=self._log_name, damaged=self._note_damage)
+        if isinstance(shelf, CheckedSegmentStore) and (names := self._blob_names()):
+            await asyncio.sleep(after_s)
+            await check_slowly(names, shelf.check, log_name=self._log_name, damaged=self._note_damage)
 
     def _note_damage(self, error: Damaged) -> None:
         self._damage = self._damage or error

@@ -34,6 +34,7 @@ from ropewalk.runtime.partition import election
 from ropewalk.runtime.partition import leader as leaders
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.checkpoint_uploader import CheckpointUploader
+from ropewalk.runtime.partition.checkpoints import SCRUB_AFTER_S
 from ropewalk.runtime.partition.election import ElectionAction, ElectionEvent, ElectionState, Role, SendPing, Tick
 from ropewalk.runtime.partition.leader import Deposed
 from ropewalk.runtime.partition.recovery import has_other_copies, replace_snapshots
@@ -284,7 +285,7 @@ class PartitionLifecycle:
         if self._lacks is not None and self._elsewhere is None:
             return self._end(self._lacks)
         checkpoints = self.replica.checkpoints
-        beside = [tasks.create_task(checkpoints.check_blobs())]
+        beside = [tasks.create_task(checkpoints.check_blobs(after_s=SCRUB_AFTER_S))]
         # One that only shows the state would hold the log for ever. With a newer program it copies a snapshot.
         if self._is_shared and self._lacks is None:
             beside.append(tasks.create_task(checkpoints.hold_log()))

@@ -115,7 +115,8 @@ def test_the_idle_task_takes_the_next_step_and_is_replaced_if_it_is_cancelled(is
         async with open_tasks() as tasks:
             workers = StepExecutor(tasks)
             workers.add(step)
-            assert (first := await ran_in.get()) is not None
+            first = await ran_in.get()
+            assert first is not None
             workers.add(step)
             if is_cancelled:
                 first.cancel()
