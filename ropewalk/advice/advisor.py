@@ -304,6 +304,8 @@ def _setup(case: Case) -> str:
         steps.append("Repeat --peer for each other site.")
     if size.partitions > 1:
         steps.append(f"Declare the service with partitions={size.partitions}.")
+    if size.workers > size.partitions:
+        steps.append("The extra workers are for HTTP, although `serve` warns of them.")
     return " ".join(steps)
 
 
@@ -455,7 +457,7 @@ def _turns(case: Case, placement: Placement) -> Iterator[Turn]:
 def turning(workload: Workload, turns: Sequence[Turn]) -> str:
     """Describe the smallest input change that flips the advice between centralised and distributed."""
     if not turns:
-        return "No change of a single answer turns this decision."
+        return "No change of a single answer turns the decision whether to distribute."
     turn = turns[0]
     is_distributed = turn.placement == "distributed"
     if turn.key in _EXCEEDED:
@@ -465,8 +467,8 @@ def turning(workload: Workload, turns: Sequence[Turn]) -> str:
     then = "several servers should take writes" if is_distributed else "one server that takes all writes is enough"
     near = " That is less than 30 % away, so the decision is not clear: plan for both." if turn.is_near else ""
     return (
-        f"The smallest change that turns this decision: {turn.key} from {amount(getattr(workload, turn.key))} "
-        f"to {to}. Then {then}.{near}"
+        f"The smallest change that turns the decision whether to distribute: {turn.key} "
+        f"from {amount(getattr(workload, turn.key))} to {to}. Then {then}.{near}"
     )
 
 

@@ -86,7 +86,9 @@ def _not_toml(text: str, error: Exception) -> str:
     before = line[:column]
     keys = [*_ASSIGNED.finditer(before)]
     hint = ""
-    if column >= len(line) and before.count("{") > before.count("}"):
+    if line[column : column + 1] == "\u00a0":
+        hint = " There is a no-break space at that place. Replace it with an ordinary space."
+    elif column >= len(line) and before.count("{") > before.count("}"):
         hint = " Write what is between { and } on one line."
     elif keys and (column < len(line) or not before[keys[-1].end() :].strip()):
         # A value that ends with its line is right by itself.

@@ -99,6 +99,7 @@ def test_what_is_no_toml_no_text_or_too_long_is_refused() -> None:
         # Python 3.15 reads TOML 1.1, in which an inline table may span lines.
         *[('look" }', 'look",\n own = true }', 6, "Write what is between { and } on one line")]
         * (sys.version_info < (3, 15)),
+        ("= 1200", "=\u00a01200", 2, "no-break space"),
         ('"Seats"', "Seats", 1, "Use text in quotes"),
         ("true", "yes", 5, "Use true or false"),
         ('"money"', "money", 5, 'Use "none", "annoyance", "money", "safety" or "law"'),
