@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 import httpx
 
 from ropewalk.cli.supervisor import run_once
+from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.httpx_clients import async_http_client
@@ -46,9 +47,17 @@ class LocalCluster:
                 os.kill(process, signal.SIGKILL)
         return int(process)
 
+    async def view(self) -> Any:
+        """Return the cluster's members and placement, as one node reports them."""
+        return await self._ask("/cluster")
+
+    async def drain(self, name: str, *, empty: bool) -> None:
+        """Make a node begin to give up its replicas, or to take its share again."""
+        await self._ask("/cluster/drain", {"node": name, "drained": empty, "empty": empty})
+
     async def led_by(self) -> dict[str, list[str]]:
         """Map each node's name to the partitions that it leads."""
-        members = (await self._ask("/cluster"))["members"]
+        members = (await self.view())["members"]
         return {member["name"]: [each["log"] for each in member["partitions"] if each["leads"]] for member in members}
 
     async def leader_of(self, log: str, *, but: str = "") -> str:
@@ -69,7 +78,8 @@ class LocalCluster:
 
         async def compared() -> bool | None:
             partitions = (await self._ask("/cluster/replicas"))["partitions"]
-            if any(len(each["digests"]) < len(self.names) or (reads_logs and each["unread"]) for each in partitions):
+            replicas = min(REPLICAS, len(self.names))
+            if any(len(each["digests"]) < replicas or (reads_logs and each["unread"]) for each in partitions):
                 return None
             return all(len({*each["digests"].values()}) == 1 and not each["damaged"] for each in partitions)
 
@@ -83,13 +93,13 @@ class LocalCluster:
 
         await soon(are_back)
 
-    async def _ask(self, path: str) -> Any:
-        """GET a path from each node in turn, and return the first successful JSON response."""
+    async def _ask(self, path: str, body: object = None) -> Any:
+        """GET a path from each node in turn, or POST `body`, and return the first successful JSON response."""
 
         async def answer() -> Any:
             for url in self.urls:
                 with suppress(httpx.TransportError):
-                    answer = await self._http.get(f"{url}{path}")
+                    answer = await self._http.request("GET" if body is None else "POST", f"{url}{path}", json=body)
                     if answer.is_success:
                         return answer.json()
             return None

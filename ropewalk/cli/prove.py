@@ -111,7 +111,7 @@ def _apart_ms(text: str) -> Sequence[float]:
     type=click.Choice(["1", "3", "5"]),
     default="1",
     show_default=True,
-    help="With 3: run real nodes on this machine, and kill one after the other. Sites also run with 5.",
+    help="With 3: run real nodes on this machine, and kill one after the other. With 5, replicas move too.",
 )
 @click.option(
     "--for",
@@ -172,12 +172,13 @@ def prove(
     Ropewalk's own services have names: payments, coordination, commerce and logistics, and apps, bank, branches,
     transfers and trips, which test its core. So have gossip, whose members must agree who is there, media, whose
     nodes must not lose a video or give a wrong byte of it, sites, which work alone while links between them are cut,
-    clinical, whose sites keep patient records, jobs, which tests the job queue, its workers and schedules, and
-    workflows, whose runs must end though their nodes fail.
+    clinical, whose sites keep patient records, jobs, which tests the job queue, its workers and schedules,
+    workflows, whose runs must end though their nodes fail, and placement, which moves replicas among up to 50 nodes.
 
     With `--nodes 3` there is no simulation: three nodes and three NATS servers run on this machine. Clients ask them
     while one fault follows another, and their answers must follow from the logs. Sites run without NATS. Links
-    between them are slow or cut as well, and their clocks disagree.
+    between them are slow or cut as well, and their clocks disagree. With `--nodes 5`, nodes are also emptied and
+    refilled, so that replicas move during the faults.
 
     Exits with 1 if a promise is broken, or could not be checked. Ctrl-C stops early and prints the results so far.
     """
@@ -194,6 +195,7 @@ def prove(
             proof,
             kinds,
             context,
+            count=int(nodes),
             streams=int(streams),
             apart_ms=_apart_ms(regions),
             seed=seed,
@@ -240,7 +242,7 @@ def _check_options(context: click.Context, service: str, nodes: str) -> None:
             others = ["seeds", "faults", "rate", "streams", "regions", "html"]
             needs = f"can't be used with {service} --nodes {nodes}"
         elif nodes == "5":
-            raise click.UsageError(f"--nodes 5 is for {' and '.join(PROVED)}. Use --nodes 3.")
+            others, needs = ["seeds", "regions"], "can't be used with --nodes 5"
     for other in others:
         if context.get_parameter_source(other) is click.core.ParameterSource.COMMANDLINE:
             raise click.UsageError(f"--{other} {needs}.")
@@ -278,6 +280,7 @@ def _prove_nodes(
     faults: Sequence[str],
     context: click.Context,
     *,
+    count: int,
     streams: int,
     apart_ms: Sequence[float],
     seed: int,
@@ -298,6 +301,7 @@ def _prove_nodes(
     with reporting():
         ran, left_out, is_interrupted = prove_on_nodes(
             proved,
+            count=count,
             faults=faults,
             streams=streams,
             apart_ms=apart_ms,

@@ -8,6 +8,7 @@ from typing import Final, TypeVar
 
 from ropewalk.cli.registry import INSTALLED, LazyTable, load_part, parts
 from ropewalk.testing.gossip.scenarios import run_gossip
+from ropewalk.testing.simulation.placement import run_placement
 from ropewalk.testing.simulation.selection import Simulations
 from ropewalk.testing.simulation.sites import run_sites
 from ropewalk.testing.verdict import Passed, Violation
@@ -32,6 +33,7 @@ _PLATFORM: Final = {
     "cluster": Simulations(standalone=run_cluster),
     "gossip": Simulations(standalone=run_gossip),
     "jobs": Simulations(standalone=run_jobs),
+    "placement": Simulations(standalone=run_placement),
     "sites": Simulations(standalone=run_sites),
     "subscribers": Simulations(partitioned=lambda _: Points()),
     "transfers": Simulations(partitioned=lambda _: Transfers()),

@@ -25,7 +25,7 @@ class Passed(msgspec.Struct, frozen=True):
     `misled` counts processes started with a wrong partition count. `messages` counts messages that took effect, and
     `again` their duplicates. Delivery faults are counted under their names in `ropewalk.testing.simulation.faults`.
     `cut_off` counts cuts of links between partitions. `calls` counts the outcomes of an app's calls, by function and
-    by refusal code.
+    by refusal code. `moved` counts replicas that nodes added while they ran.
     """
 
     seed: int
@@ -49,6 +49,7 @@ class Passed(msgspec.Struct, frozen=True):
     cut_off: int = 0
     retaken: int = 0
     calls: Mapping[str, Mapping[str, int]] = {}
+    moved: int = 0
 
 
 COUNTS = tuple(field for field in Passed.__struct_fields__ if field not in ("seed", "trace", "calls"))

@@ -1,5 +1,7 @@
 """`ropewalk prove --nodes 3`: runs a service on three real nodes, and injects faults under load.
 
+With `--nodes 5`, replicas also move between the nodes while the faults strike.
+
 If a fault needs hosts with their own network and disk, the command re-runs itself in a process that can provide both
 (`ropewalk.testing.cluster.hosts`).
 
@@ -10,27 +12,29 @@ import asyncio
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
-from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
 from rich.progress import BarColumn, TextColumn, TimeRemainingColumn
 from rich.progress import Progress as Bars
 
 from ropewalk.cli.chaos.faults import NEED_HOSTS, FaultInjector
 from ropewalk.cli.chaos.hosts import TrialHosts, trial_hosts
+from ropewalk.cli.chaos.moves import ReplicaChurn
 from ropewalk.cli.chaos.regions import callers_in
 from ropewalk.cli.chaos.systems import ChaosTarget
 from ropewalk.cli.namespaces import run_apart, run_folder, runs_apart
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.terminal import error_console
+from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.nats.engine import NatsEngine
-from ropewalk.testing.cluster.fault_run import Progress, Ran, run_on_nodes
+from ropewalk.testing.cluster.fault_run import FaultListener, Progress, Ran, run_on_nodes
 from ropewalk.testing.cluster.hosts import Hosts
+from ropewalk.testing.verdict import Passed
 
-_NODES: Final = 3
 _REGIONS: Final = ("region-0", "region-1", "region-2")
 
 
@@ -45,6 +49,7 @@ class Proof(NamedTuple):
 def prove_on_nodes(
     proved: ChaosTarget,
     *,
+    count: int = 3,
     faults: Sequence[str],
     streams: int,
     apart_ms: Sequence[float] = (),
@@ -54,7 +59,7 @@ def prove_on_nodes(
     rate: int | None = None,
     is_shown: bool,
 ) -> Proof:
-    """Run a service on three local nodes for `seconds` under faults, and check the replies to clients.
+    """Run a service on `count` local nodes for `seconds` under faults, and check the replies to clients.
 
     With `apart_ms`, each node is in its own region: see `ropewalk.testing.cluster.hosts.Hosts`. If the faults need
     isolated hosts, this re-runs the command line `words` in another process and exits with its status. Ctrl-C ends
@@ -63,7 +68,7 @@ def prove_on_nodes(
     network, why = None, ""
     try:
         if runs_apart():
-            network = Hosts(_NODES, apart_ms=apart_ms)
+            network = Hosts(count, apart_ms=apart_ms)
         elif apart_ms or NEED_HOSTS & {*faults}:
             sys.exit(run_apart(words))
     except NotAccepted as error:
@@ -77,7 +82,7 @@ def prove_on_nodes(
     regions = _REGIONS if apart_ms else ()
 
     async def run(folder: Path, bars: Bars) -> Proof:
-        task = bars.add_task("starting three nodes", total=seconds, told="")
+        task = bars.add_task(f"starting {count} nodes", total=seconds, told="")
 
         def show(progress: Progress) -> None:
             now = f", now: {progress.harm}" if progress.harm else ""
@@ -86,19 +91,23 @@ def prove_on_nodes(
 
         async with AsyncExitStack() as stack:
             hosts = await stack.enter_async_context(
-                trial_hosts(proved.words, folder, _NODES, network=network, streams=streams, regions=regions)
+                trial_hosts(proved.words, folder, count, network=network, streams=streams, regions=regions)
             )
             if network is not None and regions:
                 hosts.callers = await stack.enter_async_context(callers_in(regions, hosts, network))
-            bars.update(task, description="asking three nodes")
+            bars.update(task, description=f"asking {count} nodes")
             stopped = stop_signal()
             engine = NatsEngine(hosts.servers.urls_from(0), folder / "prover", name="prover", streams=streams)
             stack.push_async_callback(engine.close)
+            churn = ReplicaChurn(hosts.cluster, Random(seed)) if count > REPLICAS else None
+            if churn is not None:
+                await churn.settle()
+                churn.moved = 0
             ran = await run_on_nodes(
                 proved.service,
                 proved.workload,
                 engine,
-                _Harmed(hosts, FaultInjector(possible, hosts, Random(seed), seconds=seconds)),
+                _Harmed(hosts, FaultInjector(possible, hosts, Random(seed), seconds=seconds), churn),
                 seed=seed,
                 seconds=seconds,
                 stopped=stopped,
@@ -106,6 +115,8 @@ def prove_on_nodes(
                 callers=hosts.callers,
                 rate=rate,
             )
+            if churn is not None and isinstance(ran.verdict, Passed):
+                ran = replace(ran, verdict=replace(ran.verdict, moved=churn.moved))
             return Proof(ran, left_out, stopped.is_set())
 
     columns = TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn(), TextColumn("{task.fields[told]}")
@@ -119,8 +130,17 @@ def prove_on_nodes(
 class _Harmed:
     """An adapter through which a run injects faults into the nodes and compares their state."""
 
-    def __init__(self, hosts: TrialHosts, faults: FaultInjector) -> None:
+    def __init__(self, hosts: TrialHosts, faults: FaultInjector, churn: ReplicaChurn | None) -> None:
         self.urls = [node.url for node in hosts.nodes]
-        self.harm = faults.cause
+        self._cluster, self._faults, self._churn = hosts.cluster, faults, churn
+
+    async def harm(self, told: FaultListener) -> None:
+        if self._churn is not None:
+            await self._churn.begin_move()
+        await self._faults.cause(told)
+
+    async def are_equal(self) -> bool:
+        if self._churn is not None:
+            await self._churn.settle()
         # The prover reads the logs itself.
-        self.are_equal = partial(hosts.cluster.are_equal, reads_logs=False)
+        return await self._cluster.are_equal(reads_logs=False)

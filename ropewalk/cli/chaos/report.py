@@ -185,10 +185,11 @@ def _sentence(service: str, ran: Ran) -> str:
     verdict = ran.verdict
     if isinstance(verdict, Violation):
         return f"BROKEN: {verdict.claim}"
-    told = f"{service} on 3 nodes for {ran.timeline.seconds:.0f} s, faults: {len(ran.timeline.harms)}"
+    told = f"{service} on {ran.nodes} nodes for {ran.timeline.seconds:.0f} s, faults: {len(ran.timeline.harms)}"
     state = "every promise held" if not ran.undecided else "not every promise could be checked"
     counts = f"{verdict.acknowledged:,} acknowledged, {verdict.reads:,} reads, {verdict.records:,} records"
-    return f"{told}: {state} ({counts}, {verdict.messages:,} messages)"
+    moved = f", {verdict.moved:,} replicas moved" if verdict.moved else ""
+    return f"{told}: {state} ({counts}, {verdict.messages:,} messages{moved})"
 
 
 def _noticed(ran: Ran) -> Iterator[str]:

@@ -211,6 +211,7 @@ class Ran(msgspec.Struct, frozen=True):
     timeline: Timeline
     waited_s: float
     regions: Sequence[Region] = ()
+    nodes: int = 3
 
     @property
     def undecided(self) -> Sequence[Promise]:
@@ -254,7 +255,7 @@ async def run_on_nodes(
             await each.close()
     promises = states(broken=broken, undecided=run.undecided)
     regions = [region_of(each, run.timeline.harms) for each in callers]
-    return Ran(verdict, promises, run.timeline, run.waited_s, regions)
+    return Ran(verdict, promises, run.timeline, run.waited_s, regions, len(nodes.urls))
 
 
 async def _cancel_if(stopped: asyncio.Event, task: asyncio.Task[None]) -> None:

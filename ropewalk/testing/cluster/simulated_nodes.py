@@ -3,6 +3,9 @@
     clients ──► node 0 … node 4 ──► logs            any link between them may drop everything for a while
                   │  killed, stopped, with a wrong clock, made to lead at any await
 
+More than three nodes have a roster and share out the replicas. One may be emptied, and the next fault strikes while
+it is refilled.
+
 All of a node's I/O passes through `_Network`: its log, its snapshots, and its calls to other nodes. So a node can
 die, pause or be cut off at each of these steps. The prover and its verdicts are the same as for real nodes
 (`ropewalk.testing.cluster.fault_run`).
@@ -24,7 +27,8 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.core.chain import START, Position
-from ropewalk.errors import NotAccepted, OutcomeUnknown
+from ropewalk.core.placement import REPLICAS
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.tasks import background_tasks
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Handler, RpcTransport
@@ -90,6 +94,14 @@ class _Network:
             raise OutcomeUnknown("no answer")
         await asyncio.sleep(self._random.random() * _DELAY_S)
 
+    async def ask_logs(self, node: int) -> None:
+        """Simulate a round trip to the log storage. Raises NotAccepted if it is lost."""
+        try:
+            await self.carry(node, LOGS)
+            await self.carry(LOGS, node)
+        except OutcomeUnknown as error:
+            raise NotAccepted(str(error), retry_after_s=0.05) from error
+
 
 class _Log:
     """One node's view of a log. Its `last` may be stale, but never older than what the node has seen."""
@@ -137,11 +149,7 @@ class _Log:
         """Do nothing: the shared log outlives this node."""
 
     async def _ask(self) -> None:
-        try:
-            await self._network.carry(self._node, LOGS)
-            await self._network.carry(LOGS, self._node)
-        except OutcomeUnknown as error:
-            raise NotAccepted(str(error), retry_after_s=0.05) from error
+        await self._network.ask_logs(self._node)
 
 
 class _RpcTransport:
@@ -208,6 +216,7 @@ class _Engine:
         self.member = f"node-{node}"
         self.switchboard: RpcTransport = _RpcTransport(cluster, node)
         self._own = cluster.shared.engine()
+        self._own.member = self.member
         self._node = node
         self._network = cluster.network
         self._random = cluster.random
@@ -221,12 +230,36 @@ class _Engine:
         """Do nothing: the node's data must survive a restart."""
 
 
+class _PlacingEngine(_Engine):
+    """An engine with a roster, which it reaches through the simulated network."""
+
+    async def read_roster(self) -> Mapping[str, bytes]:
+        await self._network.ask_logs(self._node)
+        return await self._own.read_roster()
+
+    async def write_roster_entry(self, entry: bytes) -> None:
+        await self._network.carry(self._node, LOGS)
+        await self._own.write_roster_entry(entry)
+        await self._network.carry(LOGS, self._node)
+
+    async def remove_member(self, member: str) -> None:
+        await self._network.ask_logs(self._node)
+        await self._own.remove_member(member)
+
+    def has_replica(self, service: str, partition: int) -> bool:
+        return self._own.has_replica(service, partition)
+
+    async def drop_replica(self, service: str, partition: int) -> None:
+        await self._network.ask_logs(self._node)
+        await self._own.drop_replica(service, partition)
+
+
 class _Host:
     """A simulated computer. `node` is None while its node is not running."""
 
-    def __init__(self, cluster: "SimulatedCluster", number: int) -> None:
+    def __init__(self, cluster: "SimulatedCluster", number: int, engine: type[_Engine]) -> None:
         self.number = number
-        self.engine = _Engine(cluster, number)
+        self.engine = engine(cluster, number)
         self.node: Node | None = None
         self.process: asyncio.Task[None]
         self.skew_ns = 0
@@ -234,7 +267,7 @@ class _Host:
     @property
     def leads(self) -> bool:
         """True if its node leads a partition."""
-        return self.node is not None and any(each.leads for each in self.node.replicas)
+        return self.node is not None and any(each.leads for each in self.node.local_replicas)
 
 
 class SimulatedCluster(Harness):
@@ -247,7 +280,7 @@ class SimulatedCluster(Harness):
         self.shared = SharedMemory()
         self.answering: dict[str, list[tuple[int, Handler]]] = {}
         self.network = _Network(self.random, self._look_at)
-        self.hosts = [_Host(self, number) for number in range(nodes)]
+        self.hosts = [_Host(self, number, _PlacingEngine if nodes > REPLICAS else _Engine) for number in range(nodes)]
         self._service = service
         self._kinds = kinds
         self._strike = strike
@@ -256,6 +289,7 @@ class SimulatedCluster(Harness):
         for host in self.hosts:
             self.boot(host)
         await self.recovered()
+        await self._settled()
 
     def boot(self, host: _Host) -> None:
         """Start a node, with what it has on its disk."""
@@ -299,8 +333,22 @@ class SimulatedCluster(Harness):
 
     async def are_equal(self) -> bool:
         """Return whether all replicas are equal, as reported by one node."""
+        await self._settled()
         [node, *_] = [host.node for host in self.hosts if host.node is not None]
         return all(each.is_equal for each in await node.cluster.verify())
+
+    async def _settled(self) -> None:
+        """Wait until the replicas are where the placement wants them. Raises Broken on a timeout."""
+        ends_s = self.now_s() + _BACK_S
+        while len(self.hosts) > REPLICAS and not self._is_placed():
+            if self.now_s() > ends_s:
+                raise Broken(f"the replicas reach their placement within {_BACK_S:.0f} s")
+            await asyncio.sleep(_LOOK_S)
+
+    def _is_placed(self) -> bool:
+        clusters = [host.node.cluster for host in self.hosts if host.node is not None]
+        held = {log: [each.name for each in clusters if log in each.partitions] for log in clusters[0].placement}
+        return bool(held) and all(each.placement == held for each in clusters)
 
     async def _run(self, host: _Host) -> None:
         """Run a node, and restart it after NotAccepted or OutcomeUnknown."""
@@ -415,7 +463,7 @@ def _lead(cluster: SimulatedCluster, host: _Host, random: Random) -> End:
         with suppress(NotAccepted, OutcomeUnknown):
             await partition.take_lead()
 
-    leaders = host.node.replicas if host.node is not None else []
+    leaders = host.node.local_replicas if host.node is not None else []
     count = random.randint(1, len(leaders)) if leaders else 0
     taking = [cluster.tasks.create_task(take(each)) for each in random.sample(leaders, count)]
 
@@ -426,12 +474,32 @@ def _lead(cluster: SimulatedCluster, host: _Host, random: Random) -> End:
     return end
 
 
+def _empty(cluster: SimulatedCluster, host: _Host, _: Random) -> End:
+    """Make a node give up its replicas, and later take its share again."""
+
+    async def drain(*, empty: bool) -> None:
+        while True:
+            with suppress(NotAccepted, Rejected):
+                if host.node is not None:
+                    return await host.node.cluster.drain(host.engine.member, drained=empty, empty=empty)
+            await asyncio.sleep(_LOOK_S)
+
+    emptying = cluster.tasks.create_task(drain(empty=True))
+
+    async def end() -> None:
+        await emptying
+        await drain(empty=False)
+
+    return end
+
+
 _HARMS: Final[Mapping[str, Callable[[SimulatedCluster, _Host, Random], End]]] = {
     "kill": _kill,
     "stop": _stop,
     "cut": _cut,
     "clock": _clock,
     "lead": _lead,
+    "empty": _empty,
 }
 
 
@@ -442,10 +510,11 @@ def run_nodes(
     *,
     nodes: int,
     seconds: float,
-    kinds: Sequence[str] = tuple(_HARMS),
+    kinds: Sequence[str] = (),
     strike: Strike | None = None,
 ) -> Passed | Violation:
-    """Run and check the simulation for a seed. If `strike` is given, it is the only fault."""
+    """Run and check the simulation for a seed. Without `kinds` it has all faults, or only `strike`."""
+    kinds = kinds or [kind for kind in _HARMS if kind != "empty" or nodes > REPLICAS]
     with seeded_urandom(Random(seed)):
         return _ProvedCluster(service, workload, seed, nodes=nodes, seconds=seconds, kinds=kinds, strike=strike).run()
 

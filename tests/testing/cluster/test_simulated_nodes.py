@@ -33,6 +33,12 @@ def test_five_nodes_with_16_partitions_keep_their_promises() -> None:
     assert found.messages > 0
 
 
+def test_a_node_is_emptied_and_refilled_under_load() -> None:
+    transfers = TransfersOnNodes(2, coordinators=1)
+    found = held(run_nodes(transfers.service, transfers, 1, nodes=4, seconds=1.0, kinds=["empty"]))
+    assert "empty node-" in found.trace[0]
+
+
 def test_a_node_that_dies_or_is_deposed_at_any_step_breaks_nothing() -> None:
     struck = [held(run_cluster(seed)) for seed in range(901, STEPS, 502)]
     assert all("node-" in found.trace[0] for found in struck), "each has its fault"
