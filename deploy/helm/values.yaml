@@ -4,7 +4,8 @@ image: seats
 # Its module and name, as in `ropewalk serve MODULE:SERVICE`.
 service: first_service:seats
 
-# 3 or 5. Each log has three copies.
+# 3 or 5, each with a NATS server and on its own machine. Each log has three copies, and each partition is on three nodes.
+# Before you go from 5 to 3, see "Remove a machine" in docs/guides/on-call.md.
 nodes: 3
 
 # The Secrets with the nodes' access folder and with the certificate of NATS; empty for RELEASE-access and RELEASE-nats.
