@@ -27,7 +27,16 @@ from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import SUFFIX, queue_log
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
-from ropewalk.coordination.workflows.messages import Answer, GetRun, Listed, ListRuns, Operate, Start, View
+from ropewalk.coordination.workflows.messages import (
+    Answer,
+    GetRun,
+    Listed,
+    ListRuns,
+    Operate,
+    Start,
+    StartWithOptions,
+    View,
+)
 from ropewalk.coordination.workflows.service import journal_service
 from ropewalk.coordination.workflows.state import State
 from ropewalk.core.codec import encode_message
@@ -119,7 +128,7 @@ def job_problems(
     if journal is not None and (suspects := _suspects(code, partitions, "workflow")):
         starts = [
             each
-            for each in _in_transit(partitions, journal_log(app_name), Start | Answer | Operate)
+            for each in _in_transit(partitions, journal_log(app_name), Start | StartWithOptions | Answer | Operate)
             if isinstance(each, Start)
         ]
         runs = list(islice(_unended_runs(journal), checked_max + 1))

@@ -42,22 +42,25 @@ from ropewalk.app.jobs import (
     RunOutcome,
     encode_refusal,
 )
+from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import RESULT, Call, value_in
 from ropewalk.app.queue import EPOCH
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.routes import path_of, problem_of, response_of, summary_of
 from ropewalk.app.schemas import request_schema
 from ropewalk.app.workflows import AnswerRun
+from ropewalk.coordination.jobs.client import SUFFIX
 from ropewalk.coordination.jobs.messages import LeasedJob, QueueSettings
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, RUNS_JOBS, with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext
 from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.core.callers import ROLES_WITH
+from ropewalk.core.partition import Partition
 from ropewalk.http.authorization import verified_caller
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, key_of, query_of
-from ropewalk.runtime.extensions import extend
+from ropewalk.runtime.extensions import NEW_COMPANIONS, extend
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.operations import DEADLINE_PARAMETER, JSON, WRITE_PARAMETERS, Operation, Parameter
 from ropewalk.runtime.service import Service
@@ -67,8 +70,8 @@ _Starts = Annotated[list[KeyedStart], msgspec.Meta(min_length=1, max_length=STAR
 
 _START_PARAMETERS: Final = (
     Parameter("priority", "Higher ones run first.", int),
-    Parameter("after_us", "Delay the job by this many microseconds.", int),
-    Parameter("at_us", "Delay the job until this time, in microseconds since 1970.", int),
+    Parameter("after_us", "Delay the run by this many microseconds.", int),
+    Parameter("at_us", "Delay the run until this time, in microseconds since 1970.", int),
 )
 
 
@@ -121,8 +124,19 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
         service,
         RUNS_JOBS.to(work),
         DROPPED_QUEUES.to(code.dropped),
+        NEW_COMPANIONS.to(partial(_new_companions, code)),
         operations=operations,
     )
+
+
+def _new_companions(code: Registry, partitions: Sequence[Partition]) -> list[str]:
+    """Return the companions that an app's first workflow adds, judging by the schema that it has stored."""
+    name = partitions[0].machine.name
+    stored = {key.rpartition(":")[0] for each in partitions for key in cast(AppMachine, each.machine).schema.commands}
+    if "workflow" in stored:
+        return []
+    had_queue = "job" in stored or code.jobs or any(each.is_running is None for each in code.schedules.values())
+    return [f"{name}-workflows", *([] if had_queue else [f"{name}{SUFFIX}"])]
 
 
 def kinds_of(code: Registry, names: Collection[str] | None = None) -> list[JobKind]:
@@ -250,8 +264,6 @@ def _operations(function: QueuedFunction[Any, Any]) -> list[Operation]:
             raise bad_request(f"Send {{{members}}}: {error}") from error
 
     async def start(node: ServiceHandle, http: Request) -> Response:
-        if not isinstance(function, Job) and query_of(http, _StartQuery) != _StartQuery():
-            raise bad_request("A workflow has no priority or delay. Leave them out.")
         return await respond(node, http, function.call_from, _start_options(http))
 
     async def result(node: ServiceHandle, http: Request) -> Response:
@@ -269,7 +281,7 @@ def _operations(function: QueuedFunction[Any, Any]) -> list[Operation]:
             handler=start,
             body={JSON: JsonSchema(partial(request_schema, function))},
             answer={JSON: JobStarted},
-            parameters=(*WRITE_PARAMETERS, *_START_PARAMETERS) if isinstance(function, Job) else WRITE_PARAMETERS,
+            parameters=(*WRITE_PARAMETERS, *_START_PARAMETERS),
             needs=function.needs,
         ),
         _batch_operation(function)

@@ -119,6 +119,28 @@ class QueuedFunction(Function[P, R], ABC):
             f"a workflow, and elsewhere `{self.name}.start(…)` or `{self.name}.call(…)`."
         )
 
+    def using(  # type: ignore[override]
+        self,
+        *,
+        key: str | None = None,
+        after: timedelta | None = None,
+        at: datetime | None = None,
+        priority: int | None = None,
+        deadline_s: float | None = None,
+        caller: Caller | None = None,
+    ) -> Self:
+        """Return the function with options for its runs.
+
+        A `key` that is known gives the same run. `after` or `at` delay it. A higher `priority` runs first.
+        `deadline_s` bounds each request to the queue, not the run. With a `caller`, `needs` is checked.
+        """
+        if priority is not None and not _is_between(priority, -_INT_MAX, _INT_MAX):
+            raise AppUsageError(f"A {self.noun}'s `priority` is a whole number of 32 bits; higher ones run first.")
+        changed = super().using(key=key, after=after, at=at, deadline_s=deadline_s, caller=caller)
+        if priority is not None:
+            changed._options = replace(changed._options, job_priority=priority)
+        return changed
+
     @property
     def start(self) -> Callable[P, Coroutine[Any, Any, "JobRun[R]"]]:
         """Start a run, from outside a command. Raises as a command's `call` does."""
@@ -161,6 +183,9 @@ class QueuedFunction(Function[P, R], ABC):
             return self.arguments_in(json)
         except Refuse as refusal:
             raise ValueError(f"The stored arguments no longer fit. {refusal.detail}") from None
+
+    def _check_call_options(self) -> None:
+        self._check_options(f"a {self.noun}", "key", "after", "at", "job_priority", "deadline_s", "caller")
 
     def _check_outside(self) -> None:
         if CURRENT.get() is not None:
@@ -216,28 +241,6 @@ class Job(QueuedFunction[P, R]):
         self.timeout_s, self.per, self.priority = timeout_s, per, priority
         self.is_async = inspect.iscoroutinefunction(function)
 
-    def using(  # type: ignore[override]
-        self,
-        *,
-        key: str | None = None,
-        after: timedelta | None = None,
-        at: datetime | None = None,
-        priority: int | None = None,
-        deadline_s: float | None = None,
-        caller: Caller | None = None,
-    ) -> Self:
-        """Return the job with options for its runs.
-
-        A `key` that is known gives the same run. `after` or `at` delay it. A higher `priority` runs first.
-        `deadline_s` bounds each request to the queue, not the job. With a `caller`, `needs` is checked.
-        """
-        if priority is not None and not _is_between(priority, -_INT_MAX, _INT_MAX):
-            raise AppUsageError("A job's `priority` is a whole number of 32 bits; higher ones run first.")
-        changed = super().using(key=key, after=after, at=at, deadline_s=deadline_s, caller=caller)
-        if priority is not None:
-            changed._options = replace(changed._options, job_priority=priority)
-        return changed
-
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Run the job if and when the calling command counts. Return its id, for `App.cancel` and `run_with_id`."""
         transaction = current(f"{self.name}.enqueue(…) is called")
@@ -253,9 +256,6 @@ class Job(QueuedFunction[P, R]):
         if not is_job_id(id):
             raise Refuse("invalid_id", "This is not the id of a job.", 422)
         return JobRun(self, id)
-
-    def _check_call_options(self) -> None:
-        self._check_options("a job", "key", "after", "at", "job_priority", "deadline_s", "caller")
 
     # The queue's side.
 

@@ -146,7 +146,7 @@ class Connection:
             key = os.urandom(16).hex() if options.key is None else key_text(options.key)
             quoted = '"{}"'.format(key.replace("\\", "\\\\").replace('"', '\\"'))
             headers = {**self._headers, PRIORITY: options.priority.name.lower()}
-            query = _start_query(options) if isinstance(function, Job) else {}
+            query = _start_query(options) if isinstance(function, QueuedFunction) else {}
             path = f"{path_of(function)}/answer" if isinstance(call, AnswerCall) else path_of(function)
             request = HttpRequest("POST", path, query, call.arguments, quoted, headers)
             # A traced start keeps its own request, which carries its trace into the job.
@@ -197,7 +197,7 @@ async def _start_all(clients: _Clients, job: Job[Any, Any], starts: list[_Start]
 
 
 def _start_query(options: Options) -> dict[str, int]:
-    """Return the options of a job's start as query parameters."""
+    """Return the options of a job's or workflow's start as query parameters."""
     query = {} if options.job_priority is None else {"priority": options.job_priority}
     since_epoch = None if options.at is None else options.at - EPOCH
     for name, duration in (("after_us", options.after), ("at_us", since_epoch)):

@@ -36,11 +36,12 @@ from ropewalk.app.jobs import (
     run_id,
 )
 from ropewalk.app.messages import Call
+from ropewalk.app.queue import EPOCH, nanoseconds
 from ropewalk.app.transaction import Transaction, current
 from ropewalk.coordination.jobs.messages import JobState
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUN_ID_CHARS_MAX, STEP_CHARS_MAX
-from ropewalk.coordination.workflows.messages import Answer, GetSummary, Operate, Start, Summary
-from ropewalk.coordination.workflows.state import State, What
+from ropewalk.coordination.workflows.messages import Answer, GetSummary, Operate, Start, StartWithOptions, Summary
+from ropewalk.coordination.workflows.state import TIME_MAX_NS, State, What
 from ropewalk.core.codec import checksum, encode_message, encode_value
 from ropewalk.core.machine import NO_ID, Message
 from ropewalk.core.partitioning import log_name
@@ -92,7 +93,7 @@ class Workflow(QueuedFunction[P, R]):
         """Start a run if and when the calling command counts. Return its id, for `answer` and `App.cancel`."""
         transaction = current(f"{self.name}.enqueue(…) is called")
         transaction.check_writable("enqueue workflows")
-        self._check_options("a workflow's `enqueue`", "key")
+        self._check_options("a workflow's `enqueue`", "key", "after", "at", "job_priority")
         command = self.command_of(self._call_of(args, kwargs, is_enqueued=True), self._options)
         _send(transaction, command)
         return command.id
@@ -120,9 +121,6 @@ class Workflow(QueuedFunction[P, R]):
         def start_sync(self, *args: P.args, **kwargs: P.kwargs) -> "WorkflowRun[R]":
             """Do as `start` does, and block until the run is stored."""
 
-    def _check_call_options(self) -> None:
-        self._check_options("a workflow", "key", "deadline_s", "caller")
-
     # The journal's side.
 
     def answer_call(self, id_: str, name: str, value: object) -> AnswerCall:
@@ -141,7 +139,13 @@ class Workflow(QueuedFunction[P, R]):
         id_ = run_id(self.name, options)
         if len(id_) > RUN_ID_CHARS_MAX or "/" in id_:
             id_ = f"{self.name}:{checksum(id_.encode()).hex()}"
-        return Start(id_, self.name, self.input_of(call))
+        if (options.after, options.at, options.job_priority) == (None, None, None):
+            return Start(id_, self.name, self.input_of(call))
+        after_ns, at_ns = (
+            0 if each is None else min(max(0, nanoseconds(each)), TIME_MAX_NS)
+            for each in (options.after, options.at and options.at - EPOCH)
+        )
+        return StartWithOptions(id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0)
 
     def input_of(self, call: Call) -> object:
         """Return a call's arguments as a run's input. Raises Refuse if they can't be stored."""

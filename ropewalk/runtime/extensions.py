@@ -133,6 +133,12 @@ START_CHECK: Final = ExtensionKey[Callable[[Any, Any], Awaitable[None]] | None](
 It raises Rejected to refuse the start.
 """
 
+NEW_COMPANIONS: Final = ExtensionKey[Callable[[Any], Sequence[str]]]("ropewalk.new_companions", default=lambda _: ())
+"""A function that tells from a service's recovered partitions which of its companions have never run.
+
+Those may begin empty without a warning.
+"""
+
 PurgeHook = Callable[[Any], Awaitable[None]]
 """A function that is awaited with the service's node, on every node. If it raises, the purge fails."""
 

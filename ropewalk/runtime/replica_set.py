@@ -19,7 +19,7 @@ from ropewalk.host.retry_loops import schedule
 from ropewalk.host.system import new_writer
 from ropewalk.host.tasks import Tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, START_CHECK
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, NEW_COMPANIONS, START_CHECK
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
@@ -83,6 +83,7 @@ class ReplicaSet:
         self._worker = worker
         self._writer = new_writer()
         self._has_older_data = False
+        self._new_services: set[str] = set()
         self._supervisors: dict[LocalPartition, asyncio.Task[None]] = {}
         self._stopping: set[LocalPartition] = set()
         self._tasks: Tasks
@@ -116,11 +117,12 @@ class ReplicaSet:
             await self._open(service, each) for each in identities if numbers is None or each.partition in numbers
         ]
         if len(partitions) == service.partitions:
+            may_be_empty = MAY_BEGIN_EMPTY.of(service) or service.name in self._new_services
             await check_none_lost(
                 service.name,
                 [each.replica.storage for each in partitions],
                 beside=[each.partition for each in self.local.values()],
-                has_older_data=self._has_older_data and not MAY_BEGIN_EMPTY.of(service),
+                has_older_data=self._has_older_data and not may_be_empty,
             )
         else:
             await check_none_empty({each.log_name: each.replica.storage for each in partitions})
@@ -130,6 +132,8 @@ class ReplicaSet:
         # The workers' supervisor has had the whole node checked.
         if self._worker is None and (check_start := START_CHECK.of(service)) is not None:
             await check_start([each.partition for each in partitions], self._engine)
+        if partitions:
+            self._new_services.update(NEW_COMPANIONS.of(service)([each.partition for each in partitions]))
         # Before they lead: an app writes its schema at once, which is no sign of an earlier run.
         self._has_older_data |= any(each.partition.applied.position > 1 for each in partitions)
         self.services[service.name] = service

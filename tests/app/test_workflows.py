@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -59,6 +60,40 @@ def test_workflows_behave_alike_however_the_app_is_reached(o):
     assert code_of(o.approval.run_with_id(run.id).result_sync) == "not_found"
     assert code_of(o.approval.run_with_id("approval:none").answer_sync, "approve", True) == "not_found"
     assert code_of(o.onboard.start_sync, Account(id="x" * 65_536)) == "too_large"
+
+
+def test_a_delayed_run_keeps_an_early_answer_and_can_be_cancelled(o):
+    late = o.approval.using(after=timedelta(days=9), priority=3).start_sync(DAY_S)
+    due = o.approval.using(at=datetime(2020, 1, 1, tzinfo=UTC)).start_sync(DAY_S)
+    for run in (late, due):
+        run.answer_sync("approve", True)
+    assert due.result_sync() is True
+    with pytest.raises(OutcomeUnknown, match="goes on"):
+        late.result_sync(timeout_s=0)
+    o.withdraw.call_sync(late.id)
+    assert code_of(late.result_sync) == "cancelled"
+
+
+def test_only_the_first_workflow_of_an_app_begins_empty_without_a_warning(tmp_path, caplog):
+    def warnings_of_a_start(*, has_workflow):
+        app = App("mail")
+
+        @app.command
+        def write() -> None: ...
+
+        async def greet(flow: Flow) -> None: ...
+
+        if has_workflow:
+            app.workflow(greet)
+        caplog.clear()
+        with app.open(f"sqlite:{tmp_path}"):
+            for _ in range(2):
+                write.call_sync()
+        return [each.split()[0] for each in caplog.messages if "has no data" in each]
+
+    assert warnings_of_a_start(has_workflow=False) == warnings_of_a_start(has_workflow=True) == []
+    shutil.rmtree(tmp_path / "mail-workflows")
+    assert warnings_of_a_start(has_workflow=True) == ["mail-workflows"]
 
 
 def test_a_run_is_answered_and_cancelled_from_outside_and_from_a_command(o):
@@ -129,8 +164,8 @@ def test_a_mistake_in_a_workflow_reaches_the_test_and_leaves_the_run_stuck():
                 wrong.using(key=how).call_sync(how)
             with pytest.raises(Failed, match="is stuck"):
                 wrong.run_with_id(f"wrong:{how}").result_sync()
-        with pytest.raises(AppUsageError, match="no effect on a workflow"):
-            wrong.using(after=timedelta(1)).start_sync("")
+        with pytest.raises(AppUsageError, match="whole number of 32 bits"):
+            wrong.using(priority=2**31)
         with pytest.raises(Rejected, match="callers may send"):
             o.close.call_sync("ada", Decimal(1))
 

@@ -51,7 +51,6 @@ from ropewalk.core.effects import At, Effect, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.partitioning import PartitionId
 
-_CAN_PROGRESS: Final = (State.RUNNING, State.COMPENSATING)
 _CHILD_ENDS: Final = {
     State.COMPLETED: What.DONE,
     State.COMPENSATED: What.REFUSED,
@@ -100,7 +99,7 @@ def dispatched(
     if run is not None:
         if before is not None and _phase(before) != _phase(run):
             effects += _on_stopping(state, id_, before, run, settings)
-        if not run.is_active and run.entries > run.seen and run.state in _CAN_PROGRESS:
+        if not run.is_active and run.entries > run.seen and run.can_progress:
             run, enqueue = _activated(id_, run, settings, now_ns)
             effects.append(enqueue)
         writes[id_] = run
@@ -118,7 +117,7 @@ def _activated(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns: int
     arguments = msgspec.json.encode(Activation(id_, run.began_ns, run.activation, now_ns, run.trace))
     queue = queue_settings(run.workflow)
     job = Enqueue(
-        job_id(id_, run.began_ns, str(run.activation)), queue.name, arguments, settings=queue,
+        job_id(id_, run.began_ns, str(run.activation)), queue.name, arguments, priority=run.priority, settings=queue,
         reply_to=settings.own.log_of(id_),
     )  # fmt: skip
     return run, Send("", job, at=settings.queue)

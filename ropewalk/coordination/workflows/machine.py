@@ -64,6 +64,7 @@ from ropewalk.coordination.workflows.messages import (
     Refused,
     Start,
     StartChild,
+    StartWithOptions,
     Summary,
     TimeOver,
     Timer,
@@ -73,6 +74,7 @@ from ropewalk.coordination.workflows.messages import (
 from ropewalk.coordination.workflows.state import (
     JSON,
     PARTITION,
+    TIME_MAX_NS,
     Adoption,
     Entry,
     Listing,
@@ -172,6 +174,8 @@ def _changed(
     match entry.command:
         case Note() as command:
             return _note(state, command, now_ns, settings)
+        case StartWithOptions() as command if settings is not None:
+            return _start_with_options(state, command, now_ns)
         case Start(id_, workflow, input_):
             return _start(
                 state, id_, Run(workflow, now_ns, now_ns), encode_value(input_), has_limits=settings is None
@@ -184,7 +188,7 @@ def _changed(
             run = _run(state, id_)
             if not isinstance(run, QueuedRun) or (run.began_ns, run.activation) != (began_ns, activation):
                 return Applied(None)
-            return Applied(None, {id_: msgspec.structs.replace(run, seen=0)})
+            return Applied(None, {id_: msgspec.structs.replace(run, seen=0, is_delayed=False)})
         case Answer() as command:
             return _answer(state, command, now_ns)
         case Operate() as command:
@@ -276,7 +280,7 @@ def check(state: Mapping[str, Value]) -> None:
     listed = {key for key, value in values.items() if isinstance(value, Listing)}
     invariant(indexed == listed, "the indexes list the runs", wrong=sorted(indexed ^ listed))
     for id_, run in runs.items():
-        if isinstance(run, QueuedRun) and run.state in (State.RUNNING, State.COMPENSATING):
+        if isinstance(run, QueuedRun) and run.can_progress:
             invariant(run.is_active or run.seen == run.entries, "a parked run has seen its journal", id=id_, run=run)
         entries = [entry for _, entry in journal_from(state, run.last)]
         numbers = [entry.number for entry in entries]
@@ -330,6 +334,15 @@ def _start(state: Mapping[str, Value], id_: str, new: Run, value: bytes, *, has_
     counted = msgspec.structs.replace(partition, unended=partition.unended + 1, remembered=partition.remembered + 1)
     added = _added(id_, new, What.STARTED, new.began_ns, value=value, why=new.workflow)
     return Applied(added.reply, {**added.writes, PARTITION: counted}, added.effects)
+
+
+def _start_with_options(state: Mapping[str, Value], command: StartWithOptions, now_ns: int) -> Applied[Value]:
+    due_ns = min(max(now_ns + command.after_ns, command.at_ns), TIME_MAX_NS)
+    run = QueuedRun(command.workflow, now_ns, now_ns, priority=command.priority, is_delayed=due_ns > now_ns)
+    started = _start(state, command.id, run, encode_value(command.input), has_limits=False)
+    if not (started.writes and run.is_delayed):
+        return started
+    return Applied(started.reply, started.writes, [*started.effects, At(due_ns, Wake(command.id, now_ns, 0))])
 
 
 def _start_child(state: Mapping[str, Value], command: StartChild, now_ns: int) -> Applied[Value]:

@@ -12,7 +12,7 @@ import msgspec
 from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue, JobEnded
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
-from ropewalk.coordination.workflows.state import Entry, State, What, newest_cursor
+from ropewalk.coordination.workflows.state import TIME_MAX_NS, Entry, State, What, newest_cursor
 from ropewalk.core.refusals import Refused as Refused
 
 ENTRY: Final = "workflow_entry"
@@ -46,6 +46,17 @@ class Start(msgspec.Struct, frozen=True, tag="workflow_start", gc=False):
     id: str
     workflow: str
     input: object = None
+
+
+class StartWithOptions(Start, frozen=True, tag="workflow_start_with_options", omit_defaults=True, gc=False):
+    """Start a run whose function begins after `after_ns`, and not before the time `at_ns`.
+
+    Activations of a higher `priority` run first. A repeat with other options changes nothing.
+    """
+
+    after_ns: Annotated[int, msgspec.Meta(ge=0, le=TIME_MAX_NS)] = 0
+    at_ns: Annotated[int, msgspec.Meta(ge=0, le=TIME_MAX_NS)] = 0
+    priority: Annotated[int, msgspec.Meta(gt=-(2**31), lt=2**31)] = 0
 
 
 class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
@@ -140,7 +151,7 @@ class ChildEnded(msgspec.Struct, frozen=True, tag="workflow_child_ended", gc=Fal
 
 
 class Wake(msgspec.Struct, frozen=True, tag="workflow_wake", gc=False):
-    """Timer that ends the pause after a failed attempt, unless the run was activated since `activation`."""
+    """Timer that ends a run's delay, or a failed attempt's pause, unless it was activated since `activation`."""
 
     id: str
     began_ns: int
@@ -291,7 +302,7 @@ Reason = Literal[
     "not_stuck", "not_paused", "not_running", "superseded",
 ]  # fmt: skip
 
-Command = Start | Answer | Operate | Lead | Note | Adopt
+Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt
 Timer = TimeOver | Forget | Wake
 Message = JobEnded | StartChild | ChildEnded
 Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended

@@ -132,6 +132,7 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     `activation` numbers the newest, and only its `attempt` may add entries. While the run is active, `seen` is the
     number of entries when that was enqueued; while it is parked, the number that its function has received.
     `delegated` counts the steps whose job or child has not ended. `trace` continues the trace of its start.
+    While it `is_delayed`, only a cancellation activates it.
     """
 
     activation: int = 0
@@ -141,6 +142,13 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     delegated: int = 0
     parent: Parent | None = None
     trace: dict[str, str] | None = None
+    priority: int = 0
+    is_delayed: bool = False
+
+    @property
+    def can_progress(self) -> bool:
+        """True if new entries activate the run."""
+        return self.state in (State.RUNNING, State.COMPENSATING) and (self.is_cancelled or not self.is_delayed)
 
 
 class Listing(msgspec.Struct, frozen=True, tag="listing", gc=False):
@@ -171,7 +179,7 @@ JSON: Final = b"\xc1"
 
 _SEPARATOR: Final = "\n"
 _INDEX: Final = "\t"
-_TIME_MAX_NS: Final = 2**63 - 1
+TIME_MAX_NS: Final = 2**63 - 1
 _ENTRIES: Final = msgspec.msgpack.Decoder(list[Entry])
 
 
@@ -199,7 +207,7 @@ def index_prefix(state: State, *, is_by_time: bool) -> str:
 
 def newest_cursor(id_: str, began_ns: int) -> str:
     """Return a text by which runs sort newest first."""
-    return f"{_TIME_MAX_NS - began_ns:016x}/{id_}"
+    return f"{TIME_MAX_NS - began_ns:016x}/{id_}"
 
 
 def index_keys(id_: str, run: Run) -> tuple[str, str]:

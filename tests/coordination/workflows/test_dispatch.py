@@ -138,6 +138,18 @@ def test_a_run_whose_activation_is_rejected_is_stuck_and_not_activated_for_ever(
     assert (runs.jobs, [each.id for each in runs.listed(m.ListRuns(State.STUCK))]) == ([], ["r"])
 
 
+def test_a_delayed_run_is_activated_when_it_is_due_with_its_priority() -> None:
+    runs = Runs()
+    runs.say(m.StartWithOptions("r", "order", after_ns=5 * S, priority=7))
+    runs.now_ns += 4 * S
+    runs.say(m.Answer("r", "go"))
+    assert runs.jobs == []
+    runs.now_ns += S
+    runs.apply([], [])
+    runs.end(runs.jobs[0], seen=1)
+    assert [each.priority for each in runs.jobs] == [7, 7]
+
+
 def test_there_is_room_for_more_runs_than_in_release_0_2_0() -> None:
     runs = Runs()
     runs.machine.check = lambda: None
