@@ -1,6 +1,11 @@
-"""What an app has stored stays readable. stored/bank.backup has a snapshot, and records after it, of `history`."""
+"""What an app has stored stays readable.
+
+stored/bank.backup has a snapshot, and records after it, of `history`. stored/mail.backup has the schema of `mail`,
+and one run each of its job and its workflow, with the key "k", a priority, and a delay of an hour.
+"""
 
 import asyncio
+from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -8,8 +13,9 @@ from uuid import UUID
 
 import pytest
 
-from ropewalk import Refuse, open_engine
+from ropewalk import App, Flow, Refuse, open_engine
 from ropewalk.app.keys import encode_key
+from ropewalk.errors import Rejected
 from ropewalk.runtime.restore import read_backup, restore
 from tests.app.bank import bank
 
@@ -42,6 +48,43 @@ def test_a_stored_snapshot_and_log_keep_their_rows_indexes_replies_events_and_ti
                 await b.register.call("cy", emails[0])
             assert [each.event.subject for each in (await node.partitions[0].read_events(0)).events] == ["ada", "ben"]
             node.replicas[0].partition.machine.check()
+
+    asyncio.run(main())
+
+
+@dataclass
+class Letter:
+    to: str
+    copies: int = 1
+
+
+def mail(*, text=str):
+    app = App("mail")
+
+    @app.job
+    async def send(letter: Letter, note: text | None = None) -> str:
+        return f"{note} {letter.to}"
+
+    @app.workflow
+    async def campaign(flow: Flow, to: list[text]) -> list[str]:
+        return [await flow.do(send, Letter(each), "hello", key=each) for each in to]
+
+    return app, send, campaign
+
+
+def test_the_stored_parameters_of_jobs_and_workflows_guard_their_stored_runs(tmp_path):
+    async def main():
+        url, clock_ns = f"sqlite:{tmp_path}", lambda: WRITTEN_NS + 7_200 * 10**9
+        engine = open_engine(url)
+        await restore(read_backup(SAMPLE.with_name("mail.backup")), engine, on_part=len)
+        await engine.close()
+        with pytest.raises(Rejected, match=r"job send wait, and may no longer fit.* workflow campaign wait, and may"):
+            async with mail(text=int)[0].open(url, clock_ns=clock_ns):
+                pass
+        app, send, campaign = mail()
+        async with app.open(url, clock_ns=clock_ns):
+            assert await send.run_with_id("send:k").result() == "hi ada"
+            assert await campaign.run_with_id("campaign:k").result() == ["hello ben"]
 
     asyncio.run(main())
 
