@@ -9,7 +9,7 @@ Checked by: tests/runtime/test_placement.py
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ropewalk.core.chain import Position
 from ropewalk.core.event_feed import NumberedEvent
@@ -24,16 +24,31 @@ from ropewalk.runtime.handles import Answers, EventWatch, FeedPage, PartitionHan
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.remote_partition import RemoteEventWatch, RemotePartition
-from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel, Strong
-
-if TYPE_CHECKING:
-    from ropewalk.runtime.cluster.stale_reads import StaleReads
+from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
 
 T = TypeVar("T")
 
 
 class NoReplica(NotAccepted, AttributeError):
     """Code asked for a replica's own state on a node that has no replica of the partition."""
+
+
+class StaleReader(Protocol):
+    """Reads that any fresh enough replica may answer: see `ropewalk.runtime.cluster.stale_reads`."""
+
+    async def read(self, query: bytes, *, level: Stale | AtLeast, deadline_s: float) -> ReadAnswer:
+        """Answer an encoded query."""
+        ...
+
+    async def keys(
+        self, *, after: str | None, limit: int, level: Stale | AtLeast, deadline_s: float
+    ) -> tuple[Sequence[str], Position]:
+        """Return a page of keys, and the position of the state that was read."""
+        ...
+
+    async def read_snapshot(self, look: Callable[[Callable[[bytes], bytes], int], T], *, level: Stale | AtLeast) -> T:
+        """Call `look` on one consistent state."""
+        ...
 
 
 class PlacedPartition:
@@ -44,7 +59,7 @@ class PlacedPartition:
         self.remote = remote
         self.clock_ns = clock_ns
         self.local: LocalPartition | None = None
-        self.stale_reads: StaleReads | None = None
+        self.stale_reads: StaleReader | None = None
         """Set when the node joins its cluster, and so can find the other replicas."""
 
     @property
