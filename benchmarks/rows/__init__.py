@@ -35,6 +35,7 @@ ROWS: Final = {
     "http": Row("http", 60),
     "access": Row("access", 240),
     "http-batches": Row("http_batches", 90),
+    "workers": Row("workers", 240),
     "overload": Row("overload", 90),
     "locks": Row("locks", 120),
     "edges": Row("edges", 60),

@@ -28,12 +28,12 @@ class Add(msgspec.Struct, frozen=True, tag=True):
     amount: int
 
 
-def _apply(state: Mapping[str, int], entry: Entry[Add]) -> Applied[int]:
+def add(state: Mapping[str, int], entry: Entry[Add]) -> Applied[int]:
     total = state.get(entry.command.counter, 0) + entry.command.amount
     return Applied(total, {entry.command.counter: total})
 
 
-counters = Service.keyed("counters", commands=Add, value=int, reply=int, apply=_apply)
+counters = Service.keyed("counters", commands=Add, value=int, reply=int, apply=add)
 
 
 def run(setting: Setting) -> Result:
