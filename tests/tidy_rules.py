@@ -38,6 +38,7 @@ HTTPX_SENDERS = {
 SUPERVISORS = {
     "ropewalk/access/tokens.py::TokenVerifier._refresh",
     "ropewalk/plugins.py::load",
+    "ropewalk/cli/workers.py::Supervisor._fork",
     "ropewalk/host/background_loop.py::_Run._run",
     "ropewalk/app/evaluation.py::AppEvaluation._run_enqueued",
     "ropewalk/app/evaluation.py::AppEvaluation.run",

@@ -144,7 +144,11 @@ class UnixMesh(UnixRpc):
     async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
         """Send a request to the process that serves `name`, and return its response."""
         if handlers := self._handlers.get(name):
-            return await handlers[0](request)
+            try:
+                async with asyncio.timeout(deadline_s):
+                    return await handlers[0](request)
+            except TimeoutError:
+                raise OutcomeUnknown(f"{name} did not answer within {deadline_s:.3g} s.") from None
         if (route := self._routes.get(name)) is not None:
             try:
                 return await route.ask(name, request, deadline_s=deadline_s)

@@ -60,6 +60,8 @@ def test_workers_serve_as_one_node_through_kills_and_changes_of_their_number(tmp
         assert "it is in use" in ropewalk("serve", SERVICE, "--engine", other, "--port", port, "--workers=2").stderr
         assert "is in use by process" in ropewalk("serve", SERVICE, *engine, "--port", "0", "--workers=2").stderr
 
+        assert ropewalk("backup", str(tmp_path / "backup"), "--url", service.url).returncode == 0
+
         killed = _workers(service)[0]
         os.kill(killed, signal.SIGKILL)
         _wait_ended([killed])
