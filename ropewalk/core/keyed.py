@@ -888,8 +888,11 @@ class KeyedMachine(Generic[V, C, Q]):
             for key, read in plain[1]:
                 put(key, read)
             self._written += plain[0]
-        for key, encoded, value in kept:
-            self._put(key, encoded, value)
+        if self._cached is not None:
+            self._written += self._cached.put_all(kept)
+        else:
+            for key, encoded, value in kept:
+                self._put(key, encoded, value)
         for each in effects:
             self._keep_effect(each)
         return reply
@@ -926,6 +929,8 @@ class KeyedMachine(Generic[V, C, Q]):
 
     def _all_kept(self, writes: Mapping[str, V | None]) -> list[tuple[str, bytes, V | None]]:
         """Return each write as its key, its bytes, and the value that is read back from them."""
+        if self._cached is not None and not self._has_unread:
+            return [(key, b"" if value is None else encode_value(value), value) for key, value in writes.items()]
         if not hasattr(writes, "items") and self._rules >= VALUES_CHECKED:
             raise InvalidResult(
                 f"`writes` has type {type(writes).__name__}. Use Applied(reply, {{key: value}}, effects)."
@@ -948,7 +953,7 @@ class KeyedMachine(Generic[V, C, Q]):
                 encoded = self._with_unread(stored, encoded)
             if len(encoded) > FLAT_BYTES:
                 ANYTHING.decode(LEVELS_LEFT + encoded)
-            return encoded, self._values.decode(encoded) if self._cached is None else value
+            return encoded, self._values.decode(encoded)
         except UNWRITABLE as error:
             details = f"{self._place.log_name} can't store its new value of {key!r} as {self._value_name} ({error})."
             if self._rules < VALUES_CHECKED:
@@ -965,7 +970,7 @@ class KeyedMachine(Generic[V, C, Q]):
         self._written.append(key.encode())
         self._written.append(encoded)
         if self._cached is not None:
-            self._cached.put(key, encoded, value)
+            self._cached.put_all([(key, encoded, value)])
         elif value is None:
             self._state.drop(key)
             self._unread.pop(key, None)

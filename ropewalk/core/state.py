@@ -325,33 +325,38 @@ class CachedTable(InTable[V]):
         else:
             encoded = self._stored.store.get(_encoded(key)) or b""
             value = self._values.decode(encoded) if encoded else None
-            self._remember(key, encoded, value)
+            if len(self._recent) >= _RECENT_KEYS_MAX:
+                self._recent.clear()
+            if len(encoded) <= _CACHED_BYTES_MAX:
+                self._recent[key] = value
         return default if value is None else value
 
-    def put(self, key: str, encoded: bytes, value: V | None) -> None:
-        """Write a value and its encoding. None, with empty bytes, removes it."""
-        existed = (self._recent[key] if key in self._recent else self.get(key)) is not None
-        if existed or encoded:
-            self._stored.count += (value is not None) - existed
-            self._remember(key, encoded, value)
-            self._stored.store.put(key.encode(), encoded)
+    def put_all(self, writes: Iterable[tuple[str, bytes, V | None]]) -> list[bytes]:
+        """Write distinct keys' encodings and values, or None to remove. Return encoded keys and values in turn."""
+        written: list[bytes] = []
+        recent, added = self._recent, 0
+        for key, encoded, value in writes:
+            old = recent[key] if key in recent else self._stored.store.get(key.encode())
+            added += (value is not None) - (old is not None)
+            written += (key.encode(), encoded)
+            if len(encoded) > _CACHED_BYTES_MAX:
+                recent.pop(key, None)
+            else:
+                recent[key] = value
+        if len(recent) > _RECENT_KEYS_MAX:
+            recent.clear()
+        self._stored.count += added
+        self._stored.store.put_all(written)
+        return written
 
     def drop(self, key: str) -> None:
         """Remove a value, if there is one."""
-        self.put(key, b"", None)
+        self.put_all([(key, b"", None)])
 
     def forget_all(self) -> None:
         """Remove all values."""
         self._recent.clear()
         super().forget_all()
-
-    def _remember(self, key: str, encoded: bytes, value: V | None) -> None:
-        if len(encoded) > _CACHED_BYTES_MAX:
-            self._recent.pop(key, None)
-            return
-        if len(self._recent) >= _RECENT_KEYS_MAX:
-            self._recent.clear()
-        self._recent[key] = value
 
 
 class LockTrackingState(Mapping[str, V]):

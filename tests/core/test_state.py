@@ -1,8 +1,12 @@
 """The state of a keyed machine lists its keys in order, whatever has changed since the last time."""
 
 import random
+from random import Random
 
-from ropewalk.core.state import InGroups, InMemory, keys_after, keys_in
+import msgspec
+
+from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.state import CachedTable, InGroups, InMemory, StoredTable, keys_after, keys_in
 
 
 def test_keys_are_listed_in_order_after_any_changes():
@@ -45,3 +49,19 @@ def test_the_keys_of_a_group_are_those_that_a_look_at_all_values_finds():
         group, after = f"{rng.randint(1, 3)} digits", str(rng.randrange(100))
         found = keys_in(state, group, of=digits, after=after, limit=5)
         assert list(found) == keys_in(dict(state), group, of=digits, after=after, limit=5)
+
+
+def test_a_cached_table_has_what_its_store_has_whatever_the_cache_holds() -> None:
+    stored, expected = StoredTable(OrderedStore()), dict[str, str]()
+    table, random = CachedTable(stored, msgspec.msgpack.Decoder(str)), Random(1)
+    for _ in range(20_000):
+        key = str(random.randrange(random.choice([10, 10_000])))
+        value = random.choice([None, "small", "large" * 300])
+        if random.random() < 0.5:
+            assert table.get(key) == expected.get(key)
+        table.put_all([(key, b"" if value is None else msgspec.msgpack.encode(value), value)])
+        expected[key] = value or ""
+        if value is None:
+            del expected[key]
+    assert (dict(table), len(table)) == (expected, len(expected))
+    assert {key: msgspec.msgpack.decode(value) for key, value in stored.items()} == expected
