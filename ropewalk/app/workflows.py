@@ -143,7 +143,7 @@ class Workflow(QueuedFunction[P, R]):
             return Start(id_, self.name, self.input_of(call))
         after_ns, at_ns = (
             0 if each is None else min(max(0, nanoseconds(each)), TIME_MAX_NS)
-            for each in (options.after, options.at and options.at - EPOCH)
+            for each in (options.after, None if options.at is None else options.at - EPOCH)
         )
         return StartWithOptions(id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0)
 

@@ -314,7 +314,8 @@ class CachedTable(InTable[V]):
         self._recent: dict[str, V | None] = {}
 
     def __getitem__(self, key: str) -> V:
-        if (value := self.get(key)) is None:
+        value: V | None = self.get(key)
+        if value is None:
             raise KeyError(key)
         return value
 
