@@ -37,7 +37,8 @@ async def _keep(_: object) -> None:
 
 
 @asynccontextmanager
-async def _connected(program: FastAPI) -> AsyncIterator[None]:
+async def connected(program: FastAPI) -> AsyncIterator[None]:
+    """Keep a pool of connections in `program.state.pool`."""
     host, user = os.environ["BENCH_HOST"], os.environ["BENCH_USER"]
     async with asyncpg.create_pool(
         host=host, user=user, database="postgres", min_size=16, max_size=16, reset=_keep
@@ -46,7 +47,7 @@ async def _connected(program: FastAPI) -> AsyncIterator[None]:
         yield
 
 
-api = FastAPI(lifespan=_connected)
+api = FastAPI(lifespan=connected)
 api.get("/health")(lambda: True)
 
 

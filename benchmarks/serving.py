@@ -31,13 +31,20 @@ class Served(NamedTuple):
     process: "subprocess.Popen[bytes]"
     start_s: float
 
-    def post(self, path: str, body: object = None) -> Any:
+    def post(self, path: str, body: object = None, headers: Mapping[str, str] = {}) -> Any:
         """Send JSON, and return the response's JSON."""
         request = urllib.request.Request(
-            self.url + path, msgspec.json.encode(body), {"Content-Type": "application/json"}
+            self.url + path, msgspec.json.encode(body), {"Content-Type": "application/json", **headers}
         )
         with urllib.request.urlopen(request) as response:
             return msgspec.json.decode(response.read())
+
+    def check_deduplicates(self, path: str, body: object) -> None:
+        """Raise AssertionError unless a repeated Idempotency-Key gets the first reply, and a new one doesn't."""
+        answers = [self.post(path, body, {"Idempotency-Key": f'"{self.process.pid}{key}"'}) for key in "aab"]
+        first, repeated, other = (each["reply"] if isinstance(each, dict) else each for each in answers)
+        if not first == repeated != other:
+            raise AssertionError(f"{self.url}{path} does not deduplicate: {answers}")
 
     def get(self, path: str) -> Any:
         """Return a path's JSON."""

@@ -33,6 +33,7 @@ ROWS: Final = {
     "app": Row("apps", 300),
     "app-pages": Row("apps", 1_800, function="run_pages"),
     "http": Row("http", 60),
+    "counters": Row("counters", 300),
     "access": Row("access", 240),
     "http-batches": Row("http_batches", 90),
     "workers": Row("workers", 240),
