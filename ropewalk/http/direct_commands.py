@@ -200,4 +200,7 @@ class _DirectCall(msgspec.Struct):
     def _error_response(self, error: Exception) -> Response:
         if self.route.below:
             self.scope[BELOW] = self.route.below
-        return self.route.error_response(HttpRequest(self.scope), error)
+        try:
+            return self.route.error_response(HttpRequest(self.scope), error)
+        except Exception as mistake:  # noqa: BLE001 - a service's problem may not be encodable
+            return self.route.error_response(HttpRequest(self.scope), mistake)
