@@ -5,7 +5,7 @@
 
 An ASGI request costs a task, a dozen coroutines and several objects, which together take longer than a simple command
 itself. A small request needs none of them. It is submitted as soon as it is parsed, and a callback
-sends its response. Only a command that is forwarded to another process gets a task.
+sends its response. Only a command that a follower forwards, or that is retried, gets a task.
 
 Promise:    the response is the one that the application would send; a declined request has had no effect.
 Checked by: tests/http/test_direct_commands.py
@@ -38,7 +38,7 @@ from ropewalk.runtime.guard import Guard
 from ropewalk.runtime.handles import Answers, PartitionHandle, ServiceHandle
 from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY, PRIORITY
 from ropewalk.runtime.partition.leader import NotLeading
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.placed_partition import PlacedPartition, replica_of
 
 UNUSUAL_HEADERS: Final = BROWSER_HEADERS | {b"transfer-encoding", b"expect", b"traceparent", b"if-match"}
 """A request with one of these headers is left to the application."""
@@ -154,6 +154,13 @@ class _DirectCall(msgspec.Struct):
             except Exception as error:  # noqa: BLE001 - reported like a later failure
                 answers = asyncio.get_running_loop().create_future()
                 answers.set_exception(error)
+        elif isinstance(self.partition, PlacedPartition):
+            answers = self.partition.remote.enqueue(
+                [self.request],
+                deadline_s=self.deadline_s,
+                priority=self.priority,
+                start_task=self.responder.start_task,
+            )
         if self.route.guard is not None:
             self.route.guard.open_requests[id(self.scope)] = self.scope, self._abort
         if answers is None:

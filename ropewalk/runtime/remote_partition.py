@@ -13,7 +13,7 @@ import asyncio
 import logging
 import os
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -32,7 +32,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Callers, Delivery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
-from ropewalk.host.tasks import open_tasks
+from ropewalk.host.tasks import fail_future, open_tasks
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX, RequestBatcher
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
@@ -245,6 +245,8 @@ class _Call:
     """The only process that may have accepted a lost attempt without request ids, if there is just one."""
     was_heard: bool = True
     """False if the last attempt that found no leader did not reach any process."""
+    sent: "asyncio.Future[bytes] | None" = None
+    """The response to the first attempt, if `enqueue` has made it."""
 
 
 class RpcServer:
@@ -511,15 +513,59 @@ class RemotePartition:
         [context] = contexts_of([trace.get_current_span()])
         if not self._leader:
             await self._ask(_Ping(), type(None), wait_s=deadline_s)
-        requests, callers = split_callers(requests)
-        call_id = self._id_prefix + next(self._numbers).to_bytes(8)
-        fields = requests, deadline_s, priority, context, call_id, self._leader
-        question = _SubmitAs(*fields, callers=callers) if callers else _Submit(*fields)
+        question = self._submission(requests, deadline_s, priority, context)
         self._submitting += 1
         try:
             return await self._ask(question, Answers, wait_s=deadline_s)
         finally:
             self._submitting -= 1
+
+    def enqueue(
+        self,
+        requests: Sequence[Request],
+        *,
+        deadline_s: float,
+        priority: Priority,
+        start_task: "Callable[[Coroutine[Any, Any, None]], object]",
+    ) -> "asyncio.Future[Answers] | None":
+        """Begin an untraced `submit` of validated arguments without a task, or return None if only `submit` can.
+
+        If the first attempt does not succeed, the call goes on as any other does, in a task from `start_task`.
+        """
+        if self._batches is None or self._batches[0] != self._leader or deadline_s < _ATTEMPT_S + _HOP_S:
+            return None
+        loop, question = asyncio.get_running_loop(), self._submission(requests, deadline_s, priority, b"")
+        ends_s, sent = loop.time() + deadline_s, self._batches[1].add(_encode(question))
+        answers: asyncio.Future[Answers] = loop.create_future()
+
+        async def go_on() -> None:
+            try:
+                result = await self._ask(question, Answers, wait_s=ends_s - loop.time(), sent=sent)
+                if not answers.done():
+                    answers.set_result(result)
+            except RopewalkError as error:
+                fail_future(answers, error)
+            finally:
+                answers.cancel()
+
+        def finish(_: object) -> None:
+            response = b"" if sent.exception() else sent.result()
+            if answers.done():
+                return
+            if response and (answer := _ANSWERS.decode(response)).raised is None:
+                self._acknowledged.append(question.id)
+                answers.set_result(msgspec.msgpack.decode(answer.value, type=Answers))
+            else:
+                start_task(go_on())
+
+        sent.add_done_callback(finish)
+        return answers
+
+    def _submission(self, requests: Sequence[Request], deadline_s: float, priority: Priority, span: bytes) -> _Submit:
+        requests, callers = split_callers(requests)
+        call_id = self._id_prefix + next(self._numbers).to_bytes(8)
+        fields = requests, deadline_s, priority, span, call_id, self._leader
+        return _SubmitAs(*fields, callers=callers) if callers else _Submit(*fields)
 
     async def read(
         self, query: bytes, *, level: ReadLevel = STRONG, deadline_s: float = DEADLINE_DEFAULT_S
@@ -709,9 +755,11 @@ class RemotePartition:
     async def _answer(self, call: _Call, *, deadline_s: float, of: bytes) -> _Answer:
         """Make one attempt, in a batch if other writes are in progress. Raises as `_exchange` does."""
         question, batches = call.question, self._batches
-        encoded = _encode(question)
-        if self._submitting > 1 and batches is not None and batches[0] == of and _may_share(call):
-            response = await batches[1].add(encoded)
+        encoded, sent, call.sent = _encode(question), call.sent, None
+        if sent is None and self._submitting > 1 and batches is not None and batches[0] == of and _may_share(call):
+            sent = batches[1].add(encoded)
+        if sent is not None:
+            response = await sent
             if not response:
                 raise OutcomeUnknown(f"The response of {self._log_name} did not fit its batch.")
         else:
@@ -821,10 +869,18 @@ class RemotePartition:
             case Strong():
                 return _Level()
 
-    async def _ask(self, question: _Question, type_: type[T], *, wait_s: float = DEADLINE_DEFAULT_S) -> T:
+    async def _ask(
+        self,
+        question: _Question,
+        type_: type[T],
+        *,
+        wait_s: float = DEADLINE_DEFAULT_S,
+        sent: "asyncio.Future[bytes] | None" = None,
+    ) -> T:
         """Send a request to the leader, retrying if the response is lost or there is no leader yet."""
         now_s = asyncio.get_running_loop().time
-        call, attempts = _Call(question, now_s() + wait_s, self._leader), 0
+        recipient = self._leader if sent is None else cast(_Submit, question).leader
+        call, attempts = _Call(question, now_s() + wait_s, recipient, sent=sent), 0
         answer: _Answer | None = None
         while answer is None:
             attempts += 1

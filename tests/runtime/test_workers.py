@@ -7,9 +7,12 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
+from ropewalk.host.tasks import open_tasks
+from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.unix_rpc import open_unix_mesh
 from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.remote_partition import RemotePartition
 from ropewalk.runtime.worker import Worker
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -102,5 +105,28 @@ def test_a_cluster_lists_places_and_empties_a_node_with_workers_as_one():
             await cluster.drain("a", drained=False)
             await replicas_become({"a": 4, "b": 4, "c": 4})
             assert [len(each.cluster.partitions) for each in a] == [2, 2]
+
+    run_virtual(run())
+
+
+def test_a_write_that_is_forwarded_without_a_task_takes_effect_once_although_its_leader_changes():
+    async def run():
+        shared, clock_ns = SharedMemory(), virtual_loop().now_ns
+        async with (
+            open_nodes([COUNTERS], shared.engine(), clock_ns=clock_ns) as first,
+            open_nodes([COUNTERS], shared.engine(), clock_ns=clock_ns) as second,
+            open_tasks() as tasks,
+        ):
+            node = first[COUNTERS.name]
+            number, requests = node.partition_of("key"), node.requests_of(Add("key", 1))
+            remote = RemotePartition(node.partitions[number].log_name, shared.switchboard)
+            options = {"deadline_s": 30.0, "priority": DEFAULT_PRIORITY, "start_task": tasks.create_task}
+            assert remote.enqueue(requests, **options) is None
+            await remote.submit(requests)
+            await asyncio.gather(*[remote.enqueue(requests, **options) for _ in range(3)])
+            assert not tasks.running
+            await second[COUNTERS.name].partitions[number].take_lead()
+            await asyncio.gather(*[remote.enqueue(requests, **options) for _ in range(3)])
+            assert (await node.get("key")).value == 7
 
     run_virtual(run())
