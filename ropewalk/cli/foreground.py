@@ -14,7 +14,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coro
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from ipaddress import ip_address
-from time import thread_time
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -22,6 +21,7 @@ import msgspec
 from rich.text import Text
 
 from ropewalk.access.service import node_folder, open_guarded_nodes
+from ropewalk.cli.garbage_collector import GarbageCollector
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.terminal import open_console, reporting, say
 from ropewalk.cli.workers import Supervisor, check_workers
@@ -54,8 +54,6 @@ CONSOLE: Final = CONSOLE_VARIABLE
 PAGES: Final = ("docs", "health", "metrics")
 
 _OTEL_ATTRIBUTES: Final = "OTEL_RESOURCE_ATTRIBUTES"
-
-_SLOW_COLLECTION_S: Final = 0.02
 
 _SWITCH_S: Final = 0.001
 """The interpreter's thread switch interval. Python's default is 5 ms."""
@@ -269,10 +267,12 @@ async def _serving(
         opening = {name: await stack.enter_async_context(opened(first)) for name, opened in beside.items()}
         ports = {name: where for name, where in opening.items() if where}
         # What was imported and loaded stays: to look through it at each full collection stops all for 20 ms.
-        gc.collect()
-        gc.freeze()
-        gc.callbacks.append(_SlowCollections())
+        collector = GarbageCollector()
+        collector.freeze()
+        gc.callbacks.append(collector)
         stack.callback(gc.callbacks.pop)
+        freeing = collector.free_dropped(lambda: first.cluster.partitions)
+        await stack.enter_async_context(running_beside(freeing))
         # The log's thread needs the interpreter several times for each write, and all callers wait for it.
         sys.setswitchinterval(_SWITCH_S)
         urls = {name: f"{url}/{name}" if len(nodes) > 1 else url for name in nodes}
@@ -376,21 +376,3 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop]:
     import uvloop
 
     return uvloop.new_event_loop
-
-
-class _SlowCollections:
-    """A garbage collector callback that freezes the survivors of a slow full collection.
-
-    They are mostly values of a large state in memory, which have no cycles and are still freed when they are
-    replaced. Otherwise each full collection would visit them all: a second for a million values with lists.
-    """
-
-    _began_s = 0.0
-
-    def __call__(self, phase: str, info: dict[str, int]) -> None:
-        if info["generation"] < 2:
-            return
-        if phase == "start":
-            self._began_s = thread_time()
-        elif thread_time() - self._began_s > _SLOW_COLLECTION_S:
-            gc.freeze()

@@ -286,6 +286,9 @@ class RpcServer:
             # Those who wait would take the end of its own name for the loss of their answers.
             if owed := [told for told, _ in self._calls.values() if not told.done()]:
                 await asyncio.wait(owed)
+        # No retry can arrive now, and the timer would keep a dropped replica in memory.
+        if self._sweep is not None:
+            self._sweep.cancel()
 
     def _note_deposed(self) -> None:
         self._deposed_s = asyncio.get_running_loop().time()

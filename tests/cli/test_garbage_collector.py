@@ -1,0 +1,46 @@
+"""A serving process frees the replicas that have moved away, although it has frozen them."""
+
+import asyncio
+import gc
+import weakref
+
+import pytest
+
+from ropewalk import open_node
+from ropewalk.cli.garbage_collector import GarbageCollector
+from ropewalk.host.tasks import background_tasks
+from ropewalk.runtime.cluster import Placement
+from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.testing.virtual_time import run_virtual
+from tests.runtime.test_handles import COUNTERS, added
+
+
+def test_the_state_of_a_dropped_replica_is_freed(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    # A captured warning would keep its error's frames, and so the replica.
+    caplog.set_level("ERROR", "ropewalk")
+    # How long a collection takes depends on the tests that ran before.
+    monkeypatch.setattr("ropewalk.cli.garbage_collector._PAUSE_MAX_S", float("inf"))
+
+    async def scenario() -> None:
+        shared, collector, placement = SharedMemory(), GarbageCollector(), Placement(replicas=1)
+        async with asyncio.timeout(60), open_node(COUNTERS, shared.engine(), placement=placement) as node:
+            await node.at("visits").submit(added(1))
+            cluster = node.cluster
+            states = [weakref.ref(each.partition.machine) for each in cluster.partitions.values()]
+            gc.freeze()
+            async with (
+                background_tasks(collector.free_dropped(lambda: cluster.partitions)),
+                open_node(COUNTERS, shared.engine(), placement=placement) as other,
+            ):
+                while not other.cluster.partitions:
+                    await asyncio.sleep(1)
+                await cluster.drain(cluster.name, empty=True)
+                while any(state() is not None for state in states):
+                    await asyncio.sleep(1)
+
+    try:
+        run_virtual(scenario())
+    finally:
+        gc.unfreeze()
