@@ -24,3 +24,6 @@ def apply(state: Mapping[str, Customer], entry: Entry[Add]) -> Applied[Customer]
 
 in_memory = Service.keyed("customers", commands=Add, value=Customer, reply=int, apply=apply)
 on_disk = Service.keyed("customers", commands=Add, value=Customer, reply=int, apply=apply, on_disk=True)
+partitioned = Service.keyed(
+    "customers", commands=Add, value=Customer, reply=int, apply=apply, key=lambda add: add.customer, partitions=36
+)

@@ -79,7 +79,9 @@ class Served(NamedTuple):
 
 
 @contextmanager
-def served(arguments: Sequence[object], *, cwd: Path = ROOT, env: Mapping[str, str] = {}) -> Iterator[Served]:
+def served(
+    arguments: Sequence[object], *, cwd: Path = ROOT, env: Mapping[str, str] = {}, poll_s: float = 0.01
+) -> Iterator[Served]:
     """Run `python -m ARGUMENTS --port FREE` until the block ends, which begins when /health answers."""
     [port] = free_ports(1)
     url, began = f"http://127.0.0.1:{port}", time.perf_counter()
@@ -89,7 +91,7 @@ def served(arguments: Sequence[object], *, cwd: Path = ROOT, env: Mapping[str, s
             while not _answers(f"{url}/health"):
                 if process.poll() is not None:
                     raise RuntimeError(f"{' '.join(command)} ended with {process.returncode}")
-                time.sleep(0.01)
+                time.sleep(poll_s)
             yield Served(url, process, time.perf_counter() - began)
         finally:
             process.terminate()

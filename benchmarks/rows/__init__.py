@@ -73,6 +73,8 @@ ROWS: Final = {
     "cluster-postgresql": Row("cluster_others", 120, function="run_postgresql"),
     "cluster-etcd": Row("cluster_others", 90, function="run_etcd"),
     "cluster": Row("cluster", 600),
+    "scaling": Row("scaling", 900),
+    "resizing": Row("scaling", 600, function="run_resizing"),
     "machines": Row("machines", 2_400),
     "streams": Row("machines", 300, function="run_rates"),
     "ach": Row("ach", 150),

@@ -94,6 +94,11 @@ class LocalServers:
         """The monitoring address of each server."""
         return [f"{each.host}:{each.monitor}" for each in self._ports]
 
+    @property
+    def pids(self) -> list[int]:
+        """The process id of each server that was started."""
+        return [each.pid for each in self._processes.values()]
+
     def start(self, number: int) -> None:
         """Start one server with its existing data. Raises Rejected if nats-server is not installed."""
         home = self.folder_of(number)
