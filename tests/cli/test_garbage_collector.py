@@ -13,6 +13,7 @@ from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS, added
+from tests.runtime.test_replicas import passed
 
 
 def test_the_state_of_a_dropped_replica_is_freed(
@@ -35,10 +36,10 @@ def test_the_state_of_a_dropped_replica_is_freed(
                 open_node(COUNTERS, shared.engine(), placement=placement) as other,
             ):
                 while not other.cluster.partitions:
-                    await asyncio.sleep(1)
+                    await passed(1)
                 await cluster.drain(cluster.name, empty=True)
                 while any(state() is not None for state in states):
-                    await asyncio.sleep(1)
+                    await passed(1)
 
     try:
         run_virtual(scenario())
