@@ -1,6 +1,6 @@
 """The moves of `prove --nodes 5`: before each fault, a node begins to give up its replicas, or to take them again.
 
-Checked by: tests/cli/chaos/test_nodes.py
+Checked by: tests/cli/chaos/test_moves.py
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,16 +17,17 @@ class ReplicaChurn:
         self.moved = 0
         self._cluster, self._random = cluster, random
         self._emptied = ""
+        self._placed: Sequence[str] = ()
+        """The nodes that had replicas when the cluster last settled."""
         self._held: dict[str, set[str]] = {}
 
     async def begin_move(self) -> None:
-        """Refill the node that was emptied, or else empty one. Return while the replicas move."""
-        members = await self._members()
+        """Refill the node that was emptied, or else empty one, and return at once. Call `settle` first."""
+        await self._look()
         if self._emptied:
             await self._refill()
         else:
-            most = max(len(member["partitions"]) for member in members)
-            self._emptied = self._random.choice([each["name"] for each in members if len(each["partitions"]) == most])
+            self._emptied = self._random.choice(self._placed)
             await self._cluster.drain(self._emptied, empty=True)
 
     async def settle(self) -> None:
@@ -36,9 +37,13 @@ class ReplicaChurn:
             view = await self._cluster.view()
             self._count(view["members"])
             held = {log: sorted(name for name in self._held if log in self._held[name]) for log in view["placement"]}
-            return held == view["placement"] or None
+            # The node that answers may not have read the changed roster yet.
+            self._placed = sorted({name for names in view["placement"].values() for name in names})
+            is_current = refilled in self._placed if refilled else bool(self._placed)
+            return (is_current and held == view["placement"]) or None
 
-        await self._members()
+        refilled = self._emptied
+        await self._look()
         await self._refill()
         await soon(is_settled)
 
@@ -47,10 +52,8 @@ class ReplicaChurn:
             await self._cluster.drain(self._emptied, empty=False)
             self._emptied = ""
 
-    async def _members(self) -> Sequence[Mapping[str, Any]]:
-        members: Sequence[Mapping[str, Any]] = (await self._cluster.view())["members"]
-        self._count(members)
-        return members
+    async def _look(self) -> None:
+        self._count((await self._cluster.view())["members"])
 
     def _count(self, members: Sequence[Mapping[str, Any]]) -> None:
         for member in members:
