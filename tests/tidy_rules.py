@@ -36,6 +36,8 @@ HTTPX_SENDERS = {
     "delete",
 }
 SUPERVISORS = {
+    "ropewalk/runtime/replica_set.py::ReplicaSet.add",
+    "ropewalk/runtime/cluster/replica_mover.py::ReplicaMover._add",
     "ropewalk/access/tokens.py::TokenVerifier._refresh",
     "ropewalk/plugins.py::load",
     "ropewalk/cli/workers.py::Supervisor._fork",
