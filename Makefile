@@ -4,7 +4,7 @@ BIN := .venv/bin
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
 test quick lowest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo test quick programs lint check lowest prove prove-cluster bench docs
+.PHONY: demo test quick programs lint check lowest prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -68,8 +68,12 @@ prove-cluster: .venv/ready  ## an hour of faults on real nodes: make prove-clust
 bench: .venv/ready  ## measure: a table, a JSON file and a picture
 	$(BIN)/python -m benchmarks $(BENCH)
 
-docs: .venv/ready  ## write the generated reference again
+reference: .venv/ready  ## write the generated pages in docs/reference again
 	$(BIN)/python -m tools.reference.pages docs/reference
+
+docs: reference  ## build the manual as a site in build/site; a broken link is an error
+	$(BIN)/python -m sphinx --quiet --fresh-env --fail-on-warning --conf-dir tools/site --doctree-dir build/doctrees . build/site
+	@echo "Open build/site/index.html"
 
 # $(call install,FILE): install the pinned packages of FILE, and this folder, in .venv.
 # pip would compile every module to bytecode, which takes most of its time. Python does it for those that are imported.

@@ -53,6 +53,8 @@ class Measure(msgspec.Struct, frozen=True, omit_defaults=True):
     against: Mapping[str, float] = {}
     details: Mapping[str, float] = {}
     note: str = ""
+    row: str = ""
+    """The row that measured it. The report sets it."""
 
     def reaches(self, limit: float | None) -> bool:
         """True if there is no such limit or it is kept."""

@@ -23,6 +23,7 @@ class Report(msgspec.Struct, frozen=True):
             case Failure(reason):
                 return msgspec.structs.replace(self, failures={**self.failures, name: reason})
             case Result(measures, points):
+                measures = [msgspec.structs.replace(each, row=name) for each in measures]
                 return msgspec.structs.replace(self, measures=self.measures + measures, points=self.points + points)
 
     def ratios(self, measure: Measure) -> dict[str, float]:
@@ -44,6 +45,7 @@ class _Line(msgspec.Struct, frozen=True, omit_defaults=True):
     ratios: Mapping[str, float]
     details: Mapping[str, float]
     note: str
+    row: str
     processor: str = ""
     """Set if the measure was taken on another processor than the rest of the file."""
 
@@ -90,6 +92,7 @@ def _line(report: Report, measure: Measure) -> _Line:
         ratios={name: _short(ratio) for name, ratio in report.ratios(measure).items()},
         details={name: _short(value) for name, value in measure.details.items()},
         note=measure.note,
+        row=measure.row,
     )
 
 

@@ -63,9 +63,15 @@ def skip_as_impossible(reason: str) -> NoReturn:
 
 
 def require_folder(folder: Path) -> None:
-    """Skip the test, or its whole file, unless a folder of third-party samples is there."""
+    """Skip the test, or its whole file, unless a folder of third-party samples is there.
+
+    With SAMPLES=optional that is no failure, even with CI=true.
+    """
     if not folder.is_dir():
-        pytest.skip("third-party sample files, which are not part of the repository", allow_module_level=True)
+        prefix = _IMPOSSIBLE if os.environ.get("SAMPLES") == "optional" else ""
+        pytest.skip(
+            f"{prefix}third-party sample files, which are not part of the repository", allow_module_level=True
+        )
 
 
 def script(path: str) -> str:

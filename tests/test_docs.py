@@ -35,7 +35,7 @@ from tools.reference.pages import filled_readme, pages
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 ROOT = Path(__file__).parents[1]
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")), ROOT / "GLOSSARY.md", ROOT / "CHANGELOG.md"]
+PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 FENCE = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)\s]+)\)|(?:src|href|srcset)=\"([^\"]+)\"")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
@@ -205,12 +205,12 @@ def test_the_generated_reference_is_fresh() -> None:
     written = {path.name: path.read_text() for path in folder.glob("*.md")}
     generated = pages()
     stale = [name for name in sorted({*written, *generated}) if written.get(name) != generated.get(name)]
-    assert stale == [], "run `make docs`"
+    assert stale == [], "run `make reference`"
 
 
 def test_the_readme_repeats_five_figures_of_the_last_benchmarks() -> None:
     readme = (ROOT / "README.md").read_text()
-    assert readme == filled_readme(readme, ROOT / "benchmarks" / "results.json"), "run `make docs`"
+    assert readme == filled_readme(readme, ROOT / "benchmarks" / "results.json"), "run `make reference`"
     table = readme.partition("<!-- measured -->")[2].partition("<!-- end -->")[0]
     assert table.count("\n| ") == 2 + 5
 

@@ -12,7 +12,7 @@ import pytest
 from ropewalk import errors
 from ropewalk.cli.groups import Group
 from ropewalk.cli.main import main
-from tools.reference.pages import limits_of
+from tools.reference.pages import is_for_users, limits_of
 
 ROOT = Path(__file__).parents[1]
 MODULES = sorted((ROOT / "ropewalk").rglob("*.py"))
@@ -82,11 +82,12 @@ def test_every_error_is_in_the_reference() -> None:
     assert [name for name in names if f"`{name}`" not in page] == []
 
 
-def test_every_limit_has_a_reason_and_is_in_the_reference_with_its_value() -> None:
+def test_every_limit_has_a_reason_and_those_that_users_meet_are_in_the_reference() -> None:
     page = reference("limits.md")
     limits = [limit for path in MODULES if path.name == "limits.py" for limit in limits_of(path)]
     assert [limit.name for limit in limits if not limit.reason] == []
-    assert [name for name, value, _ in limits if f"| `{name}` | {value} |" not in page] == []
+    assert [each.name for each in limits if is_for_users(each) and f"`{each.name}` {each.value}:" not in page] == []
+    assert "`ROW_BYTES_MAX` 524,288:" in page
     assert len(limits) > 20
 
 

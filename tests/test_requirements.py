@@ -74,6 +74,12 @@ def test_in_ci_a_skip_is_a_failure(tmp_path: Path) -> None:
     assert lines[-1].startswith("3 failed, 1 passed, 1 error"), lines
 
 
+def test_in_ci_missing_samples_can_be_declared_optional(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SAMPLES", "optional")
+    code, lines = run_pytest(tmp_path, "def test_runs(): assert True", SAMPLES, ci="true")
+    assert (code, lines[-2]) == (0, "Skipped 0 tests and 1 whole files:")
+
+
 def test_in_ci_a_test_that_lacks_a_privilege_is_still_skipped(tmp_path: Path) -> None:
     source = "from tests.requirements import skip_as_impossible\ndef test_mounts(): skip_as_impossible('not root')"
     code, lines = run_pytest(tmp_path, source, ci="true")

@@ -11,18 +11,14 @@ import importlib
 import inspect
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import click
 import msgspec
 import numpy as np
 
 from ropewalk import Applied, Service, errors
-from ropewalk.cli.groups import Group
-from ropewalk.cli.main import OLD, SYSTEMS
-from ropewalk.cli.main import main as ropewalk
 from ropewalk.console.alerts import RULES
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.events.webhooks.service import with_webhooks
@@ -42,14 +38,43 @@ from ropewalk.systems.payments.ledger import layout
 from ropewalk.systems.payments.ledger.statuses import AccountStatus, TransferStatus
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments
+from tools.reference.command_line import command_line_page
 from tools.reference.fhir import fhir_page
 from tools.reference.markdown import number, one_line, table
-from tools.reference.rest import Schema, rest_pages
+from tools.reference.measured import RESULTS, headlines, measured_page
+from tools.reference.public_api import PACKAGE, exporting_modules
+from tools.reference.rest import CONVENTIONS, Schema, rest_page, with_listed_types
 
-PACKAGE: Final = Path(errors.__file__).parent
-GENERATED: Final = "<!-- Written by `make docs` from the code: change that, not this. -->\n"
-RESULTS: Final = PACKAGE.parent / "benchmarks" / "results.json"
+GENERATED: Final = "<!-- Written by `make reference`. -->\n"
 TABLE: Final = re.compile(r"(<!-- measured -->\n).*?(<!-- end -->)", re.DOTALL)
+
+_MET_BY_USERS: Final = re.compile(r"^[A-Z].*(_MAX|_MIN)(_|$)|KEPT|TIMEOUT|LEASE")
+_INTERNAL: Final = frozenset(
+    [
+        "UNENDED_MAX",
+        "REMEMBERED_MAX",
+        "JOB_TIMERS_FIRED_MAX",
+        "LANES_VISITED_MAX",
+        "JOURNAL_PAGE_MAX",
+        "CACHED_MAX",
+        "BATCH_APPLY_MAX_S",
+        "AWARENESS_MAX",
+        "HELPED_MAX",
+        "RETRY_TOKENS_MAX",
+        "HEDGE_TOKENS_MAX",
+        "EJECTED_SHARE_MAX",
+        "EJECTION_MAX_S",
+        "REPAIRS_MAX",
+        "GATHER_MAX_S",
+        "GATHERED_MAX",
+        "STATES_HELD_MAX",
+        "SUBJECTS_READ_MAX",
+        "EVENTS_LOOKED_MAX",
+        "TERM_ATTEMPTS_MAX",
+        "READ_RECORDS_MAX",
+    ]
+)
+"""Names that look like those of limits, but only divide work into steps or apply to the replay of old logs."""
 
 
 class Limit(NamedTuple):
@@ -62,7 +87,8 @@ class Limit(NamedTuple):
 
 def pages() -> dict[str, str]:
     """Every page by its file name."""
-    return {name: f"{GENERATED}\n{write()}" for name, write in _PAGES.items()}
+    written = {name: write() for name, write in _PAGES.items()} | _rest_pages()
+    return {name: f"{GENERATED}\n{text}" for name, text in written.items()}
 
 
 def limits_of(path: Path) -> list[Limit]:
@@ -81,7 +107,7 @@ def limits_of(path: Path) -> list[Limit]:
 
 def filled_readme(readme: str, results: Path) -> str:
     """Return the README with its table of figures filled in."""
-    return TABLE.sub(lambda found: found[1] + _headlines(results) + found[2], readme)
+    return TABLE.sub(lambda found: found[1] + headlines(results) + found[2], readme)
 
 
 def main(folder: Path) -> None:
@@ -106,17 +132,21 @@ def _errors() -> str:
     return begin + table(("error", "meaning"), rows)
 
 
+def is_for_users(limit: Limit) -> bool:
+    """Return True for a bound or a retention time that a caller can meet, and False for a tuning constant."""
+    return bool(_MET_BY_USERS.search(limit.name)) and limit.name not in _INTERNAL
+
+
 def _limits() -> str:
     parts = [
         (
-            "# Limits\n\nIf a limit is reached, the caller gets an error or a reply that names it. "
-            "Nothing is dropped silently.\n"
+            "# Limits\n\nIf a limit is reached, the caller gets an error or a reply that names it. Nothing is "
+            "dropped silently. Each package's `limits.py` has these, and its tuning constants.\n"
         )
     ]
     for path in sorted(PACKAGE.rglob("limits.py")):
-        name = path.parent.relative_to(PACKAGE).as_posix()
-        rows = [(f"`{limit.name}`", limit.value, limit.reason) for limit in limits_of(path)]
-        parts.append(f"## {name}\n\n{table(('limit', 'value', 'why'), rows)}")
+        lines = [f"- `{each.name}` {each.value}: {each.reason}\n" for each in limits_of(path) if is_for_users(each)]
+        parts += [f"## {path.parent.relative_to(PACKAGE).as_posix()}\n\n{''.join(lines)}"] if lines else []
     return "\n".join(parts)
 
 
@@ -139,25 +169,27 @@ def _counters() -> Schema:
     return document_of(with_webhooks(counters))
 
 
-def _rest() -> str:
+def _rest_pages() -> dict[str, str]:
+    """Return the pages of the HTTP APIs. Each leaves out what an earlier one has."""
     begin = (
-        "# REST\n\nThe HTTP API of a service that runs with `ropewalk serve`. The service in this "
+        "# REST API\n\nThe HTTP API of a service that runs with `ropewalk serve`. The service in this "
         "example is named `counters` and has one command, `Add`. Your own service shows its API at "
         "`/docs`.\n\nErrors are problem documents (RFC 9457, `application/problem+json`):\n"
     )
-    about = {"webhooks": "Only services [with webhooks](../guides/webhooks.md) have these."}
-    return f"{begin}\n```text\n{_errors_over_http()}\n```\n\n{rest_pages(_counters(), about=about)}"
-
-
-def _rest_of(
-    system: str, guide: str, made: Callable[[], Service], *, title: str = "", about: Mapping[str, str] | None = None
-) -> str:
-    """Return the page of a system: what it is asked beyond what every service is."""
-    begin = (
-        f"# REST of {title or system}\n\nThe HTTP API of `ropewalk up {system}`, in addition to that of [every "
-        f"service](rest.md). [A guide](../guides/{guide}.md) shows how to use it.\n"
-    )
-    return f"{begin}\n{rest_pages(document_of(made()), about=about, beyond=(_counters(), 'rest.md'))}"
+    about = {"webhooks": "Only services [with webhooks](../guides/webhooks.md) have these.", "cards": _ABOUT_CARDS}
+    counters = _counters()
+    page = f"{begin}\n```text\n{_errors_over_http()}\n```\n\n{CONVENTIONS}\n{rest_page(counters, about=about)}"
+    written, earlier = {"rest.md": page}, {"rest.md": with_listed_types(counters, page)}
+    for system, (guide, made) in _SYSTEMS.items():
+        begin = (
+            f"# REST API of {system}\n\nThe HTTP API of `ropewalk up {system}`, in addition to that of [every "
+            f"service](rest.md), and with its [conventions](rest.md#conventions). [A guide](../guides/{guide}.md) "
+            "shows how to use it.\n"
+        )
+        name, document = f"{system}-rest.md", document_of(made())
+        written[name] = f"{begin}\n{rest_page(document, about=about, earlier=earlier)}"
+        earlier[name] = with_listed_types(document, written[name])
+    return written
 
 
 def _payments_with_cards() -> Service:
@@ -178,22 +210,32 @@ def _errors_over_http() -> str:
 def _promises() -> str:
     parts = [
         (
-            "# Promises\n\nWhat each module guarantees to code that uses it, what it does not, and which "
-            "tests check it.\n"
+            "# Guarantees\n\nThe guarantees of the public API and of the systems' state machines, and where each "
+            "ends. A module's docstring names the tests that check it. Internal modules state theirs there too.\n"
         )
     ]
+    public, package = exporting_modules(), ""
     for path in sorted(PACKAGE.rglob("*.py")):
+        place = path.relative_to(PACKAGE)
+        module = ".".join((PACKAGE.name, *place.with_suffix("").parts))
+        is_met = module in public or path.name == "machine.py"
         docstring = ast.get_docstring(ast.parse(path.read_text())) or ""
-        if "\nPromise:" in docstring:
-            parts.append(_promise(path.relative_to(PACKAGE.parent).as_posix(), docstring))
-    return "\n".join(parts)
+        if "\nPromise:" in docstring and is_met and place.parts[0] not in _TOOLKITS:
+            if package != (package := "/".join(place.parent.parts[: 2 if place.parts[0] == "systems" else 1])):
+                parts.append(f"\n## {package}\n")
+            parts.append(_promise(place, docstring))
+    return "\n".join(parts).replace("\n\n\n", "\n\n") + "\n"
 
 
-def _promise(place: str, docstring: str) -> str:
+def _promise(place: Path, docstring: str) -> str:
     said = {name: one_line(text) for name, text in _SAID.findall(docstring)}
-    lines = [f"- {name.lower()}: {said[name]}\n" for name in ("Promise", "Not given", "Checked by") if name in said]
-    return f"## {place}\n\n{one_line(docstring.split(chr(10) * 2)[0])}\n\n{''.join(lines)}"
+    ends = f" *Not given:* {said['Not given']}" if "Not given" in said else ""
+    name = "/".join(place.with_suffix("").parts[2 if place.parts[0] == "systems" else 1 :])
+    return f"- [{name}](../../ropewalk/{place.as_posix()}): {said['Promise']}{ends}"
 
+
+_TOOLKITS: Final = frozenset({"cli", "compat", "host"})
+"""Packages whose promises concern only the authors of plug-ins, or old programs."""
 
 _SAID: Final = re.compile(r"^(Promise|Not given|Checked by):(.*?)(?=\n\S|\n\n|\Z)", re.MULTILINE | re.DOTALL)
 
@@ -281,149 +323,19 @@ def _time(reason: ReturnReason) -> str:
             return "none given"
 
 
-def _command_line() -> str:
-    parts = ["# Command line\n", _old_commands()]
-    parts += [_command(name, command) for name, command in _commands("ropewalk", ropewalk)]
-    return "\n".join(parts)
-
-
-def _old_commands() -> str:
-    """Return the one sentence that names commands without their system."""
-    names = {system: [f"`{name}`" for name, of in OLD.items() if of == system] for system in SYSTEMS}
-    parts = [f"`{system}` before {', '.join(each[:-1])} and {each[-1]}" for system, each in names.items() if each]
-    return f"Scripts may leave out {', and '.join(parts)}. For example, `ropewalk ledger accounts` works too.\n"
-
-
-def _commands(name: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
-    yield name, command
-    if isinstance(command, Group):
-        for child, below in command.members():
-            yield from _commands(f"{name} {child}", below)
-
-
-def _command(name: str, command: click.Command) -> str:
-    usage = " ".join([name, *command.collect_usage_pieces(click.Context(command, info_name=name))])
-    options = [each for each in command.params if isinstance(each, click.Option) and not each.hidden]
-    rows = [(", ".join(f"`{name}`" for name in each.opts), each.help or "", _default(each)) for each in options]
-    parts = [f"## {name}", inspect.cleandoc(command.help or ""), f"```text\n{usage}\n```"]
-    return "\n\n".join(parts) + "\n" + ("\n" + table(("option", "", "default"), rows) if rows else "")
-
-
-def _default(option: click.Option) -> str:
-    if option.required:
-        return "required"
-    return (
-        f"`{option.default}`" if isinstance(option.default, str | int | float | Path) and not option.is_flag else ""
-    )
-
-
-# What was measured.
-
-
-class _Measure(msgspec.Struct):
-    """One figure of the benchmarks' results, with the fields that the docs show."""
-
-    name: str
-    unit: str
-    value: float
-    must: float | None
-    limits_are: str
-    must_is_kept: bool
-    ratios: dict[str, float]
-    processor: str = ""
-
-
-class _Machine(msgspec.Struct):
-    """The machine that the benchmarks ran on."""
-
-    processor: str
-    cores: int
-    memory_gib: float
-    filesystem: str
-    python: str
-
-
-class _Results(msgspec.Struct):
-    """The content of `benchmarks/results.json`, as far as it is shown."""
-
-    environment: _Machine
-    measures: list[_Measure]
-
-
-_NOTHING: Final = "Nothing has been measured yet: run `make bench`.\n"
-_PICTURE: Final = "![Throughput and latency by batch size](../images/throughput.png)"
-_HEADLINES: Final = {
-    "ledger: batches of 8,190, plain transfers, 10,000 accounts": "ledger transfers in batches of 8,190",
-    "ledger: single transfers, 256 callers": "ledger transfers one by one, 256 callers",
-    "single transfers over HTTP, 64 connections": "ledger transfers one by one over HTTP, 64 connections",
-    "transfers across shards by two-phase commit, 4 partitions, batches of 8,190": "transfers between partitions",
-    "lock acquired and released over HTTP, uncontended, 64 clients": "locks taken and released over HTTP, 64 clients",
+_SYSTEMS: Final[dict[str, tuple[str, Callable[[], Service]]]] = {
+    "coordination": ("a-lock-that-is-safe", lambda: coordination),
+    "payments": ("running-payments", _payments_with_cards),
+    "commerce": ("running-a-shop", lambda: commerce),
+    "clinical": ("patient-records", lambda: at_site(clinical, "site1")),
+    "logistics": ("tracking-shipments", lambda: logistics),
+    "media": ("streaming-video", lambda: media_with(Store(Path("blobs")))),
 }
-"""The measures that the README repeats, and its words for each."""
-
-
-def _headlines(results: Path) -> str:
-    """Return the README's table: the most important figures, each beside the tool that it is compared with."""
-    if not results.exists():
-        return _NOTHING
-    measures = {each.name: each for each in _read(results).measures}
-    rows = [(text, _value(each), _beside(each)) for name, text in _HEADLINES.items() if (each := measures.get(name))]
-    more = "[All figures](docs/reference/measured.md) name the machine that they were measured on."
-    return f"{table(('what', 'measured', 'compared with'), rows)}\n{more}\n"
-
-
-def _beside(measure: _Measure) -> str:
-    """How a measure compares with the first of its yardsticks, which is the nearest."""
-    return next((f"{ratio:.2g} times {name}" for name, ratio in measure.ratios.items()), "")
-
-
-def _measured() -> str:
-    begin = (
-        "# Measured\n\nThe last saved result of each row of `make bench`; a ratio's two sides are of one run. Every "
-        "write was synced to disk before it was answered. A figure that misses its target has a ✗.\n"
-    )
-    if not RESULTS.exists():
-        return f"{begin}\n{_NOTHING}"
-    measured = _read(RESULTS)
-    on = measured.environment
-    where = f"{on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}"
-    rows = [_row(each) for each in measured.measures]
-    return (
-        f"{begin}\nMachine: {where}.\n\n{_PICTURE}\n\n{table(('what', 'target', 'measured', 'compared with'), rows)}"
-    )
-
-
-def _read(results: Path) -> _Results:
-    return msgspec.json.decode(results.read_bytes(), type=_Results)
-
-
-def _row(measure: _Measure) -> Sequence[str]:
-    sign = "≥" if measure.limits_are == "from below" else "≤"
-    target = "" if measure.must is None else f"{sign} {number(measure.must)}"
-    ratios = "; ".join(f"{ratio:.2g} times {name}" for name, ratio in measure.ratios.items())
-    name = f"{measure.name} (on {measure.processor})" if measure.processor else measure.name
-    return (name, target, _value(measure), ratios)
-
-
-def _value(measure: _Measure) -> str:
-    value = f"{number(measure.value)} {measure.unit}"
-    return value if measure.must_is_kept else f"{value} ✗"
-
+"""Each system's guide, and a function that returns its service."""
 
 _PAGES: Final[dict[str, Callable[[], str]]] = {
-    "command-line.md": _command_line,
-    "rest.md": _rest,
-    "payments-rest.md": lambda: _rest_of(
-        "payments", "running-payments", _payments_with_cards, about={"cards": _ABOUT_CARDS}
-    ),
-    "clinical-rest.md": lambda: _rest_of(
-        "clinical", "patient-records", lambda: at_site(clinical, "site1"), title="clinical exchange"
-    ),
+    "command-line.md": command_line_page,
     "fhir.md": fhir_page,
-    "commerce-rest.md": lambda: _rest_of("commerce", "running-a-shop", lambda: commerce),
-    "logistics-rest.md": lambda: _rest_of("logistics", "tracking-shipments", lambda: logistics),
-    "media-rest.md": lambda: _rest_of("media", "streaming-video", lambda: media_with(Store(Path("blobs")))),
-    "coordination-rest.md": lambda: _rest_of("coordination", "a-lock-that-is-safe", lambda: coordination),
     "errors.md": _errors,
     "promises.md": _promises,
     "limits.md": _limits,
@@ -433,7 +345,7 @@ _PAGES: Final[dict[str, Callable[[], str]]] = {
     "ledger-rows.md": _ledger_layout,
     "ach-problems.md": _ach_problems,
     "ach-reasons.md": _ach_reasons,
-    "measured.md": _measured,
+    "measured.md": measured_page,
 }
 
 if __name__ == "__main__":

@@ -3,48 +3,112 @@
 Checked by: tests/test_docs.py, test_promises.py
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from tools.reference.markdown import one_line, table
+from ropewalk.runtime.operations import (
+    DEADLINE_PARAMETER,
+    KEY_PARAMETER,
+    LEVEL_PARAMETERS,
+    PRIORITY_PARAMETER,
+    TOKEN_PARAMETER,
+)
+from tools.reference.markdown import one_line
 
 Schema = Mapping[str, Any]
 """JSON, as OpenAPI 3.0 nests it."""
 
 _METHODS: Final = ("get", "post", "put", "patch", "delete")
 _SCHEMAS: Final = "#/components/schemas/"
-_NOTHING: Final[Schema] = {"paths": {}, "components": {"schemas": {}}}
+_JSON: Final = "application/json"
+
+_LABELS: Final = {
+    KEY_PARAMETER.name: "key",
+    **{each.name: "level" for each in LEVEL_PARAMETERS},
+    TOKEN_PARAMETER.name: "level",
+    PRIORITY_PARAMETER.name: "",
+    DEADLINE_PARAMETER.name: "",
+}
+"""The parameters that `CONVENTIONS` explains, and the word that marks a route which takes one."""
+
+_COMMON: Final = {
+    each.name: one_line(each.summary)
+    for each in (KEY_PARAMETER, *LEVEL_PARAMETERS, TOKEN_PARAMETER, PRIORITY_PARAMETER, DEADLINE_PARAMETER)
+}
+
+_REPEATED_MIN: Final = 3
+"""A parameter that this many routes of a page have is explained once, at the top."""
+
+CONVENTIONS: Final = (
+    "## Conventions\n\nA route's line has its request and response types, JSON unless it says otherwise. In "
+    "parentheses follow the [permission](../guides/access-control.md) that it needs, *key* if it takes an "
+    "`Idempotency-Key`, and *level* if it takes a read level and a token. A type's fields are strings unless it says "
+    "otherwise. `?` marks a field that may be absent, and `=` its default.\n\n"
+    + "".join(f"- `{name}`: {description}\n" for name, description in _COMMON.items())
+)
 
 
-def rest_pages(
-    document: Schema, *, about: Mapping[str, str] | None = None, beyond: tuple[Schema, str] | None = None
+def rest_page(
+    document: Schema, *, about: Mapping[str, str] | None = None, earlier: Mapping[str, Schema] | None = None
 ) -> str:
-    """Return its operations by group, then the types of their messages; `about` says more of a group.
+    """Return a document's operations by group, then the types of their messages. `about` says more of a group.
 
-    `beyond` is the document of another page, and its file: what is there is left out here.
+    `earlier` has the documents of other pages by file name. Operations and types that are there are not repeated.
     """
-    other, page = beyond or (_NOTHING, "")
-    operations = [
-        (f"{method.upper()} {path}", methods[method])
-        for path, methods in document["paths"].items()
-        for method in _METHODS
-        if method in methods and method not in other["paths"].get(path, ())
-    ]
-    groups: dict[str, list[str]] = {}
-    for name, operation in operations:
-        groups.setdefault(next(iter(operation["tags"]), "others"), []).append(_operation(name, operation))
-    said = about or {}
-    heads = {name: "\n\n".join(filter(None, (f"## {name[0].upper()}{name[1:]}", said.get(name)))) for name in groups}
-    parts = [part for name in sorted(groups, key=str.casefold) for part in (f"{heads[name]}\n", *groups[name])]
-    schemas, others = document["components"]["schemas"], other["components"]["schemas"]
-    types = _types_in([operation for _, operation in operations], schemas)
-    same = {
-        name
-        for name in types
-        if all(schemas[each] == others.get(each) for each in _types_in(_SCHEMAS + name, schemas))
+    earlier, operations = earlier or {}, dict(_operations(document))
+    elsewhere = {
+        page: {
+            name: operations.pop(name)
+            for name, operation in _operations(other)
+            if name in operations and (page == "rest.md" or operation == operations[name])
+        }
+        for page, other in earlier.items()
     }
-    parts += ["## Types\n", *(_type(name, schemas[name]) for name in sorted(types - same))]
-    return _linked("\n".join(parts), same, page)
+    counts = Counter(each for operation in operations.values() for each in _own_parameters(operation))
+    repeated = sorted(each for each, count in counts.items() if count >= _REPEATED_MIN and each[1])
+    repeated = [each for each in repeated if [name for name, _ in repeated].count(each[0]) == 1]
+    parts = [
+        f"It also has the routes of {', '.join(sorted({*map(_group, found.values())}))} on [this page]({page}).\n"
+        for page, found in elsewhere.items()
+        if found and page != "rest.md"
+    ]
+    if repeated:
+        parts += ["Parameters of several routes:\n", "".join(f"- `{name}`: {text}\n" for name, text in repeated)]
+    for group in sorted({*map(_group, operations.values())}, key=str.casefold):
+        lines = [_operation(name, each, repeated) for name, each in operations.items() if _group(each) == group]
+        intro = [f"{about[group]}\n"] if about and group in about else []
+        parts += [f"## {group[0].upper()}{group[1:]}\n", *intro, "".join(lines)]
+    schemas = document["components"]["schemas"]
+    types = _types_in([*operations.values()], schemas)
+    homes = {name: page for page in reversed([*earlier]) for name in types if _is_same(name, schemas, earlier[page])}
+    parts += ["## Types\n", *(_type(name, schemas[name]) for name in sorted(types - homes.keys()))]
+    text = "\n".join(parts)
+    for name, page in homes.items():
+        text = text.replace(f"](#{_anchor(name)})", f"]({page}#{_anchor(name)})")
+    return text
+
+
+def _operations(document: Schema) -> Iterator[tuple[str, Schema]]:
+    for path, methods in document["paths"].items():
+        yield from ((f"{method.upper()} {path}", methods[method]) for method in _METHODS if method in methods)
+
+
+def _group(operation: Schema) -> str:
+    return str(next(iter(operation["tags"]), "others"))
+
+
+def _is_same(name: str, schemas: Schema, other: Schema) -> bool:
+    """Return True if another page has a type, and all types in it, exactly as this one."""
+    others = other["components"]["schemas"]
+    is_equal = all(schemas[each] == others.get(each) for each in _types_in(_SCHEMAS + name, schemas))
+    return is_equal and name in other["x-listed"]
+
+
+def with_listed_types(document: Schema, page: str) -> Schema:
+    """Return a document that notes which types its page describes, for use as an `earlier` one."""
+    listed = {name for name in document["components"]["schemas"] if f"\n### {name}\n" in page}
+    return {**document, "x-listed": listed}
 
 
 def _types_in(node: object, schemas: Schema) -> set[str]:
@@ -63,53 +127,57 @@ def _types_in(node: object, schemas: Schema) -> set[str]:
     return found
 
 
-def _linked(text: str, names: Collection[str], page: str) -> str:
-    """Return a text whose links to these types lead to another page."""
-    for name in names:
-        text = text.replace(f"](#{_anchor(name)})", f"]({page}#{_anchor(name)})")
-    return text
-
-
 def _anchor(name: str) -> str:
     return name.lower().replace(".", "")
 
 
-def _operation(name: str, operation: Schema) -> str:
-    owners = f"; owner: {' or '.join(kinds)}" if (kinds := operation.get("x-ropewalk-owner")) else ""
-    needs = f"Permission: `{operation['x-ropewalk-needs']}`{owners}."
-    parts = [f"### {name}\n\n{one_line(operation['summary']).rstrip('.')}. {needs}\n"]
-    rows = [
-        (f"`{each['name']}`", each["in"], _name(each["schema"]), one_line(each["description"]))
-        for each in operation["parameters"]
-    ]
-    if rows:
-        parts.append(table(("parameter", "in", "type", ""), rows))
-    bodies = [f"- body: {each}" for each in _contents(operation.get("requestBody", {}))]
-    answers = [f"- answer: {each}" for each in _contents(next(iter(operation["responses"].values())))]
-    return "\n".join([*parts, "\n".join(bodies + answers) + "\n"])
+def _own_parameters(operation: Schema) -> list[tuple[str, str]]:
+    """Return the name and description of each parameter that neither the path nor `CONVENTIONS` explains."""
+    described = [(each["name"], one_line(each["description"]), each["in"]) for each in operation["parameters"]]
+    return [(name, text) for name, text, at in described if text != _COMMON.get(name) and (text or at != "path")]
+
+
+def _operation(name: str, operation: Schema, repeated: Sequence[tuple[str, str]]) -> str:
+    own = _own_parameters(operation)
+    common = [each["name"] for each in operation["parameters"] if each["name"] not in dict(own)]
+    owners = [f"owner: {' or '.join(kinds)}"] if (kinds := operation.get("x-ropewalk-owner")) else []
+    labels = [f"`{operation['x-ropewalk-needs']}`", *owners, *dict.fromkeys(filter(None, map(_LABELS.get, common)))]
+    request = " or ".join(_contents(operation.get("requestBody", {})))
+    response = " or ".join(_contents(next(iter(operation["responses"].values()))))
+    types = " ".join(filter(None, (request, response and f"→ {response}")))
+    line = " ".join(filter(None, (f"- `{name}`: {one_line(operation['summary']).rstrip('.')}.", types)))
+    takes = ", ".join(f"`{each[0]}`" for each in own if each in repeated or not each[1])
+    below = "".join(f"  - `{each}`: {text}\n" for each, text in own if text and (each, text) not in repeated)
+    return f"{line} ({', '.join(labels)}){takes and f'. Takes {takes}.'}\n{below}"
 
 
 def _contents(described: Schema) -> Iterator[str]:
     for media, content in described.get("content", {}).items():
-        yield f"`{media}`: {_name(content['schema'])}"
+        name = _name(content["schema"])
+        yield name if media == _JSON else f"`{media}`" if name in ("bytes", "string") else f"{name} as `{media}`"
 
 
 def _type(name: str, schema: Schema) -> str:
+    parts = [f"### {name}", *([one_line(schema["description"])] if "description" in schema else [])]
     required: Sequence[str] = schema.get("required", ())
-    begin = f"### {name}\n"
-    if "description" in schema:
-        begin += f"\n{one_line(schema['description'])}\n"
     if "properties" not in schema:
-        return f"{begin}\n{_name(schema)}\n"
-    rows = [
-        (f"`{field}`", _name(each), "" if field in required else f"`{_default(each)}`")
-        for field, each in schema["properties"].items()
-    ]
-    return f"{begin}\n{table(('field', 'type', 'if left out'), rows)}"
+        parts.append(_name(schema))
+    elif fields := [_field(*each, is_required=each[0] in required) for each in schema["properties"].items()]:
+        parts.append("; ".join(fields))
+    return "\n\n".join(parts) + "\n"
+
+
+def _field(name: str, schema: Schema, *, is_required: bool) -> str:
+    default = schema.get("default")
+    shown = str(default).lower() if isinstance(default, bool) else default
+    mark = "" if is_required else "?" if default in (None, "", [], {}) else f"={shown}"
+    # A field that may be absent may usually be null too.
+    kind = _name(schema) if is_required else _kind(schema)
+    return f"`{name}{mark}`" + ("" if kind == "string" else f" {kind}")
 
 
 def _name(schema: Schema) -> str:
-    """Return what a schema is, in a word or a few."""
+    """Describe a schema in a few words."""
     return f"{_kind(schema)} or null" if schema.get("nullable") else _kind(schema)
 
 
@@ -123,20 +191,17 @@ def _kind(schema: Schema) -> str:
         case {"allOf": [one]}:
             return _name(one)
         case {"enum": list(values)}:
-            return " or ".join(f"`{value}`" for value in values)
+            return f"`{'|'.join(map(str, values))}`"
         case {"type": "array", "items": items}:
-            return f"array of {_name(items) if items else 'anything'}"
+            item = _name(items) if items else "any"
+            return f"array of {item}" if " " in item else f"{item}\\[\\]"
         case {"type": "object", "additionalProperties": dict(values)}:
-            return f"object of {_name(values)}"
+            return f"map of {_name(values)}"
         case {"type": "string", "format": "byte" | "binary"}:
             return "bytes"
-        case {"type": str(name), "format": str(form)}:
-            return f"{name}, {form}"
+        case {"type": "string", "format": str(form)}:
+            return form
         case {"type": str(name)}:
             return name
         case _:
-            return "anything"
-
-
-def _default(schema: Schema) -> str:
-    return str(schema.get("default", "absent"))
+            return "any"

@@ -1,0 +1,193 @@
+"""The page of measured figures, and the README's table, from the saved results of the benchmarks.
+
+Checked by: tests/test_docs.py
+"""
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import msgspec
+
+from tools.reference.markdown import number, table
+from tools.reference.public_api import PACKAGE
+
+RESULTS: Final = PACKAGE.parent / "benchmarks" / "results.json"
+
+
+class Subject(NamedTuple):
+    """A section of the page: the names of its rows in `benchmarks.rows`, and how they are measured."""
+
+    title: str
+    rows: str
+    method: str
+
+
+SUBJECTS: Final = (
+    Subject(
+        "Apps and services",
+        "app app-pages counter workers access keyed messages webhooks locks overload",
+        "wrk sends commands over 64 connections, each with an `Idempotency-Key`, to servers that are loaded in turn. "
+        "The app moves credits between Pydantic rows and holds seats. Its peer is the same application on FastAPI, "
+        "asyncpg and PostgreSQL, with the faster of one and two workers. Rows that name no protocol run in one "
+        "process. Under overload, calls arrive on a timetable at three times the rate that a partition can hold.",
+    ),
+    Subject(
+        "Jobs and workflows",
+        "jobs jobs-backlog workflows workflows-start",
+        "Jobs and steps are empty, and each system has one worker process. Producers enqueue one job at a time. "
+        "Celery runs on Redis with `appendfsync always`. *Three processes* are producers, server and worker; in *one "
+        "process* the queue is a library. A ratio is against the best peer in either arrangement.",
+    ),
+    Subject(
+        "Large state",
+        "large-state request-ids",
+        "A service has ten million values of 200 bytes on disk, each overwritten once at random, or ten million "
+        "request ids. wrk changes random keys over HTTP, in turn with a service that has a small state.",
+    ),
+    Subject(
+        "Clusters",
+        "cluster-postgresql cluster-etcd cluster machines streams capacity moves",
+        "All nodes and NATS servers run on this one machine, and share its cores and disk. The peers also sync each "
+        "write on a second server. When a node or a machine (a node with its NATS server) is killed or stopped with "
+        "SIGSTOP, clients ask the next node with the same ids.",
+    ),
+    Subject(
+        "Several sites",
+        "sites-seen sites-catching-up sites-writes",
+        "Three sites run on this machine. A change is readable when a read with its token returns at another site.",
+    ),
+    Subject(
+        "Payments",
+        "postgresql ledger ledger-million ledger-two-phase ledger-two-phase-million ledger-random-ids ledger-plain "
+        "ledger-sizes ledger-callers ledger-growth http http-batches cards shards-postgresql shards ach",
+        "The ledger is compiled with Numba. Batches come from four callers in the process, who each wait for their "
+        "answer. PostgreSQL has its durable defaults, with more shared memory and a longer write-ahead log. It "
+        "checks the same limits and indexes each account's history: single transfers by a function over prepared "
+        "statements, batches by COPY and one statement.\n\n"
+        "![Throughput and latency by batch size](../images/throughput.png)",
+    ),
+    Subject(
+        "Commerce",
+        "reservations-elsewhere reservations reservations-http checkouts catalogue edges edges-redis",
+        "All callers want the same SKU. PostgreSQL and Redis get 64 clients in their own protocols. A checkout is "
+        "begun, paid in the ledger and sold. Reads at an edge node are counted per second of its processor time.",
+    ),
+    Subject(
+        "Clinical exchange",
+        "records-created records-read records-loaded records-searched records-exported records-file records-chained "
+        "records-catching-up",
+        "Records are FHIR Observations of seven elements, and each request is in the audit trail before its answer. "
+        "The search returns the newest ten of a patient's 500 that have one code.",
+    ),
+    Subject(
+        "Logistics",
+        "fixes fixes-single fixes-mqtt fixes-catching-up fixes-notices fixes-devices fixes-postgresql",
+        "A fix is one position of a device. All stages run, with a hundred geofences, unless a row says otherwise.",
+    ),
+    Subject(
+        "Media",
+        "segments viewers",
+        "A node and nginx serve the same file to a client on the same machine, so the rate is also given per second "
+        "of the server's processor time.",
+    ),
+    Subject(
+        "Advisor and console",
+        "advice console",
+        "A prediction's error is the largest among the rate and the median latency of 1, 16 and 256 callers. Pages "
+        "are timed in Chromium, and their cost is against a node without a console.",
+    ),
+    Subject("The disk", "disk", "Appends to one file, each followed by `fdatasync`. No log on this disk is faster."),
+)
+
+HEADLINES: Final = {
+    "ledger: batches of 8,190, plain transfers, 10,000 accounts": "ledger transfers in batches of 8,190",
+    "ledger: single transfers, 256 callers": "ledger transfers one by one, 256 callers",
+    "single transfers over HTTP, 64 connections": "ledger transfers one by one over HTTP, 64 connections",
+    "transfers across shards by two-phase commit, 4 partitions, batches of 8,190": "transfers between partitions",
+    "lock acquired and released over HTTP, uncontended, 64 clients": "locks taken and released over HTTP, 64 clients",
+}
+"""The measures that the README repeats, and its words for each."""
+
+
+class _Measure(msgspec.Struct):
+    """One figure of the benchmarks' results, with the fields that the docs show."""
+
+    name: str
+    unit: str
+    value: float
+    must: float | None
+    limits_are: str
+    must_is_kept: bool
+    ratios: dict[str, float]
+    row: str
+    processor: str = ""
+
+
+class _Machine(msgspec.Struct):
+    """The machine that the benchmarks ran on."""
+
+    processor: str
+    cores: int
+    memory_gib: float
+    filesystem: str
+    python: str
+
+
+class _Results(msgspec.Struct):
+    """The content of `benchmarks/results.json`, as far as it is shown."""
+
+    environment: _Machine
+    measures: list[_Measure]
+
+
+def headlines(results: Path) -> str:
+    """Return the README's table: the most important figures, each beside the tool that it is compared with."""
+    measures = {each.name: each for each in _read(results).measures}
+    rows = [(text, _value(each), _compared(each)) for name, text in HEADLINES.items() if (each := measures.get(name))]
+    more = "[All figures](docs/reference/measured.md) have their method and machine."
+    return f"{table(('what', 'measured', 'compared with'), rows)}\n{more}\n"
+
+
+def measured_page() -> str:
+    """Return the page with all figures, by subject. Raises LookupError if a measure's row has no subject."""
+    results = _read(RESULTS)
+    on, others = results.environment, sorted({each.processor for each in results.measures} - {""})
+    if unknown := {each.row for each in results.measures} - {row for each in SUBJECTS for row in each.rows.split()}:
+        raise LookupError(f"Add {', '.join(sorted(unknown))} to SUBJECTS in {__file__}.")
+    begin = (
+        '# Benchmarks\n\n`make bench` measures all of this, and `make bench BENCH="--only ROW"` one row. A figure is '
+        "the median of several rounds, and the two sides of a ratio are from one run. Every write was synced to disk "
+        "before it was answered, by the peers too. A figure that misses its target has a ✗.\n\n"
+        f"Machine: {on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}."
+        + (f" Figures with a † are from another processor: {', '.join(others)}." if others else "")
+    )
+    return "\n".join([f"{begin}\n", *(_section(each, results.measures) for each in SUBJECTS)])
+
+
+def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
+    rows = [row for row in subject.rows.split() if any(each.row == row for each in measures)]
+    lines = [_line(each) for row in rows for each in measures if each.row == row]
+    figures = table(("what", "measured", "target", "compared with"), lines)
+    return f"## {subject.title}\n\n{subject.method}\n\n{figures}\nRows: {', '.join(f'`{row}`' for row in rows)}.\n"
+
+
+def _read(results: Path) -> _Results:
+    return msgspec.json.decode(results.read_bytes(), type=_Results)
+
+
+def _line(measure: _Measure) -> Sequence[str]:
+    sign = "≥" if measure.limits_are == "from below" else "≤"
+    target = "" if measure.must is None else f"{sign} {number(measure.must)}"
+    return (measure.name + (" †" if measure.processor else ""), _value(measure), target, _compared(measure))
+
+
+def _compared(measure: _Measure) -> str:
+    """Return a measure's ratios to its peers. The disk is no peer."""
+    peers = {name: ratio for name, ratio in measure.ratios.items() if not name.startswith("disk:")}
+    return "; ".join(f"{ratio:.2g} times {name}" for name, ratio in peers.items())
+
+
+def _value(measure: _Measure) -> str:
+    value = f"{number(measure.value)} {measure.unit}"
+    return value if measure.must_is_kept else f"{value} ✗"
