@@ -1,7 +1,4 @@
-"""Customers pay for seats with credits. A seat is held for ten minutes, and refunded unless it is confirmed."""
-
-from dataclasses import dataclass
-from datetime import timedelta
+from dataclasses import dataclass, field
 
 from ropewalk import App, Refuse
 
@@ -12,18 +9,16 @@ app = App("seats")
 class Customer:
     id: str
     credits: int
+    seats: list[str] = field(default_factory=list)
 
 
 @dataclass
 class Booking:
     seat: str
-    customer: str
     price: int
-    is_confirmed: bool = False
 
 
-customers = app.table(Customer)
-bookings = app.table(Booking, key="seat")
+customers, bookings = app.table(Customer), app.table(Booking, key="seat")
 
 
 @app.command
@@ -31,24 +26,17 @@ def register(id: str, credits: int) -> Customer:
     return customers.add(Customer(id, credits))
 
 
-@app.command
-def hold(seat: str, customer: str) -> Booking:
-    price = 10 + len(bookings)  # Each seat costs one more than the last.
-    if customers[customer].credits < price:
-        raise Refuse("too_little", f"{seat} costs {price} credits.")
-    customers[customer].credits -= price
-    expire.using(after=timedelta(minutes=10)).enqueue(seat)
-    return bookings.add(Booking(seat, customer, price))
+@app.command  # Atomic, and once for each Idempotency-Key. No locks, no transaction to retry.
+def buy(customer: str, seat: str) -> Booking:
+    buyer, price = customers[customer], 10 + len(bookings)  # Each seat costs one more than the last.
+    if buyer.credits < price or len(buyer.seats) >= 4:
+        raise Refuse("not_allowed", f"{seat} costs {price} credits, and nobody gets more than four seats.")
+    buyer.credits -= price
+    buyer.seats.append(seat)
+    send_ticket.enqueue(customer, seat)  # Part of the same write: if the seat is taken, no ticket is sent.
+    return bookings.add(Booking(seat, price))
 
 
-@app.command
-def confirm(seat: str) -> None:
-    bookings[seat].is_confirmed = True
-
-
-@app.command(internal=True)
-def expire(seat: str) -> None:
-    booking = bookings[seat]
-    if not booking.is_confirmed:
-        customers[booking.customer].credits += booking.price
-        del bookings[seat]
+@app.job(tries=8, at_once=5)  # Retried after failures; at most five at once in the whole cluster.
+async def send_ticket(customer: str, seat: str) -> None:
+    print(f"Sending the ticket for {seat} to {customer}")
