@@ -5,7 +5,7 @@ image: seats
 service: first_service:seats
 
 # 3 or 5, each with a NATS server and on its own machine. Each log has three copies, and each partition is on three nodes.
-# Before you go from 5 to 3, see "Remove a machine" in docs/guides/on-call.md.
+# Before you go from 5 to 3, see "Remove a machine" in docs/guides/runbook.md.
 nodes: 3
 
 # The Secrets with the nodes' access folder and with the certificate of NATS; empty for RELEASE-access and RELEASE-nats.

@@ -26,7 +26,7 @@ class Subject(NamedTuple):
 SUBJECTS: Final = (
     Subject(
         "Apps and services",
-        "app app-pages counter workers access keyed messages webhooks locks overload",
+        "app app-pages counters workers access keyed messages webhooks locks overload",
         "wrk sends commands over 64 connections, each with an `Idempotency-Key`, to servers that are loaded in turn. "
         "The app moves credits between Pydantic rows and holds seats. Its peer is the same application on FastAPI, "
         "asyncpg and PostgreSQL, with the faster of one and two workers. Rows that name no protocol run in one "
@@ -47,7 +47,7 @@ SUBJECTS: Final = (
     ),
     Subject(
         "Clusters",
-        "cluster-postgresql cluster-etcd cluster machines streams capacity moves",
+        "cluster-postgresql cluster-etcd cluster machines streams scaling resizing",
         "All nodes and NATS servers run on this one machine, and share its cores and disk. The peers also sync each "
         "write on a second server. When a node or a machine (a node with its NATS server) is killed or stopped with "
         "SIGSTOP, clients ask the next node with the same ids.",

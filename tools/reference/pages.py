@@ -324,9 +324,9 @@ def _time(reason: ReturnReason) -> str:
 
 
 _SYSTEMS: Final[dict[str, tuple[str, Callable[[], Service]]]] = {
-    "coordination": ("a-lock-that-is-safe", lambda: coordination),
-    "payments": ("running-payments", _payments_with_cards),
-    "commerce": ("running-a-shop", lambda: commerce),
+    "coordination": ("locks", lambda: coordination),
+    "payments": ("payments", _payments_with_cards),
+    "commerce": ("commerce", lambda: commerce),
     "clinical": ("patient-records", lambda: at_site(clinical, "site1")),
     "logistics": ("tracking-shipments", lambda: logistics),
     "media": ("streaming-video", lambda: media_with(Store(Path("blobs")))),
