@@ -116,7 +116,8 @@ async def _resize(setting: Setting) -> Result:
             callers.ports = cluster.ports
             await cluster.settled()
             grown_s = now_s()
-            await asyncio.sleep(setting.scale.seconds)
+            # A node frees dropped replicas within about 22 seconds.
+            await asyncio.sleep(8 * setting.scale.seconds)
             after_mb, shrinking_s = cluster.largest_state_mb(), now_s()
             setting.tell("6 nodes become 3")
             # The first nodes leave, so every replica that is left has moved.
