@@ -26,6 +26,7 @@ from ropewalk.core.partitioning import partition_of
 from ropewalk.host.system import free_ports
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.cluster import Member
+from ropewalk.runtime.cluster.balancer import BALANCE_S
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 
 _CUSTOMERS = 360_000
@@ -211,16 +212,12 @@ class _Cluster:
                 return members
             await asyncio.sleep(1)
 
-    async def spread_leaders(self) -> None:
-        """Give each node its share of the leaders now, so that none moves during a measurement."""
-        members, leads = await self.settled(), Counter[str]()
-        moves = []
-        for log in sorted({log for member in members for log in _logs_of(member)}):
-            able = [member for member in members if log in _logs_of(member)]
-            chosen = min(able, key=lambda member: leads[member.name])
-            leads[chosen.name] += 1
-            moves.append({"partition": log, "node": chosen.name})
-        await asyncio.gather(*(self.post("/cluster/move", move) for move in moves))
+    async def balanced(self) -> None:
+        """Wait until no replica has to move, and a round of balancing has moved no leader."""
+        before = None
+        while (leading := [member.leading for member in await self.settled()]) != before:
+            before = leading
+            await asyncio.sleep(BALANCE_S + 1)
 
     async def load(self) -> PacedCallers:
         """Note each node's memory, create the customers through all nodes, and return callers for them."""
@@ -264,7 +261,7 @@ async def _cluster(setting: Setting, count: int) -> AsyncIterator[_Cluster]:
         try:
             for numbers in range(1), range(1, _REPLICAS), range(_REPLICAS, count):
                 await cluster.start(numbers)
-            await cluster.spread_leaders()
+            await cluster.balanced()
             yield cluster
         finally:
             cluster.kill()
