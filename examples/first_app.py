@@ -1,3 +1,5 @@
+"""Customers pay for seats with credits, and get their tickets from a background job."""
+
 from dataclasses import dataclass, field
 
 from ropewalk import App, Refuse
