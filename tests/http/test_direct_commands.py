@@ -1,12 +1,14 @@
 """The direct path of a single command answers as the application does."""
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 
 import msgspec
 import pytest
+from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from ropewalk import App, Applied, Entry, Refuse, Service, open_engine, open_node
@@ -15,11 +17,15 @@ from ropewalk.http.application import Edge
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import request_id_for, request_id_of, with_body
 from ropewalk.http.server import serving_application
+from ropewalk.runtime import Placement
 from ropewalk.runtime.node import Node
 from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.access.secured import problem, secured
 from tests.http.test_connections import GET, Answer, Client, connected
+from tests.runtime.test_placement import cluster
+from tests.runtime.test_replicas import passed
 from tests.waiting import pause
 
 pytestmark = pytest.mark.anyio
@@ -214,3 +220,60 @@ async def test_the_guard_can_abort_a_direct_command_that_waits(tmp_path: Path) -
         await paused.end()
         assert problem(waiting.result()) == (504, "outcome_unknown")
         assert (edge.calls, requests, (await at.node.get("a")).value) == (1, {}, 1)
+
+
+class Responses(list[Response]):
+    """A connection without a socket, for virtual time."""
+
+    respond = list.append
+    start_task = staticmethod(asyncio.create_task)
+
+
+@pytest.mark.parametrize("replicas", [2, 1], ids=["deposed", "dropped"])
+def test_each_direct_command_takes_effect_once_while_its_node_loses_the_partition(replicas: int) -> None:
+    async def main() -> None:
+        async with cluster(2, keyed(), placement=Placement(replicas=replicas)) as nodes:
+            [leader] = [node for node in nodes.running.values() if node.partitions[0].leads]
+            [route], responses, sent = Counted(leader).direct_routes, Responses(), 0
+            [other] = [node for node in nodes.running.values() if node is not leader]
+            move = (
+                other.replicas[0].take_lead()
+                if replicas == 2
+                else leader.cluster.drain(leader.cluster.name, empty=True)
+            )
+            moving = asyncio.create_task(move)
+            while not moving.done() or leader.partitions[0].leads or len(leader.local_replicas) == replicas:
+                # One in each turn of the event loop, so that some wait at every step.
+                for _ in range(5):
+                    sent += route.start({"type": "http", "headers": []}, {}, msgspec.json.encode(ONE), responses)
+                    await asyncio.sleep(0)
+                await passed(0.02)
+            await moving
+            await passed(30)
+            assert Counter(each.status_code for each in responses) == {200: sent}
+            assert sorted(msgspec.json.decode(each.body)["reply"] for each in responses) == [*range(1, sent + 1)]
+            assert (await other.get("a")).value == sent
+
+    run_virtual(main())
+
+
+async def test_a_shutdown_answers_the_direct_command_that_waits() -> None:
+    async with open_node(keyed(), open_engine("memory:")) as node, AsyncExitStack() as server:
+        edge, paused = Counted(node), node.replicas[0].pause(for_s=600)
+        url = await server.enter_async_context(serving_application(edge, port=0, direct_routes=edge.direct_routes))
+        port = int(url.rpartition(":")[2])
+        await paused.began()
+        async with connected(port) as client, connected(port) as idle, asyncio.TaskGroup() as tasks:
+            await idle.ask(GET)
+            client.writer.write(post(1, "Ropewalk-Deadline: 50\r\n"))
+            while not node.replicas[0].waiting:
+                await pause()
+
+            async def resume() -> None:
+                assert await idle.ends()
+                await paused.end()
+
+            tasks.create_task(resume())
+            await server.aclose()
+            answer = await client.answer()
+        assert (answer.status, answer.headers["connection"]) == (200, "close")
