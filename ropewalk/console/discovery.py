@@ -68,7 +68,15 @@ class UsualTimes:
         self._usual: Mapping[str, int] = {}
         self._until_s = 0.0
 
-    async def of(self, node: Node, name: str) -> int | None:
+    def of(self, node: Node, name: str) -> int | None:
+        """Return the time as `look_up` does, from the replicas that this node has."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._until_s:
+            self._until_s = now_s + _FRESH_S
+            self._usual = usual_ms(event for each in node.local_replicas for event in _newest_releases(each))
+        return self._usual.get(kind_of(name))
+
+    async def look_up(self, node: Node, name: str) -> int | None:
         """Return the typical hold time, in milliseconds, of locks of the same kind as `name`, or None."""
         now_s = asyncio.get_running_loop().time()
         if now_s >= self._until_s:
@@ -100,6 +108,10 @@ def kind_of(name: str) -> str:
 
 
 async def _releases(replica: LocalPartition, _: None) -> list[Event]:
+    return _newest_releases(replica)
+
+
+def _newest_releases(replica: LocalPartition) -> list[Event]:
     feed = replica.partition.feed
     after = max(feed.oldest_in_memory - 1, feed.last - _LOOKED)
     return [each.event for each in feed.behind(after, limit=_LOOKED) if each.event.kind == "released"]
@@ -186,8 +198,14 @@ class Sources:
         self.app_code = {name: code for name, node in self.services.items() if (code := APP_CODE.of(node.service))}
         self.apps = {name: self.services[name] for name in self.app_code}
 
-    def unused_places(self, *, has_events: bool) -> frozenset[str]:
-        """Return the pages of the features that no service here uses. The menu leaves them out."""
+    def unused_places(self, *, has_events: bool | None = None) -> frozenset[str]:
+        """Return the pages of the features that no service here uses. The menu leaves them out.
+
+        Without `has_events`, this node's replicas decide whether there are events.
+        """
+        if has_events is None:
+            replicas = [each for node in self.services.values() for each in node.local_replicas]
+            has_events = any(each.partition.feed.last for each in replicas)
         uses = {
             "tables": self.apps,
             "timers": self.apps,
@@ -281,7 +299,7 @@ class Sources:
         since_ns = (now_ns - LONG_LEAST_S * _S) // _ROUND_NS * _ROUND_NS
         found = []
         for each in await self.list_locks(since_ns=since_ns):
-            usual_ms = await self._usual.of(self.locks[each.service], each.claim.name)
+            usual_ms = await self._usual.look_up(self.locks[each.service], each.claim.name)
             held_ms = (now_ns - each.claim.held[0].since_ns) // 10**6
             if held_ms > (LONG_UNKNOWN_S * 1_000 if usual_ms is None else LONG_TIMES * usual_ms):
                 found.append(msgspec.structs.replace(each, usual_ms=usual_ms))

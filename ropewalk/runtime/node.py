@@ -273,6 +273,8 @@ class _Process:
         # Those that may begin empty come last, since the others' messages show whether they have run before.
         companions = sorted([each.service for each in service.followers], key=MAY_BEGIN_EMPTY.of)
         node.companions = {each.name: await self.run(each) for each in companions}
+        for companion in node.companions.values():
+            companion.parent = companion.parent or node
         return node
 
     def supervisors(self) -> Iterator[Coroutine[object, object, None]]:
@@ -379,6 +381,8 @@ class Node:
         self._plan = PLAN.of(service)
         self._partitions: Sequence[PartitionHandle] = replicas
         self.companions = companions or {}
+        self.parent: Node | None = None
+        """The first service that has this one as a companion."""
         self.coordinators: Sequence[Node] = ()
         self.homes = _homes_of(self.local_replicas)
         self.cluster = Cluster("", lambda: {each.log_name: each for each in replicas}, None)

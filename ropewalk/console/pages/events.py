@@ -175,16 +175,21 @@ async def _one(desk: Desk, asked: Asked) -> Shown:
     return Shown(f"{row.kind} {row.subject}", shown, sections, "events", is_live=False)
 
 
-async def newest_about(node: Node, key: str) -> list[EventRow]:
+async def find_events(node: Node, key: str) -> list[EventRow]:
     """Return a service's newest events for a key."""
     read = await _SCAN.of(node.at(key), _Scan(key, None, EVENTS_LOOKED_MAX))
     return [_view(*each) for each in read.rows[-ROWS_PAGE:]]
 
 
-async def has_events_about(node: Node, key: str) -> bool:
+async def has_recent_events(node: Node, key: str) -> bool:
     """Return True if a service has recently published an event for a key."""
     scan = _Scan(key, None, EVENTS_LOOKED_MAX // len(node.partitions) or 1)
     return any(each.rows for each in await ask_each(node.partitions, lambda at: _SCAN.of(node.partitions[at], scan)))
+
+
+def local_events(replica: LocalPartition, key: str, *, looked: int) -> list[EventRow]:
+    """Return the newest events for a key among the last `looked` of a replica in this process."""
+    return [_view(*each) for each in _read(replica, _Scan(key, None, looked)).rows]
 
 
 async def _last_of(node: Node, partition: int) -> int:
@@ -219,6 +224,10 @@ async def _event(handle: LocalPartition, number: int) -> "tuple[_Found, list[Cau
 
 
 async def _scan(handle: LocalPartition, scan: _Scan) -> _Read:
+    return _read(handle, scan)
+
+
+def _read(handle: LocalPartition, scan: _Scan) -> _Read:
     (key, after, looked), partition = scan, handle.identity.partition
     feed, newest = handle.partition.feed, handle.replica.listeners.told
     start = max(feed.oldest_in_memory - 1, newest - looked) if after is None else max(after, feed.oldest - 1)

@@ -12,7 +12,7 @@ from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_data, masked_text
-from ropewalk.console.pages.events import newest_about
+from ropewalk.console.pages.events import find_events
 from ropewalk.console.pages.request import Asked, Desk, absent, asks, data_of, filters, line_of, more
 from ropewalk.coordination.sagas.messages import StepView, Summary, Tried
 from ropewalk.coordination.sagas.state import State, StepState
@@ -162,7 +162,7 @@ def _steps(steps: Sequence[StepView], private: Collection[str]) -> Markup:
 async def _links(desk: Desk, found: SagaFound) -> Markup:
     """Return links to a saga's events, and to the traces of the requests that advanced it."""
     id_, own = found.view.summary.id, desk.sources.sagas[found.service]
-    traces = dict.fromkeys([each.trace for each in await newest_about(own, id_) if each.trace])
+    traces = dict.fromkeys([each.trace for each in await find_events(own, id_) if each.trace])
     links = [el("a", "Events of this saga", href=link("events", service=own.name, key=id_))]
     links += [el("a", f"Trace {each[:8]}", href=link("traces", each)) for each in [*traces][-_TRACES:]]
     return el("p", [joined([each, " "]) for each in links])

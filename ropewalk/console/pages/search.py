@@ -12,7 +12,7 @@ from ropewalk.app.table_views import row_page
 from ropewalk.console.cached_reads import WAIT_S
 from ropewalk.console.layout import Section, Shown, heading
 from ropewalk.console.markup import el, joined, link
-from ropewalk.console.pages.events import has_events_about
+from ropewalk.console.pages.events import has_recent_events
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.console.pages.traces import TRACE_ID
 from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
@@ -81,7 +81,7 @@ async def _found(desk: Desk, id_: str, caller: Caller | None) -> AsyncIterator[F
 async def _has_key(node: Node, key: str) -> bool:
     """Return True if a service stores this key, or, if it is untyped, has recent events for it."""
     if node.types is None:
-        return await has_events_about(node, key)
+        return await has_recent_events(node, key)
     try:
         async with asyncio.timeout(WAIT_S):
             return (await node.get(key, level=ANY_STALENESS, deadline_s=WAIT_S)).value is not None

@@ -20,7 +20,7 @@ from ropewalk.coordination.jobs import messages as jobs
 from ropewalk.coordination.jobs.client import AWAIT_JOBS, SUFFIX, AwaitJobs, queue_of, read, submit
 from ropewalk.coordination.sagas.messages import GetTasks, TaskName, TaskView
 from ropewalk.coordination.sagas.task_jobs import ARGUMENTS, PAUSE_MAX_S, PAUSE_S, QUEUE_PREFIX, job_of
-from ropewalk.coordination.sagas.task_mirror import chunks, mirrors_of
+from ropewalk.coordination.sagas.task_mirror import CATCH_UP_S, chunks, mirrors_of, request_catch_up
 from ropewalk.core.codec import encode_value
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.http.companions import ANYBODY
@@ -68,9 +68,8 @@ async def lease_tasks(
     """
     now_s = asyncio.get_running_loop().time
     until_s, queues = now_s() + wait_s, [f"{QUEUE_PREFIX}{kind}" for kind in dict.fromkeys(kinds)]
-    if (extending := _EXTENDING.get(node)) is not None:
-        await asyncio.wait([extending])
-    failures = await _catch_up(node, own)
+    await wait_extended(node)
+    failures = await _catch_up(node, own, wait_s=wait_s)
     while await AWAIT_JOBS.give(node, AwaitJobs(queues, max(0.0, until_s - now_s())), ANYBODY):
         if await is_gone():
             return []
@@ -91,10 +90,16 @@ async def lease_tasks(
     return []
 
 
-async def _catch_up(node: ServiceHandle, own: ServiceHandle) -> list[NotAccepted]:
-    """Enqueue the newest tasks if this node mirrors them, so that a caller finds the one it has just caused."""
+async def _catch_up(node: ServiceHandle, own: ServiceHandle, *, wait_s: float) -> list[NotAccepted]:
+    """Have the newest tasks enqueued, so that a caller finds the one it has just caused."""
+    if not isinstance(node, Node):
+        return []
     queue, failures = queue_of(node), []
-    if isinstance(node, Node) and (local := replica_of(queue)) is not None and local.leads:
+    leads = [(local := replica_of(each)) is not None and local.leads for each in (queue, *own.partitions)]
+    # A caller that waits long enough gets it without this round trip.
+    if wait_s < CATCH_UP_S and not all(leads):
+        await request_catch_up(node)
+    if leads[0]:
         for mirror in mirrors_of(node, own):
             try:
                 await mirror.catch_up(queue)
@@ -158,6 +163,12 @@ def extend_soon(node: ServiceHandle, names: Sequence[TaskName], *, lease_s: floa
             await extend_leases(node, names, lease_s=lease_s)
 
     _EXTENDING[node] = asyncio.get_running_loop().create_task(extend())
+
+
+async def wait_extended(node: ServiceHandle) -> None:
+    """Wait for the earlier calls of `extend_soon`."""
+    if (extending := _EXTENDING.get(node)) is not None:
+        await asyncio.wait([extending])
 
 
 async def end_job(node: ServiceHandle, id_: str) -> None:

@@ -13,7 +13,7 @@ Checked by: tests/coordination/sagas/test_task_jobs.py, test_tasks.py
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
@@ -27,7 +27,7 @@ from ropewalk.coordination.sagas.messages import TASK, GetTasks, ListTaskNames, 
 from ropewalk.coordination.sagas.task_jobs import ARGUMENTS, QUEUE_PREFIX, TaskLimits, enqueue_command, job_of
 from ropewalk.core.codec import encode_message, encode_value
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import open_tasks
 from ropewalk.observability.traces import told_headers, traces_all
 from ropewalk.runtime.extensions import ExtensionKey
@@ -49,6 +49,9 @@ _COMPARE_EACH_S: Final = 0.002
 
 _IDLE_S: Final = 60.0
 _AGAIN_S: Final = 0.5
+
+CATCH_UP_S: Final = 1.0
+"""How long a caller waits for the mirror of another node to catch up."""
 
 _BATCH_S: Final = 0.01
 """The pause after events without a task, so that a busy service doesn't wake the mirror for each record."""
@@ -166,11 +169,33 @@ def mirrors_of(node: Node, own: ServiceHandle) -> list[TaskMirror]:
 
 async def mirror_tasks(node: Node, own: ServiceHandle) -> None:
     """Mirror the tasks of the sagas `own` into the queue of `node`, until cancelled."""
-    queued = await _queued(node)
-    async with open_tasks() as tasks:
+    queued, switchboard = await _queued(node), node.cluster.switchboard
+
+    async def answer(_: bytes) -> bytes:
+        for partition, mirror in zip(own.partitions, mirrors_of(node, own), strict=True):
+            with suppress(RopewalkError):
+                # A follower first applies what its leader has acknowledged.
+                await partition.read_events(None)
+                await mirror.catch_up(queue_of(node))
+        return b"done"
+
+    async with AsyncExitStack() as stack, open_tasks() as tasks:
+        if switchboard is not None:
+            await stack.enter_async_context(switchboard.answering(_mirror_at(node), answer))
         for number, mirror in enumerate(mirrors_of(node, own)):
             mine = [name for name in queued if own.partition_of(name.id) == number]
             tasks.create_task(mirror.run(queue_of(node), mine))
+
+
+async def request_catch_up(node: Node) -> None:
+    """Have the cluster's mirror enqueue all tasks issued so far. If it doesn't answer, they are enqueued later."""
+    if (switchboard := node.cluster.switchboard) is not None:
+        with suppress(NotAccepted, OutcomeUnknown):
+            await switchboard.ask(_mirror_at(node), b"catch up", deadline_s=CATCH_UP_S)
+
+
+def _mirror_at(node: Node) -> str:
+    return f"{queue_of(node).log_name}/task-mirror"
 
 
 async def _queued(node: Node) -> list[TaskName]:
