@@ -13,7 +13,7 @@ import asyncio
 import logging
 import os
 from collections import OrderedDict, deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -39,9 +39,10 @@ from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked, DirectRpcTransport, RpcTransport
 from ropewalk.observability.traces import contexts_of, continued, headers_of
-from ropewalk.runtime.handles import Answers, FeedPage, PartitionHandle, Queries, ReadAnswer
+from ropewalk.runtime.handles import Answers, FeedPage, PartitionHandle, ReadAnswer
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.remote_snapshots import read_remote_snapshot
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
 
 T = TypeVar("T")
@@ -327,8 +328,11 @@ class RpcServer:
             with connection.behind(CALLER.get()):
                 answer = await self._answer(asked)
         except asyncio.CancelledError:
-            told.cancel()
-            del self._calls[asked.id]
+            # Its record may be on its way to the log. Without request ids, a retry must not be taken for a new call.
+            lost = "The leader stopped waiting for its log. The request may have taken effect."
+            self._finish(asked.id, self._raised(OutcomeUnknown(lost)))
+            if not _lacks_id(asked):
+                del self._responses[asked.id]
             raise
         self._finish(asked.id, answer)
         return answer
@@ -496,6 +500,7 @@ class RemotePartition:
         self._shared_polls: dict[_ReadEvents, asyncio.Future[FeedPage | None]] = {}
         self._id_prefix, self._numbers = os.urandom(_ID_BYTES), count()
         self._submitting = 0
+        self._is_closed = False
         self._batches: tuple[bytes, RequestBatcher] | None = None
         """The id of the last leader that took batches, and the batcher of the calls to it."""
         self._acknowledged: deque[bytes] = deque(maxlen=_ACKNOWLEDGED_MAX)
@@ -529,7 +534,7 @@ class RemotePartition:
         *,
         deadline_s: float,
         priority: Priority,
-        start_task: "Callable[[Coroutine[Any, Any, None]], object]",
+        start_task: "Callable[[Coroutine[Any, Any, None]], asyncio.Task[Any]]",
     ) -> "asyncio.Future[Answers] | None":
         """Begin an untraced `submit` of validated arguments without a task, or return None if only `submit` can.
 
@@ -559,7 +564,9 @@ class RemotePartition:
                 self._acknowledged.append(question.id)
                 answers.set_result(msgspec.msgpack.decode(answer.value, type=Answers))
             else:
-                start_task(go_on())
+                retries = start_task(go_on())
+                # A call that is aborted, as for a revoked caller, must not be sent again.
+                answers.add_done_callback(lambda _: retries.cancel())
 
         sent.add_done_callback(finish)
         return answers
@@ -614,6 +621,8 @@ class RemotePartition:
         now_s = asyncio.get_running_loop().time
         ends_s = now_s() + wait_s
         while True:
+            if self._is_closed:
+                raise NotAccepted(f"This node no longer serves {self._log_name}. Use another.", retry_after_s=1.0)
             # No longer than a lost answer is waited for.
             left_s = min(ends_s - now_s(), _ATTEMPT_S - _HOP_S)
             poll = _ReadEvents(after, limit, max(0.0, left_s))
@@ -622,6 +631,10 @@ class RemotePartition:
             if page.events or left_s <= 0:
                 return page
             after = page.last if after is None else after
+
+    def close(self) -> None:
+        """End all waits for events after their current poll, and refuse new ones, as a stopped replica does."""
+        self._is_closed = True
 
     async def _poll_together(self, poll: _ReadEvents) -> FeedPage:
         """Send a long poll, or wait for an equal one that is pending. So idle watchers cost as much as one."""
@@ -675,19 +688,13 @@ class RemotePartition:
     async def read_snapshot(
         self, look: Callable[[Callable[[bytes], bytes], int], T], *, level: ReadLevel = ANY_STALENESS
     ) -> T:
-        """Call `look` on one consistent state that satisfies `level`, and return its result.
+        """Call `look` on one consistent state that satisfies `level`, and return its result. It may be restarted."""
 
-        Its queries are known only when it runs. So it runs until it makes a new query, and is then restarted with the
-        responses to all its queries so far, taken from one later state.
-        """
-        queries = list(look.queries) if isinstance(look, Queries) else []
-        while True:
+        async def fetch(queries: Sequence[bytes]) -> tuple[Sequence[bytes], int]:
             looked = await self._ask(_Look(queries, self._level(level)), _Looked)
-            known = dict(zip(queries, looked.answers, strict=True))
-            try:
-                return look(lambda query, known=known: _known(known, query), looked.last)  # type: ignore[misc]
-            except _Unasked as unasked:
-                queries.append(unasked.query)
+            return looked.answers, looked.last
+
+        return await read_remote_snapshot(look, fetch)
 
     @asynccontextmanager
     async def subscribe(self, subject: str) -> AsyncIterator["RemoteEventWatch"]:
@@ -985,20 +992,6 @@ class RemoteEventWatch:
 
 class _Unanswered(Unreachable):
     """No process serves the requested RPC address."""
-
-
-class _Unasked(Exception):
-    """Raised inside a `look` function for a query whose response has not been fetched yet."""
-
-    def __init__(self, query: bytes) -> None:
-        super().__init__()
-        self.query = query
-
-
-def _known(known: Mapping[bytes, bytes], query: bytes) -> bytes:
-    if query not in known:
-        raise _Unasked(query)
-    return known[query]
 
 
 def _is_about(subject: str, heard: str) -> bool:

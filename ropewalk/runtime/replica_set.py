@@ -95,7 +95,12 @@ class ReplicaSet:
         An error or cancellation in the block stops them as a crash would.
         """
         async with open_tasks() as self._tasks:
-            yield
+            try:
+                yield
+            finally:
+                for handle in self.handles.values():
+                    if isinstance(handle, PlacedPartition):
+                        handle.remote.close()
             self._stopping.update(self._supervisors)
             for partition in reversed([*self._supervisors]):
                 await self._stop(partition)

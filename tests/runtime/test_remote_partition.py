@@ -520,3 +520,20 @@ def test_each_call_of_a_batch_keeps_its_own_trace() -> None:
 
     collected().clear()
     run_batched(body)
+
+
+def test_a_write_without_an_id_is_not_submitted_again_after_its_handler_was_cancelled() -> None:
+    async def scenario() -> None:
+        leader = Accepting()
+        server = RpcServer(cast(PartitionHandle, leader))
+        submit = remote._Submit(added(1), 1.0, DEFAULT_PRIORITY, b"", b"call", server._id)
+        with suppress(TimeoutError):
+            async with asyncio.timeout(0):
+                await server.answer(msgspec.msgpack.encode(submit))
+        leader.may_answer.set()
+        retry = await server.answer(msgspec.msgpack.encode(msgspec.structs.replace(submit, attempt=1)))
+        raised = remote._ANSWERS.decode(retry).raised
+        assert raised is not None
+        assert raised.error == OutcomeUnknown.__name__
+
+    asyncio.run(scenario())

@@ -4,21 +4,33 @@ import asyncio
 import math
 
 import pytest
+from msgspec.structs import replace
 
+from ropewalk import Service, open_node
 from ropewalk.coordination.jobs import JobKind, QueueSettings, with_jobs
 from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import Enqueue
 from ropewalk.coordination.jobs.service import RUNS_JOBS
+from ropewalk.coordination.sagas.client import take
+from ropewalk.coordination.sagas.client import tasks as pending_tasks
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.events.views import open_view
 from ropewalk.host.tasks import open_tasks
+from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.observability.metrics import JOB_QUEUES
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.inspections import Inspection
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.storage.read_levels import STRONG, Stale
+from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import virtual_loop
+from ropewalk.testing.workloads.travel_services import travel
 from tests.coordination.jobs.test_operating import mail
+from tests.coordination.sagas.test_tasks import begin
 from tests.events.test_views import TOTALS, sales, sell
-from tests.runtime.empty_nodes import empty_node
+from tests.runtime import test_scatter_gather as shop
+from tests.runtime.empty_nodes import emptied_engine, empty_node
+from tests.runtime.test_handles import COUNTERS, added
 from tests.runtime.test_placement import virtual
 from tests.runtime.test_replicas import passed
 
@@ -65,3 +77,53 @@ async def test_the_metrics_of_the_job_queue_are_reported():
         # Of two nodes in one process, the later one reports.
         jobs, *_ = JOB_QUEUES.collect()
         assert [each.value for each in jobs.samples if each.labels["state"] == "waiting"] == [1]
+
+
+@virtual
+async def test_a_wait_for_events_ends_when_its_own_node_closes():
+    shared, clock_ns = SharedMemory(), virtual_loop().now_ns
+    async with open_node(sales(1), shared.engine(), clock_ns=clock_ns):
+        async with open_node(sales(1), await emptied_engine(shared), clock_ns=clock_ns) as node:
+            waiting = asyncio.create_task(node.partitions[0].read_events(0, wait_s=600))
+            await passed(1)
+        with pytest.raises(NotAccepted):
+            await asyncio.wait_for(waiting, 1)
+
+
+@virtual
+async def test_a_pending_task_can_be_taken_at_once():
+    async with empty_node(travel(), clock_ns=virtual_loop().now_ns) as node:
+        await passed(5)
+        for id_ in "t1", "t2", "t3":
+            await begin(node, id_)
+            while id_ not in [each.id for each in await pending_tasks(node)]:
+                await passed(0.0001)
+            assert [each.id for each in await take(node, ["charge"], wait_s=0)] == [id_]
+
+
+@virtual
+async def test_a_query_without_a_key_joins_all_partitions():
+    service = Service.keyed(
+        "shop", commands=shop.Sell, value=str, apply=shop.apply, key=lambda about: about.receipt, partitions=3,
+        queries=shop.Sold | shop.Receipt, answer=shop.answer, join=shop.join,
+    )  # fmt: skip
+    async with empty_node(service, clock_ns=virtual_loop().now_ns) as node:
+        for number in range(12):
+            await node.call(shop.Sell(f"r{number}", "tea"))
+        for level in STRONG, Stale(0.0):
+            assert (await node.ask(shop.Sold(), level=level)).value == {"tea": 12, "coffee": 0}
+
+
+@virtual
+async def test_an_enqueued_write_that_is_aborted_while_there_is_no_leader_never_takes_effect():
+    shared, clock_ns = SharedMemory(), virtual_loop().now_ns
+    engine, remote = shared.engine(), RemotePartition("counters/0", shared.switchboard)
+    service = replace(COUNTERS, partitions=1)
+    async with open_node(service, engine, clock_ns=clock_ns):
+        await remote.submit(added(1))
+    answers = remote.enqueue(added(100), deadline_s=60.0, priority=DEFAULT_PRIORITY, start_task=asyncio.create_task)
+    await passed(1)
+    answers.cancel()
+    async with open_node(service, engine, clock_ns=clock_ns) as node:
+        await passed(5)
+        assert (await node.get("visits")).value == 1

@@ -24,6 +24,7 @@ from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
 from ropewalk.runtime.cluster.replica_requests import Freshness, ListKeys, QueryResults, RunQueries
 from ropewalk.runtime.handles import ReadAnswer
 from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.remote_snapshots import read_remote_snapshot
 from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast, Stale
 
 T = TypeVar("T")
@@ -72,14 +73,12 @@ class StaleReads:
     async def read_snapshot(self, look: Callable[[Callable[[bytes], bytes], int], T], *, level: Stale | AtLeast) -> T:
         """Call `look` on one consistent state. It is restarted whenever it makes a new query."""
 
+        async def fetch(name: str, queries: Sequence[bytes]) -> tuple[Sequence[bytes], int]:
+            results = await self._query(name, queries, level)
+            return results.answers, results.last_event
+
         async def at(name: str) -> T:
-            queries: list[bytes] = []
-            while True:
-                results = await self._query(name, queries, level)
-                try:
-                    return look(_Answers(zip(queries, results.answers, strict=True)).__getitem__, results.last_event)
-                except _NewQuery as new:
-                    queries.append(new.args[0])
+            return await read_remote_snapshot(look, partial(fetch, name))
 
         return await self._first(lambda: self._leader.read_snapshot(look, level=level), at, level, DEADLINE_DEFAULT_S)
 
@@ -138,14 +137,3 @@ class StaleReads:
         except (NotAccepted, OutcomeUnknown):
             return False
         return True
-
-
-class _NewQuery(Exception):
-    """Raised inside a `look` function for a query whose answer has not been fetched yet."""
-
-
-class _Answers(dict[bytes, bytes]):
-    """The fetched answers, by query."""
-
-    def __missing__(self, query: bytes) -> bytes:
-        raise _NewQuery(query)
