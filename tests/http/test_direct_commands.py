@@ -232,7 +232,7 @@ class Responses(list[Response]):
 @pytest.mark.parametrize("replicas", [2, 1], ids=["deposed", "dropped"])
 def test_each_direct_command_takes_effect_once_while_its_node_loses_the_partition(replicas: int) -> None:
     async def main() -> None:
-        async with cluster(2, keyed(), placement=Placement(replicas=replicas)) as nodes:
+        async with cluster(2, keyed(), placement=Placement(replicas=replicas)) as nodes, asyncio.TaskGroup() as tasks:
             [leader] = [node for node in nodes.running.values() if node.partitions[0].leads]
             [route], responses, sent = Counted(leader).direct_routes, Responses(), 0
             [other] = [node for node in nodes.running.values() if node is not leader]
@@ -241,7 +241,7 @@ def test_each_direct_command_takes_effect_once_while_its_node_loses_the_partitio
                 if replicas == 2
                 else leader.cluster.drain(leader.cluster.name, empty=True)
             )
-            moving = asyncio.create_task(move)
+            moving = tasks.create_task(move)
             while not moving.done() or leader.partitions[0].leads or len(leader.local_replicas) == replicas:
                 # One in each turn of the event loop, so that some wait at every step.
                 for _ in range(5):

@@ -82,12 +82,16 @@ async def test_the_metrics_of_the_job_queue_are_reported():
 @virtual
 async def test_a_wait_for_events_ends_when_its_own_node_closes():
     shared, clock_ns = SharedMemory(), virtual_loop().now_ns
-    async with open_node(sales(1), shared.engine(), clock_ns=clock_ns):
-        async with open_node(sales(1), await emptied_engine(shared), clock_ns=clock_ns) as node:
-            waiting = asyncio.create_task(node.partitions[0].read_events(0, wait_s=600))
-            await passed(1)
+
+    async def wait(partition):
         with pytest.raises(NotAccepted):
-            await asyncio.wait_for(waiting, 1)
+            await partition.read_events(0, wait_s=600)
+
+    async with open_node(sales(1), shared.engine(), clock_ns=clock_ns), open_tasks() as tasks:
+        async with open_node(sales(1), await emptied_engine(shared), clock_ns=clock_ns) as node:
+            waiting = tasks.create_task(wait(node.partitions[0]))
+            await passed(1)
+        await asyncio.wait_for(waiting, 1)
 
 
 @virtual
