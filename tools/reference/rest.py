@@ -89,6 +89,13 @@ def rest_page(
     return text
 
 
+def rest_pages(
+    document: Schema, *, about: Mapping[str, str] | None = None, beyond: tuple[Schema, str] | None = None
+) -> str:
+    """Return `rest_page` with at most one earlier page, given as its document and file name."""
+    return rest_page(document, about=about, earlier={beyond[1]: beyond[0]} if beyond else None)
+
+
 def _operations(document: Schema) -> Iterator[tuple[str, Schema]]:
     for path, methods in document["paths"].items():
         yield from ((f"{method.upper()} {path}", methods[method]) for method in _METHODS if method in methods)
