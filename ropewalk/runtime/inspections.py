@@ -18,7 +18,8 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.placed_partition import PlacedPartition, replica_of
-from ropewalk.runtime.remote_partition import INSPECTIONS, RemotePartition
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.rpc_server import INSPECTIONS
 
 Q = TypeVar("Q")
 R = TypeVar("R")

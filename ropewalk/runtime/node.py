@@ -51,10 +51,10 @@ from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Type
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.placed_partition import replica_of
-from ropewalk.runtime.remote_partition import RpcServer
 from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.retention import retention_warnings
 from ropewalk.runtime.rewind import ahead_warnings
+from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.runtime.scatter_gather import ask_each, list_keys, merge_tokens
 from ropewalk.runtime.service import Companion, NoKey, Service
 from ropewalk.runtime.worker import Stage, Worker

@@ -32,7 +32,8 @@ from ropewalk.runtime.partition.recovery import (
 )
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.placed_partition import PlacedPartition
-from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.runtime.service import Service
 from ropewalk.runtime.worker import Worker
 from ropewalk.storage.engine import Engine, Storage

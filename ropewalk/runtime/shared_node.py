@@ -49,7 +49,8 @@ from ropewalk.runtime.extensions import READ_DECIDED
 from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.files import FolderInUse, FolderLock, usable

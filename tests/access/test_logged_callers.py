@@ -21,7 +21,8 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
 from ropewalk.http import Router, operations_of
-from ropewalk.runtime.remote_partition import RemotePartition, _Ping, _Submit
+from ropewalk.runtime.leader_protocol import Ping, Submit
+from ropewalk.runtime.remote_partition import RemotePartition
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.access.secured import secured
@@ -136,10 +137,10 @@ def test_a_leader_that_knows_no_callers_cannot_read_a_request_with_one() -> None
 
         async def older_leader(question: bytes) -> bytes:
             try:
-                asked = msgspec.msgpack.decode(question, type=_Submit | _Ping)
+                asked = msgspec.msgpack.decode(question, type=Submit | Ping)
             except msgspec.ValidationError:
                 return encode_value({"raised": {"error": "Rejected", "message": "Update both."}})
-            return encode_value({"value": None if asked == _Ping() else {"replies": [b""], "position": 1}})
+            return encode_value({"value": None if asked == Ping() else {"replies": [b""], "position": 1}})
 
         async with transport.answering("guestbook/0", older_leader):
             remote = RemotePartition("guestbook/0", transport)

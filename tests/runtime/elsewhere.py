@@ -18,7 +18,8 @@ from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import Operation
-from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.runtime.service import Service
 
 _TURNS_MAX = 8

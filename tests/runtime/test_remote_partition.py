@@ -18,10 +18,12 @@ from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.net.rpc import Handler
 from ropewalk.observability.traces import TRACER
-from ropewalk.runtime import remote_partition as remote
+from ropewalk.runtime import leader_protocol as wire
+from ropewalk.runtime import rpc_server
 from ropewalk.runtime.handles import Answers, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.remote_partition import RemotePartition, RpcServer
+from ropewalk.runtime.remote_partition import RemotePartition
+from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.runtime.test_handles import COUNTERS, added
@@ -399,7 +401,7 @@ def test_who_asks_again_after_the_connection_was_lost_has_not_left() -> None:
 
         async def ask(question: str, *, attempt: int, over: ClientConnection | None) -> None:
             CALLER.set(over)
-            submit = remote._Submit([], 1.0, DEFAULT_PRIORITY, b"", question.encode(), b"", attempt)
+            submit = wire.Submit([], 1.0, DEFAULT_PRIORITY, b"", question.encode(), b"", attempt)
             await answering.answer(msgspec.msgpack.encode(submit))
 
         async with asyncio.TaskGroup() as tasks:
@@ -426,7 +428,7 @@ class Recording(Losing):
 
     async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
         del deadline_s
-        if isinstance(batch := remote._QUESTIONS.decode(request), remote._SubmitBatch):
+        if isinstance(batch := wire.REQUESTS.decode(request), wire.SubmitBatch):
             self.batches.append(len(batch.calls))
             if self._loses and self.delayed is None:
                 self.delayed = name, request
@@ -501,7 +503,7 @@ def test_responses_that_do_not_fit_their_batch_are_fetched_one_by_one(monkeypatc
     async def body(_: PartitionHandle, caller: RemotePartition, transport: Recording) -> None:
         assert (await add_concurrently(caller, 8), transport.batches) == ([*range(1, 9)], [7])
 
-    monkeypatch.setattr(remote, "BATCH_BYTES_MAX", 200)
+    monkeypatch.setattr(rpc_server, "BATCH_BYTES_MAX", 200)
     run_batched(body)
 
 
@@ -526,14 +528,18 @@ def test_a_write_without_an_id_is_not_submitted_again_after_its_handler_was_canc
     async def scenario() -> None:
         leader = Accepting()
         server = RpcServer(cast(PartitionHandle, leader))
-        submit = remote._Submit(added(1), 1.0, DEFAULT_PRIORITY, b"", b"call", server._id)
+        submit = wire.Submit(added(1), 1.0, DEFAULT_PRIORITY, b"", b"call", server._id)
         with suppress(TimeoutError):
             async with asyncio.timeout(0):
                 await server.answer(msgspec.msgpack.encode(submit))
         leader.may_answer.set()
         retry = await server.answer(msgspec.msgpack.encode(msgspec.structs.replace(submit, attempt=1)))
-        raised = remote._ANSWERS.decode(retry).raised
+        raised = wire.RESPONSES.decode(retry).raised
         assert raised is not None
         assert raised.error == OutcomeUnknown.__name__
 
     asyncio.run(scenario())
+
+
+def test_requests_have_the_tags_that_nodes_of_earlier_releases_know() -> None:
+    assert msgspec.msgpack.decode(wire.encode(wire.LastAccepted("bank/0"))) == ["_LastAccepted", "bank/0"]

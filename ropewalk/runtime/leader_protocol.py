@@ -1,0 +1,178 @@
+"""The messages between a partition's leader and the processes that call it.
+
+Nodes of different releases run in one cluster, so the tags of requests and the order of their fields are fixed.
+
+Checked by: tests/runtime/test_remote_partition.py
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from ropewalk.core.chain import Position
+from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.mailbox import Callers, Delivery
+from ropewalk.net.resilience.admission import Priority
+
+ID_BYTES: Final = 16
+
+
+class WireLevel(msgspec.Struct, frozen=True, array_like=True):
+    """A read level on the wire: strong, at least a position, or a maximum age."""
+
+    position: Position | None = None
+    max_age_s: float | None = None
+
+
+class LeaderRequest(msgspec.Struct, frozen=True, array_like=True, tag=lambda name: f"_{name}"):
+    """An RPC request to a partition handle. Each kind calls the method of the same name."""
+
+
+class Submit(LeaderRequest, frozen=True):
+    """A submit request.
+
+    Retries keep the same `id`, and count `attempt` from 0. `leader` is its first recipient.
+    """
+
+    requests: Sequence[Request]
+    deadline_s: float
+    priority: Priority
+    trace: bytes
+    id: bytes
+    leader: bytes
+    attempt: int = 0
+
+
+class SubmitAs(Submit, frozen=True):
+    """A submit request with callers. It has its own tag, so that a leader that would drop them refuses it."""
+
+    callers: Sequence[Callers] = ()
+
+
+class SubmitBatch(LeaderRequest, frozen=True):
+    """The encoded first attempts of several submit requests, sent only to a leader that `takes_batches`.
+
+    The result has an encoded response for each. An empty one did not fit, and its caller must ask again.
+    `acknowledged` has the ids of earlier calls that were sent once and have succeeded, so they never come again.
+    """
+
+    calls: Sequence[bytes]
+    acknowledged: Sequence[bytes]
+
+
+class Read(LeaderRequest, frozen=True):
+    query: bytes
+    level: WireLevel
+    deadline_s: float
+
+
+class Keys(LeaderRequest, frozen=True):
+    after: str | None
+    limit: int
+    level: WireLevel
+    deadline_s: float
+
+
+class Deliver(LeaderRequest, frozen=True):
+    delivery: Delivery
+
+
+class LastAccepted(LeaderRequest, frozen=True):
+    sender: str
+
+
+class LastSent(LeaderRequest, frozen=True):
+    receiver: str
+
+
+class RetryAside(LeaderRequest, frozen=True):
+    numbers: Sequence[int]
+    deadline_s: float
+
+
+class ForgetBefore(LeaderRequest, frozen=True):
+    time_ns: int
+
+
+class ReadEvents(LeaderRequest, frozen=True):
+    after: int | None
+    limit: int
+    wait_s: float
+
+
+class Look(LeaderRequest, frozen=True):
+    """A request to answer several queries from the same state."""
+
+    queries: Sequence[bytes]
+    level: WireLevel
+
+
+class Looked(msgspec.Struct, frozen=True, array_like=True):
+    answers: Sequence[bytes]
+    last: int
+
+
+class Inspect(LeaderRequest, frozen=True):
+    name: str
+    question: bytes
+
+
+class Where(LeaderRequest, frozen=True):
+    """A request for the leader's current position."""
+
+
+class Ping(LeaderRequest, frozen=True):
+    """A request that checks whether the partition has a leader."""
+
+
+class RaisedError(msgspec.Struct, frozen=True):
+    """An error raised by the partition handle, identified by its class name."""
+
+    error: str
+    message: str
+    retry_after_s: float = 0.0
+
+
+REQUESTS: Final = msgspec.msgpack.Decoder(
+    Submit
+    | SubmitAs
+    | SubmitBatch
+    | Read
+    | Keys
+    | Deliver
+    | LastAccepted
+    | LastSent
+    | RetryAside
+    | ForgetBefore
+    | ReadEvents
+    | Look
+    | Inspect
+    | Where
+    | Ping
+)
+
+
+class LeaderResponse(msgspec.Struct, frozen=True):
+    """An RPC response: an encoded value, or the error that was raised instead."""
+
+    value: msgspec.Raw = msgspec.Raw(b"\xc0")
+    raised: RaisedError | None = None
+    leader: bytes = b""
+    takes_batches: bool = False
+
+
+RESPONSES: Final = msgspec.msgpack.Decoder(LeaderResponse)
+
+
+encode: Final = msgspec.msgpack.Encoder().encode
+
+
+def lacks_id(question: LeaderRequest) -> bool:
+    """Return True if a request has no id to deduplicate it, so that another leader would apply it again."""
+    return isinstance(question, Submit) and any(request.id == NO_ID for request in question.requests)
+
+
+def own_name(log_name: str, leader: bytes) -> str:
+    """Return the RPC address of one specific leader process of a partition."""
+    return f"{log_name}/{leader.hex()}"

@@ -1,0 +1,298 @@
+"""The leader's end of a partition's RPC: it answers the calls of `ropewalk.runtime.remote_partition`.
+
+Promise:    a write that is sent again is not applied again: it gets the first response, or OutcomeUnknown.
+Checked by: tests/runtime/test_remote_partition.py
+"""
+
+import asyncio
+import logging
+import os
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
+from typing import Final, cast
+
+import msgspec
+from opentelemetry import trace
+
+from ropewalk import errors
+from ropewalk.core.logged_callers import join_callers
+from ropewalk.core.machine import Request
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.host.tasks import open_tasks
+from ropewalk.net.disconnects import CALLER, ClientConnection
+from ropewalk.net.request_batcher import BATCH_BYTES_MAX
+from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.net.rpc import RpcTransport
+from ropewalk.observability.traces import continued, headers_of
+from ropewalk.runtime import leader_protocol as wire
+from ropewalk.runtime.handles import Answers, PartitionHandle
+from ropewalk.runtime.partition.leader import NotLeading
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
+
+LOG = logging.getLogger("ropewalk")
+
+
+_KEPT_S: Final = 60.0
+"""How long a response is cached for a caller that retries, unless the caller acknowledges it first."""
+
+
+_SWEEP_S: Final = 5.0
+"""The minimum interval between two removals of expired responses."""
+
+
+_STAYS_S: Final = 0.1
+"""Minimum time that a former leader stays reachable, so that others learn of the handover."""
+
+
+INSPECTIONS: Final[dict[str, Callable[[LocalPartition, bytes], Awaitable[bytes]]]] = {}
+"""The functions that other nodes may run on a replica, by name: see `ropewalk.runtime.inspections`."""
+
+
+class RpcServer:
+    """Serves other processes' requests for a partition that is led here.
+
+    A call whose response was lost is resent, and gets the original response. If it never arrived and was addressed to
+    this leader, it is treated as new. If it was addressed to another leader, its outcome is unknown.
+
+    The server also has a name of its own, which it serves even after another process takes over. So a call that was
+    in transit is refused instead of lost, and waiting callers learn at once if this process ends.
+    """
+
+    def __init__(self, partition: PartitionHandle) -> None:
+        self._partition = partition
+        self._id = os.urandom(wire.ID_BYTES)
+        self._calls: dict[bytes, tuple[asyncio.Future[bytes], ClientConnection]] = {}
+        """The submit requests in progress, by id."""
+        self._responses: OrderedDict[bytes, tuple[float, bytes]] = OrderedDict()
+        """The expiry time and the response of each finished submit request, oldest first."""
+        self._sweep: asyncio.TimerHandle | None = None
+        self._deposed_s: float | None = None
+
+    @asynccontextmanager
+    async def reachable(self, switchboard: RpcTransport) -> AsyncIterator[AsyncExitStack]:
+        """Serve on an RPC transport until the block ends, and then finish the pending requests.
+
+        Close the yielded stack when another process leads. New requests are refused from then on.
+        """
+        name = self._partition.log_name
+        async with switchboard.answering(wire.own_name(name, self._id), self._answer_own):
+            async with AsyncExitStack() as term:
+                await term.enter_async_context(switchboard.answering(name, self.answer))
+                term.callback(self._note_deposed)
+                yield term
+                if self._deposed_s is not None:
+                    await asyncio.sleep(self._deposed_s + _STAYS_S - asyncio.get_running_loop().time())
+            # Those who wait would take the end of its own name for the loss of their answers.
+            if owed := [told for told, _ in self._calls.values() if not told.done()]:
+                await asyncio.wait(owed)
+        # No retry can arrive now, and the timer would keep a dropped replica in memory.
+        if self._sweep is not None:
+            self._sweep.cancel()
+
+    def _note_deposed(self) -> None:
+        self._deposed_s = asyncio.get_running_loop().time()
+
+    async def _answer_own(self, question: bytes) -> bytes:
+        """Handle a request addressed to this process by its own name. An empty one is a liveness check."""
+        return await self.answer(question) if question else b""
+
+    async def answer(self, question: bytes) -> bytes:
+        """Handle an encoded request, and return the encoded response."""
+        try:
+            asked = wire.REQUESTS.decode(question)
+        except msgspec.DecodeError as error:
+            return self._raised(
+                Rejected(
+                    f"This node can't read the request of another node ({error}). Update both to the same release."
+                )
+            )
+        if isinstance(asked, wire.SubmitBatch):
+            return await self._answer_batch(asked)
+        if not isinstance(asked, wire.Submit):
+            return await self._answer(asked)
+        if (cached := self._responses.get(asked.id)) is not None:
+            return cached[1]
+        if (known := self._calls.get(asked.id)) is not None:
+            told, connection = known
+            # The connection over which it was asked first may be lost.
+            connection.stays = True
+            return await asyncio.shield(told)
+        if asked.attempt and asked.leader != self._id and wire.lacks_id(asked):
+            lost = "The previous leader stopped before its answer arrived. The request may have taken effect."
+            return self._raised(OutcomeUnknown(lost))
+        told, connection = asyncio.get_running_loop().create_future(), ClientConnection()
+        self._calls[asked.id] = told, connection
+        try:
+            with connection.behind(CALLER.get()):
+                answer = await self._answer(asked)
+        except asyncio.CancelledError:
+            # Its record may be on its way to the log. Without request ids, a retry must not be taken for a new call.
+            lost = "The leader stopped waiting for its log. The request may have taken effect."
+            self._finish(asked.id, self._raised(OutcomeUnknown(lost)))
+            if not wire.lacks_id(asked):
+                del self._responses[asked.id]
+            raise
+        self._finish(asked.id, answer)
+        return answer
+
+    async def _answer_batch(self, batch: wire.SubmitBatch) -> bytes:
+        for call_id in batch.acknowledged:
+            self._responses.pop(call_id, None)
+        # A process that calls itself has the span of the batch's first caller here.
+        with trace.use_span(trace.INVALID_SPAN), ClientConnection().behind(CALLER.get()):
+            pending = self._enqueue(batch.calls)
+            if pending is None:
+                async with open_tasks() as tasks:
+                    pending = [tasks.create_task(self.answer(each)) for each in batch.calls]
+            responses, room = [], BATCH_BYTES_MAX
+            for future in pending:
+                response = future.result() if future.done() else await asyncio.shield(future)
+                if len(response) > room:
+                    response = b""
+                room -= len(response)
+                responses.append(response)
+        return self._returned(responses)
+
+    def _enqueue(self, encoded: Sequence[bytes]) -> "list[asyncio.Future[bytes]] | None":
+        """Queue a batch's calls without a task for each, and return the futures of their responses.
+
+        Return None, and do nothing, if one of them needs more: it is traced, unreadable, or was retried already.
+        """
+        partition, calls = self._partition, []
+        if not isinstance(partition, LocalPartition) or self._deposed_s is not None:
+            return None
+        for each in encoded:
+            try:
+                call = wire.REQUESTS.decode(each)
+            except msgspec.DecodeError:
+                return None
+            if (
+                not isinstance(call, wire.Submit)
+                or call.trace
+                or call.id in self._calls
+                or call.id in self._responses
+            ):
+                return None
+            calls.append(call)
+        loop, connection, pending = asyncio.get_running_loop(), cast(ClientConnection, CALLER.get()), []
+        for call in calls:
+            response: asyncio.Future[bytes] = loop.create_future()
+            pending.append(response)
+            self._calls[call.id] = response, connection
+            try:
+                answers = partition.enqueue_here(
+                    _requests_of(call), deadline_s=call.deadline_s, priority=call.priority
+                )
+            except Exception as error:  # noqa: BLE001 - it is the response
+                self._finish(call.id, self._failed(error))
+            else:
+                answers.add_done_callback(partial(self._finish_enqueued, call.id))
+        return pending
+
+    def _finish_enqueued(self, call_id: bytes, answers: "asyncio.Future[Answers]") -> None:
+        error = answers.exception()
+        self._finish(call_id, self._returned(answers.result()) if error is None else self._failed(error))
+
+    def _finish(self, call_id: bytes, response: bytes) -> None:
+        """Pass a submit request's response to those that wait for it, and cache it for retries."""
+        loop = asyncio.get_running_loop()
+        self._calls.pop(call_id)[0].set_result(response)
+        self._responses[call_id] = loop.time() + _KEPT_S, response
+        self._sweep = self._sweep or loop.call_later(_KEPT_S, self._expire_responses)
+
+    def _expire_responses(self) -> None:
+        loop, self._sweep = asyncio.get_running_loop(), None
+        while self._responses:
+            left_s = next(iter(self._responses.values()))[0] - loop.time()
+            if left_s > 0:
+                self._sweep = loop.call_later(max(left_s, _SWEEP_S), self._expire_responses)
+                return
+            self._responses.popitem(last=False)
+
+    async def _answer(self, asked: wire.LeaderRequest) -> bytes:
+        if self._deposed_s is not None:
+            return self._raised(NotLeading(f"Another process leads {self._partition.log_name} now."))
+        try:
+            value = await _answered(self._partition, asked)
+        except Exception as error:  # noqa: BLE001 - it is the response
+            # The supervisor: what one question raises is its caller's answer, and stops nobody else.
+            return self._failed(error)
+        return self._returned(value)
+
+    def _returned(self, value: object) -> bytes:
+        return wire.encode(wire.LeaderResponse(msgspec.Raw(wire.encode(value)), None, self._id, takes_batches=True))
+
+    def _failed(self, error: BaseException) -> bytes:
+        if isinstance(error, RopewalkError):
+            return self._raised(error)
+        LOG.error("Another node's request to %s failed", self._partition.log_name, exc_info=error)
+        return self._raised(OutcomeUnknown(f"Internal error ({type(error).__name__})"))
+
+    def _raised(self, error: RopewalkError) -> bytes:
+        retry_after_s = error.retry_after_s if isinstance(error, NotAccepted) else 0.0
+        raised = wire.RaisedError(_name_of(error), str(error), retry_after_s)
+        return wire.encode(wire.LeaderResponse(raised=raised, leader=self._id, takes_batches=True))
+
+
+def _requests_of(call: wire.Submit) -> Sequence[Request]:
+    return join_callers(call.requests, call.callers) if isinstance(call, wire.SubmitAs) else call.requests
+
+
+async def _answered(partition: PartitionHandle, asked: wire.LeaderRequest) -> object:
+    match asked:
+        case wire.Submit(_, deadline_s, priority, trace=context):
+            # If leadership is lost meanwhile, the caller finds the next leader. It is not passed on from here.
+            submit = partition.submit_here if isinstance(partition, LocalPartition) else partition.submit
+            if not context:
+                return await submit(_requests_of(asked), deadline_s=deadline_s, priority=priority)
+            with continued("submit", headers_of(context), log=partition.log_name):
+                return await submit(_requests_of(asked), deadline_s=deadline_s, priority=priority)
+        case wire.Read(query, level, deadline_s):
+            return await partition.read(query, level=_level_of(partition, level), deadline_s=deadline_s)
+        case wire.Keys(after, limit, level, deadline_s):
+            found = _level_of(partition, level)
+            return await partition.keys(after=after, limit=limit, level=found, deadline_s=deadline_s)
+        case wire.Deliver(delivery):
+            return await partition.deliver(delivery)
+        case wire.LastSent(receiver):
+            return await partition.last_sent(receiver)
+        case wire.LastAccepted(sender):
+            return await partition.last_accepted(sender)
+        case wire.RetryAside(numbers, deadline_s):
+            return await partition.retry_dead_letters(numbers, deadline_s=deadline_s)
+        case wire.ForgetBefore(time_ns):
+            return await cast(LocalPartition, partition).forget_before(time_ns)
+        case wire.ReadEvents(after, limit, wait_s):
+            return await partition.read_events(after, limit=limit, wait_s=wait_s)
+        case wire.Look(queries, level):
+            return await partition.read_snapshot(
+                lambda answer, last: wire.Looked([answer(each) for each in queries], last),
+                level=_level_of(partition, level),
+            )
+        case wire.Inspect(name, question):
+            if name not in INSPECTIONS:
+                raise Rejected(f"Its leader does not offer {name}. Give all nodes the same release and settings.")
+            return await INSPECTIONS[name](cast(LocalPartition, partition), question)
+        case wire.Where():
+            return await partition.position()
+        case _:
+            return None
+
+
+def _level_of(partition: PartitionHandle, level: wire.WireLevel) -> ReadLevel:
+    if level.position is not None:
+        return AtLeast(partition.token(level.position))
+    return STRONG if level.max_age_s is None else Stale(level.max_age_s)
+
+
+def _name_of(error: RopewalkError) -> str:
+    """Return the name of the error's nearest class in `ropewalk.errors`.
+
+    Other processes may not know subclasses.
+    """
+    if isinstance(error, NotLeading):
+        return Unreachable.__name__
+    return next(name for name in [each.__name__ for each in type(error).__mro__] if hasattr(errors, name))
