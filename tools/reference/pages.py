@@ -20,6 +20,7 @@ import numpy as np
 
 from ropewalk import Applied, Service, errors
 from ropewalk.console.alerts import RULES
+from ropewalk.coordination.jobs.service import with_jobs
 from ropewalk.coordination.locks.service import coordination
 from ropewalk.events.webhooks.service import with_webhooks
 from ropewalk.http import problems
@@ -166,7 +167,7 @@ class Add(msgspec.Struct, frozen=True, tag=True):
 def _counters() -> Schema:
     """Return the document of a small service, with all that every service has."""
     counters = Service.keyed("counters", commands=Add, value=int, reply=int, apply=lambda _, __: Applied(0))
-    return document_of(with_webhooks(counters))
+    return document_of(with_jobs(with_webhooks(counters)))
 
 
 def _rest_pages() -> dict[str, str]:
@@ -177,6 +178,7 @@ def _rest_pages() -> dict[str, str]:
         "`/docs`.\n\nErrors are problem documents (RFC 9457, `application/problem+json`):\n"
     )
     about = {"webhooks": "Only services [with webhooks](../guides/webhooks.md) have these.", "cards": _ABOUT_CARDS}
+    about["jobs"] = "Only apps and services with [jobs](../guides/jobs.md), workflows or saga tasks have these."
     counters = _counters()
     page = f"{begin}\n```text\n{_errors_over_http()}\n```\n\n{CONVENTIONS}\n{rest_page(counters, about=about)}"
     written, earlier = {"rest.md": page}, {"rest.md": with_listed_types(counters, page)}
