@@ -16,6 +16,7 @@ from contextlib import (
     AsyncExitStack,
     suppress,
 )
+from functools import partial
 from typing import Any, Final, Protocol, cast
 
 from ropewalk.core.chain import Position
@@ -25,6 +26,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, described, sentence
 from ropewalk.host.tasks import Tasks, fail_future, is_set_within
+from ropewalk.host.wake_event import WakeEvent
 from ropewalk.net.rpc import Blocked
 from ropewalk.net.transport import Transport
 from ropewalk.observability.metrics import PartitionMetrics
@@ -125,6 +127,8 @@ class PartitionLifecycle:
 
         They get the first chance to take over.
         """
+        self.idle_wait_s = 0.0
+        """A longer wait between an idle follower's pings, for a partition with many followers."""
         self._now_s = asyncio.get_running_loop().time
         self._election = ElectionState()
         self._rank_ns = election.rank_ns(identity.log_name, identity.writer)
@@ -135,7 +139,7 @@ class PartitionLifecycle:
         self._bounds = bounds
         self._transport = transport
         self._tasks: Tasks
-        self._arrived = asyncio.Event()
+        self._arrived = WakeEvent()
         self.replica = self._new_replica(machine, storage, accept_replay=accept_replay)
         self._leader = self._new_leader(self.replica)
         self._lead_asked: asyncio.Future[None] | None = None
@@ -428,11 +432,9 @@ class PartitionLifecycle:
         if self._is_shared:
             log = cast(SharedLog, replica.storage.log)
             wait_s = self._election.ping_interval_ns / 1e9
-            waiting = self._tasks.create_task(log.wait(after=self.partition.read_through, deadline_s=wait_s))
-            arrived = self._tasks.create_task(self._arrived.wait())
-            await asyncio.wait((waiting, arrived), return_when=asyncio.FIRST_COMPLETED)
-            waiting.cancel()
-            arrived.cancel()
+            if self._election.leaderless_ns is None and not replica.readers.waiting:
+                wait_s = max(wait_s, self.idle_wait_s)
+            await self._arrived.wait_or(partial(log.wait, after=self.partition.read_through, deadline_s=wait_s))
         else:
             await is_set_within(self._arrived, _FOLLOW_READ_S if replica.readers.waiting else _FOLLOW_S)
 
