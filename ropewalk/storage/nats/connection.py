@@ -5,6 +5,7 @@ Checked by: tests/storage/nats/test_engine.py, tests/storage/nats/test_connectio
 
 import asyncio
 import logging
+import os
 import ssl
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, contextmanager, suppress
@@ -27,9 +28,11 @@ from nats.errors import (
     SecureConnWantedError,
     StaleConnectionError,
 )
+from nats.errors import TimeoutError as RequestTimeout
 from nats.protocol.command import sub_cmd
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError, reason_of, sentence
+from ropewalk.host.tasks import fail_future
 from ropewalk.net.proxies import NO_PROXY_MOUNTS
 from ropewalk.net.security.trust_store import tls_context_for
 from ropewalk.storage.nats.security import Security
@@ -461,6 +464,7 @@ def _text(error: BaseException) -> str:
 #     closes for good after most of a server's errors      connects again
 #     keeps the `max_payload` of the server's greeting     takes that of the account, which comes after the login
 #     reads certificates and passwords once                reads changed files before each connection
+#     awaits a response with `asyncio.wait_for`            uses a timer, which saves a turn of the event loop
 
 _TOO_MANY_SUBSCRIPTIONS: Final = "maximum subscriptions exceeded"
 _NO_PERMISSION: Final = "permissions violation"
@@ -470,6 +474,9 @@ The protocol has no error codes.
 """
 
 _SUBSCRIBE_AGAIN_S: Final = 5.0
+
+_TOKEN_BYTES: Final = 12
+"""The random part of a reply subject, which other clients must not be able to guess."""
 
 
 class PersistentClient(Client):
@@ -483,6 +490,23 @@ class PersistentClient(Client):
         self.attempted = ""
         """The host and port of the last server that the client tried."""
         self.subscriptions_refused = 0
+
+    async def _request_new_style(
+        self, subject: str, payload: bytes, timeout: float = 1, headers: dict[str, Any] | None = None
+    ) -> Msg:
+        if not self._resp_sub_prefix:
+            await self._init_request_sub()
+        loop, token = asyncio.get_running_loop(), os.urandom(_TOKEN_BYTES).hex()
+        inbox = cast(bytearray, self._resp_sub_prefix).decode() + token
+        response: asyncio.Future[Msg] = loop.create_future()
+        self._resp_map[token] = response
+        timer = loop.call_later(timeout, _time_out, response)
+        try:
+            await self.publish(subject, payload, reply=inbox, headers=headers)
+            return await response
+        finally:
+            timer.cancel()
+            self._resp_map.pop(token, None)
 
     async def _connect_to_server(self, s: Srv) -> None:
         self.attempted = s.uri.netloc
@@ -534,3 +558,7 @@ class PersistentClient(Client):
         if self.is_connected and self._transport is not None:
             for sid, subscription in self._subs.items():
                 self._transport.write(sub_cmd(subscription.subject, subscription.queue, sid))
+
+
+def _time_out(response: "asyncio.Future[Msg]") -> None:
+    fail_future(response, RequestTimeout())
