@@ -45,6 +45,14 @@ _REACH_S: Final = 10.0
 _WRITE_S: Final = 4.0
 _TEXT_CHARS: Final = 300
 
+_PING_SPACING_S: Final = 0.05
+"""The average time between the pings of all followers of the console's log, as on three nodes.
+
+Every node has a replica of it, so each pings less often in a larger cluster.
+"""
+
+_PING_INTERVAL_MAX_S: Final = 0.5
+
 
 class _Rate(NamedTuple):
     per_s: int = 0
@@ -103,7 +111,10 @@ class Monitor:
         """Record cluster changes periodically, while this node leads the console's log."""
         while True:
             await asyncio.sleep(_ATTEND_S)
-            if self._own is not None and (local := replica_of(self._own.partitions[0])) is not None and local.leads:
+            if self._own is None or (local := replica_of(self._own.partitions[0])) is None:
+                continue
+            local.idle_wait_s = min(_PING_SPACING_S * (self._cluster.size - 1), _PING_INTERVAL_MAX_S)
+            if local.leads:
                 await self.note_changes()
 
     async def note_changes(self) -> None:

@@ -114,7 +114,8 @@ class Application:
         self._waiting = LongPolls()
         self._logged_origins: set[object] = set()
         self._is_tracing = traces_all()
-        self._samples = Sampler() if is_tracing() and not self._is_tracing else None
+        nodes = (lambda: handle.cluster.size) if isinstance(handle, Node) else lambda: 1
+        self._samples = Sampler(nodes=nodes) if is_tracing() and not self._is_tracing else None
         self._of_callers = samples_of_callers()
         self._exact: dict[str, _Methods] = {}
         self._patterns: dict[str, tuple[re.Pattern[str], _Methods]] = {}

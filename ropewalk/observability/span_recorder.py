@@ -12,6 +12,7 @@ Checked by: tests/runtime/test_kept_traces.py
 
 import logging
 import random
+from collections.abc import Callable
 from itertools import islice
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Any, Final
@@ -29,6 +30,9 @@ LOG: Final = logging.getLogger("ropewalk")
 
 _EVERY_S: Final = 0.1
 """Average interval between sampled requests."""
+
+_FULL_RATE_NODES: Final = 3
+"""A larger cluster samples as many requests in all as one of this size."""
 
 _CALLERS_EVERY_S: Final = 0.01
 _CALLERS_BURST: Final = 1_000
@@ -48,11 +52,17 @@ _ATTRIBUTES: Final = 16
 
 
 class Sampler:
-    """A rate limiter for tracing: up to `burst` requests at once, and then one every `every_s` seconds."""
+    """A rate limiter for tracing: up to `burst` requests at once, and then one every `every_s` seconds.
 
-    def __init__(self, every_s: float = _EVERY_S, burst: int = _BURST) -> None:
+    `nodes` returns the cluster's size. More than three nodes share the rate of three.
+    """
+
+    def __init__(
+        self, every_s: float = _EVERY_S, burst: int = _BURST, *, nodes: Callable[[], int] = lambda: 1
+    ) -> None:
         self._every_s = every_s
-        self._burst_s = burst * every_s
+        self._burst = burst
+        self._nodes = nodes
         self._next_s = 0.0
 
     @property
@@ -65,7 +75,8 @@ class Sampler:
         now_s = monotonic()
         if now_s < self._next_s:
             return False
-        self._next_s = max(self._next_s, now_s - self._burst_s) + self._every_s
+        every_s = self._every_s * max(1.0, self._nodes() / _FULL_RATE_NODES)
+        self._next_s = max(self._next_s, now_s - self._burst * every_s) + every_s
         return True
 
 

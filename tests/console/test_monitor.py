@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import AsyncExitStack
 from types import MappingProxyType
 from typing import cast
 
@@ -15,6 +16,7 @@ from ropewalk.console.service import open_own
 from ropewalk.coordination.locks.service import coordination_of
 from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted
+from ropewalk.host.tasks import background_tasks
 from ropewalk.observability.metrics import APPEND_SECONDS
 from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.node import open_nodes
@@ -22,6 +24,8 @@ from ropewalk.storage.shared_memory import SharedMemory
 from tests.console.consoles import Opened
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
+from tests.runtime.test_placement import virtual
+from tests.runtime.test_replicas import Counting, passed
 
 
 def appends(**within: int) -> list[int]:
@@ -110,3 +114,24 @@ def test_time_in_which_nobody_looked_does_not_count_as_silence() -> None:
         return silent_s
 
     assert asyncio.run(main()) == [0, SILENT_S, SILENT_S + 10]
+
+
+@virtual
+async def test_the_consoles_log_gets_as_many_pings_on_six_nodes_as_on_three() -> None:
+    async def pings(count: int) -> int:
+        shared = SharedMemory()
+        shared.switchboard = counting = Counting()
+        async with AsyncExitStack() as stack:
+            for _ in range(count):
+                engine = shared.engine()
+                nodes = await stack.enter_async_context(open_nodes([counters(partitions=1)], engine))
+                own = await stack.enter_async_context(open_own(engine))
+                monitor = Monitor(nodes["counters"].cluster, folder=None, own=own)
+                await stack.enter_async_context(background_tasks(monitor.run()))
+            await passed(5)
+            before = counting.pings
+            await passed(5)
+            return counting.pings - before
+
+    three, six = await pings(3), await pings(6)
+    assert 0.9 * three <= six <= 1.1 * three

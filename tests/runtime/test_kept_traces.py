@@ -54,16 +54,19 @@ def test_neither_one_trace_nor_all_together_fill_the_memory() -> None:
     assert sum(sizes) <= SPANS_KEPT
 
 
-def test_the_first_requests_are_traced_and_then_ten_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(("nodes", "expected"), [(1, 100), (3, 100), (9, 33)])
+def test_the_first_requests_are_traced_and_then_ten_a_second_on_a_node_and_thirty_in_a_cluster(
+    monkeypatch: pytest.MonkeyPatch, nodes: int, expected: int
+) -> None:
     now_s = 1_000.0
     monkeypatch.setattr(span_recorder, "monotonic", lambda: now_s)
-    samples = Sampler()
+    samples = Sampler(nodes=lambda: nodes)
     assert sum(samples.takes() for _ in range(1_000)) in (20, 21)
     taken = 0
     for _ in range(1_000):
         now_s += 0.01
         taken += samples.takes()
-    assert taken in (99, 100, 101)
+    assert abs(taken - expected) <= 1
 
 
 def test_a_span_is_kept_below_its_parent_with_its_error() -> None:

@@ -103,6 +103,11 @@ class Cluster:
         return {} if self.mover is None else self.mover.placement
 
     @property
+    def size(self) -> int:
+        """The number of nodes in the roster when it was last read, or 1 if the engine has no roster."""
+        return 1 if self.mover is None else max(1, len(self.mover.roster))
+
+    @property
     def warnings(self) -> list[str]:
         """The problems of this node and its engine, for `ropewalk status`, `/health` and the console.
 
