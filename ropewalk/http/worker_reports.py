@@ -69,9 +69,10 @@ async def whole_node_health(nodes: Mapping[str, Node]) -> WholeHealth:
     return WholeHealth(all(each.serves for each in services), services)
 
 
-async def node_metrics(node: Node) -> bytes:
+async def node_metrics(node: object) -> bytes:
     """Return the metrics in Prometheus's format. With several workers, each sample has the label `worker`."""
-    worker = node.cluster.worker
+    # Edge nodes serve this route too, and have no workers.
+    worker = node.cluster.worker if isinstance(node, Node) else None
     return generate_latest(REGISTRY if worker is None else await _collected(worker))
 
 
