@@ -50,7 +50,7 @@ from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
-from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.placed_partition import PlacedPartition, replica_of
 from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.retention import retention_warnings
 from ropewalk.runtime.rewind import ahead_warnings
@@ -405,6 +405,8 @@ class Node:
     @property
     def replicas(self) -> list[LocalPartition]:
         """The replicas, indexed by number. Where this node has none, the element raises `NoReplica` for any state."""
+        if not any(isinstance(each, PlacedPartition) for each in self._partitions):
+            return cast("list[LocalPartition]", self._partitions)
         return [replica_of(each) or cast(LocalPartition, each) for each in self._partitions]
 
     @replicas.setter
