@@ -79,8 +79,10 @@ async def keep_running(
         ready.set()
         async with asyncio.TaskGroup() as tasks:
             stopping = tasks.create_task(_stop_when(stopped, process))
+            copying = tasks.create_task(_copy_output(process, log))
             await process.wait()
             stopping.cancel()
+            copying.cancel()
         node.pid = 0
         if not stopped.is_set():
             with suppress(TimeoutError):
@@ -128,6 +130,13 @@ async def _spawn(
             start_new_session=True,
             preexec_fn=enter or end_with_parent(),
         )
+
+
+async def _copy_output(process: asyncio.subprocess.Process, log: Path) -> None:
+    """Append what a node prints to its log. Once the pipe is full, a job's `print` would block the node."""
+    while process.stdout is not None and (output := await process.stdout.read(2**16)):
+        with suppress(OSError), log.open("ab") as file:
+            file.write(output)
 
 
 async def _stop_when(stopped: asyncio.Event, process: asyncio.subprocess.Process) -> None:
