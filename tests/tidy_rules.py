@@ -59,6 +59,7 @@ SUPERVISORS = {
     "ropewalk/app/transaction.py::Transaction.put",
     "ropewalk/testing/simulation/user_app.py::_Run.take",
     "ropewalk/testing/simulation/user_app.py::_running",
+    "ropewalk/testing/cluster/app_workload.py::_SampledReplay.check_machine",
     "ropewalk/runtime/partition/lifecycle.py::PartitionLifecycle.run",
     "ropewalk/runtime/partition/recovery.py::_apply",
     "ropewalk/runtime/node.py::_follow",

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from ropewalk.app import messages, migrations, queue
-from ropewalk.app.errors import AppUsageError, Refuse
+from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.evaluation import STOPPING, AppEvaluation, Tables, run_in, tables_under
 from ropewalk.app.functions import Query
 from ropewalk.app.keys import END, encode_key
@@ -262,6 +262,13 @@ class AppMachine(StoreMachine):
                         "an index agrees with its rows",
                         index=index.definition.name,
                     )
+
+    def check_invariants(self, *, time_ns: int) -> None:
+        """Run the app's invariants as of a time, unless tables are migrating. Raises what a broken one raises."""
+        for check in () if self.warnings else self.code.invariants:
+            transaction = Transaction(self.store, self._layout()[1], self.place, time_ns=time_ns, line=line_of(check))
+            if run_in(transaction, check.__name__, check) is False:
+                raise AssertionError(f"{line_of(check)}: the invariant {check.__name__} returned False")
 
     def keep(self, belongs: Callable[[str], bool]) -> int:
         """Drop the rows and enqueued commands of other partitions in a split, and return how many remain."""

@@ -21,7 +21,7 @@ import msgspec
 
 from ropewalk.app import messages
 from ropewalk.app.embedded import KEY_REUSED, no_node, request_id_for
-from ropewalk.app.errors import AppUsageError, line_of
+from ropewalk.app.errors import AppUsageError
 from ropewalk.app.functions import Backend, Command, Function, Options
 from ropewalk.app.io_guard import forbidding_io
 from ropewalk.app.jobs import AwaitResult, Job, QueuedFunction, ResultCall, start_reply
@@ -345,10 +345,7 @@ class AppTest:
             raise error
         machine = cast(AppMachine, partition.machine)
         machine.check()
-        if not machine.warnings:
-            for check in self._code.invariants:
-                if machine.reading(check.__name__, line_of(check), check) is False:
-                    raise AssertionError(f"{line_of(check)}: the invariant {check.__name__} returned False")
+        machine.check_invariants(time_ns=self._now_ns)
         return replies
 
     def _append(self, number: int, kind: Kind, requests: list[Request], notes: list[Note]) -> list[Reply]:

@@ -149,6 +149,11 @@ def _apart_ms(text: str) -> Sequence[float]:
     "first to the second, from the first to the third, and from the second to the third.",
 )
 @click.option(
+    "--access",
+    is_flag=True,
+    help="With --nodes 3, for an app: use access control with a temporary folder, and send commands over HTTPS.",
+)
+@click.option(
     "--html",
     type=click.Path(dir_okay=False, path_type=Path),
     help="With --nodes 3: also write a page with the timeline to this file.",
@@ -158,7 +163,7 @@ def _apart_ms(text: str) -> Sequence[float]:
 def prove(
     context: click.Context, service: str, *, commands: str | None, seeds: int | None, first: int, seed: int | None,
     nodes: str, seconds: float, faults: str, rate: int | None, streams: str, regions: str, html: Path | None,
-    as_json: bool,
+    as_json: bool, access: bool,
 ) -> None:  # fmt: skip
     """Test an app or a service in simulations with injected faults.
 
@@ -178,13 +183,15 @@ def prove(
     With `--nodes 3` there is no simulation: three nodes and three NATS servers run on this machine. Clients ask them
     while one fault follows another, and their answers must follow from the logs. Sites run without NATS. Links
     between them are slow or cut as well, and their clocks disagree. With `--nodes 5`, nodes are also emptied and
-    refilled, so that replicas move during the faults.
+    refilled, so that replicas move during the faults. On real nodes an app's jobs really run, with all their effects.
 
     Exits with 1 if a promise is broken, or could not be checked. Ctrl-C stops early and prints the results so far.
     """
     context.with_resource(without_access())
     proof = Proof(_own_service_of(service, nodes) or service, commands)
     _check(proof, nodes)
+    if access and _app(proof) is None:
+        raise click.UsageError(f"--access needs an app, and {service} is not one. Leave the option out.")
     _check_options(context, service, nodes)
     if nodes != "1":
         context.with_resource(without_proxies())
@@ -202,6 +209,7 @@ def prove(
             seconds=seconds,
             rate=rate,
             html=html,
+            has_access=access,
             as_json=as_json,
         )
     count = seeds or (SEEDS_OWN if proof.is_own else SEEDS)
@@ -235,7 +243,7 @@ def _own_service_of(name: str, nodes: str) -> str | None:
 
 def _check_options(context: click.Context, service: str, nodes: str) -> None:
     """Raise UsageError for an option that doesn't apply to this service and number of nodes."""
-    others, needs = ["seconds", "faults", "rate", "streams", "regions", "html"], "needs --nodes 3"
+    others, needs = ["seconds", "faults", "rate", "streams", "regions", "html", "access"], "needs --nodes 3"
     if nodes != "1":
         others, needs = ["seeds"], "needs --nodes 1"
         if service in PROVED:
@@ -287,14 +295,18 @@ def _prove_nodes(
     seconds: float,
     rate: int | None,
     html: Path | None,
+    has_access: bool,
     as_json: bool,
 ) -> NoReturn:
     # Imported here: its NATS servers are an extra.
     from ropewalk.cli.chaos.nodes import prove_on_nodes
-    from ropewalk.cli.chaos.systems import on_nodes, own_on_nodes
+    from ropewalk.cli.chaos.systems import app_on_nodes, on_nodes, own_on_nodes
 
     try:
-        proved = own_on_nodes(proof.service, *_own(proof)) if proof.is_own else on_nodes(proof.service)
+        if (app := _app(proof)) is not None:
+            proved = app_on_nodes(proof.service, app, has_access=has_access)
+        else:
+            proved = own_on_nodes(proof.service, *_own(proof)) if proof.is_own else on_nodes(proof.service)
     except Rejected as error:
         raise click.BadParameter(str(error), param_hint="--nodes") from error
     began_s = monotonic()
@@ -327,7 +339,7 @@ def _check(proof: Proof, nodes: str) -> None:
     if proof.is_own:
         service, command_of = _own(proof)
         if (app := _app(proof)) is not None:
-            _check_app(proof, app, nodes)
+            _check_app(proof, app)
             return
         with reporting():
             placed = service if AT_SITE.of(service) is None else at_site(service, _SITE)
@@ -344,12 +356,7 @@ def _check(proof: Proof, nodes: str) -> None:
         )
 
 
-def _check_app(proof: Proof, app: App, nodes: str) -> None:
-    if nodes != "1":
-        raise click.UsageError(
-            f"--nodes {nodes} can't be used with an app: its replicas run none of its code, so they can't show a "
-            f"mistake in it. Leave the option out. `ropewalk prove apps` simulates the failover of apps."
-        )
+def _check_app(proof: Proof, app: App) -> None:
     if proof.commands:
         advice = "An app's calls are made from its signatures. To suggest values, give a parameter's type `examples`."
         raise click.BadParameter(advice, param_hint="--commands")

@@ -8,6 +8,7 @@ Checked by: tests/testing/test_promises.py
 
 from collections.abc import Collection, Mapping
 from enum import Enum
+from typing import Final
 
 
 class Promise(Enum):
@@ -21,6 +22,12 @@ class Promise(Enum):
     READS = "reads are as current as they promise"
     REPLICAS = "all replicas are equal"
     BACK = "clients are answered after each fault"
+    JOBS = "every job that is due ends, with one recorded result"
+    ACCESS = "a request without a key is refused"
+
+
+OF_SERVICES: Final = frozenset(Promise) - {Promise.JOBS, Promise.ACCESS}
+"""The promises of a run of a service. Only a run of an app checks the others."""
 
 
 class State(Enum):
@@ -31,8 +38,11 @@ class State(Enum):
     UNKNOWN = "unknown"
 
 
-def states(*, broken: Promise | None, undecided: Collection[Promise]) -> Mapping[Promise, State]:
-    """Return the state of every promise. If one is broken, the others were not checked to the end."""
+def states(
+    *, broken: Promise | None, undecided: Collection[Promise], among: Collection[Promise] = OF_SERVICES
+) -> Mapping[Promise, State]:
+    """Return the state of each of a run's promises. If one is broken, the others were not checked to the end."""
+    promises = [each for each in Promise if each in among or each is broken]
     if broken is not None:
-        return {each: State.BROKEN if each is broken else State.UNKNOWN for each in Promise}
-    return {each: State.UNKNOWN if each in undecided else State.HELD for each in Promise}
+        return {each: State.BROKEN if each is broken else State.UNKNOWN for each in promises}
+    return {each: State.UNKNOWN if each in undecided else State.HELD for each in promises}

@@ -140,12 +140,18 @@ def test_a_value_that_only_a_validator_knows_needs_examples(examples):
             run_app(app, 0)
 
 
-@pytest.mark.parametrize("option", [("--nodes", "3"), ("--commands", f"{__name__}:holds_app")])
-def test_options_for_services_are_refused(option):
-    result = CliRunner().invoke(prove, [f"{__name__}:sound", *option])
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ([f"{__name__}:sound", "--commands", f"{__name__}:holds_app"], "An app's calls are made from its signatures"),
+        ([f"{__name__}:sound", "--access"], "--access needs --nodes 3"),
+        (["payments", "--nodes", "3", "--access"], "--access needs an app"),
+    ],
+)
+def test_an_option_that_does_not_apply_is_refused(words, message):
+    result = CliRunner().invoke(prove, words)
     assert result.exit_code == 2
-    assert option[0] in result.output
-    assert "n app" in result.output
+    assert message in result.output
 
 
 @pytest.mark.slow

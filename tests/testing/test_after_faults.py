@@ -116,7 +116,7 @@ def test_ctrl_c_in_a_fault_breaks_no_promise_and_leaves_one_unknown() -> None:
         await asyncio.Event().wait()
 
     promises = ran(stop).promises
-    assert [each for each in Promise if promises[each] is not State.HELD] == [Promise.BACK]
+    assert [each for each in promises if promises[each] is not State.HELD] == [Promise.BACK]
 
 
 def test_ctrl_c_is_heard_while_a_fault_outlasts_the_clients() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ropewalk.testing.promises import Promise, State, states
+from ropewalk.testing.promises import OF_SERVICES, Promise, State, states
 
 pytestmark = pytest.mark.slow
 
@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 def test_if_one_promise_is_broken_the_others_are_unknown() -> None:
     found = states(broken=Promise.KEPT, undecided=[Promise.READS])
     assert found[Promise.KEPT] is State.BROKEN
-    assert {found[each] for each in Promise if each is not Promise.KEPT} == {State.UNKNOWN}
+    assert {found[each] for each in OF_SERVICES if each is not Promise.KEPT} == {State.UNKNOWN}
 
 
 def test_what_could_not_be_decided_is_unknown_and_the_rest_holds() -> None:

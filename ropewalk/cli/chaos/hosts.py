@@ -19,6 +19,7 @@ from typing import Final
 import httpx
 import msgspec
 
+from ropewalk.cli.chaos.access import TrialAccess
 from ropewalk.cli.launcher import launch_for_faults, node_engine
 from ropewalk.cli.local_cluster import LocalCluster, soon
 from ropewalk.cli.supervisor import Running
@@ -113,6 +114,7 @@ async def trial_hosts(
     network: Hosts | None,
     streams: int,
     regions: Sequence[str] = (),
+    access: TrialAccess | None = None,
 ) -> AsyncIterator[TrialHosts]:
     """Run `ropewalk WORDS` on `count` hosts for the duration of the block.
 
@@ -136,10 +138,14 @@ async def trial_hosts(
         stack.callback(servers.stop_all)
         await servers.start_all()
         launcher = await stack.enter_async_context(launch_for_faults(folder))
+        if access is not None:
+            launcher.scheme, words = "https", [*words, "--access", str(access.folder.path)]
         for number, host in enumerate(addresses):
             engine = f"{node_engine(servers, number, servers.folder_of(number) / 'node')}&streams={streams}"
             options = ["--engine", engine, "--host", host, *(["--region", regions[number]] if regions else [])]
             await launcher.start_node([*words, *options], next(free), host=host, enter=entering(number))
         http = await stack.enter_async_context(async_http_client(timeout=_ANSWER_S))
-        cluster = LocalCluster({"servers": servers.addresses, "nodes": msgspec.to_builtins(launcher.processes)}, http)
+        admin = http if access is None else await stack.enter_async_context(access.client(timeout_s=_ANSWER_S))
+        started = {"servers": servers.addresses, "nodes": msgspec.to_builtins(launcher.processes)}
+        cluster = LocalCluster(started, admin)
         yield TrialHosts(cluster, servers, launcher.processes, launcher.clocks, network, disks, http)

@@ -10,8 +10,9 @@ Checked by: tests/cli/chaos/test_nodes.py
 
 import asyncio
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Final, NamedTuple
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 from rich.progress import BarColumn, TextColumn, TimeRemainingColumn
 from rich.progress import Progress as Bars
 
+from ropewalk.cli.chaos.access import HttpsCallers, TrialAccess
 from ropewalk.cli.chaos.faults import NEED_HOSTS, FaultInjector
 from ropewalk.cli.chaos.hosts import TrialHosts, trial_hosts
 from ropewalk.cli.chaos.moves import ReplicaChurn
@@ -31,8 +33,10 @@ from ropewalk.cli.terminal import error_console
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.nats.engine import NatsEngine
+from ropewalk.testing.cluster.clients import Callers
 from ropewalk.testing.cluster.fault_run import FaultListener, Progress, Ran, run_on_nodes
 from ropewalk.testing.cluster.hosts import Hosts
+from ropewalk.testing.promises import Promise, State
 from ropewalk.testing.verdict import Passed
 
 _REGIONS: Final = ("region-0", "region-1", "region-2")
@@ -89,12 +93,21 @@ def prove_on_nodes(
             told = f"{progress.acknowledged:,} acknowledged, {progress.harms} faults{now}"
             bars.update(task, completed=progress.seconds, told=told)
 
+        access = None
+        new_callers: Callable[..., Callers] = Callers
+        if proved.guarded is not None:
+            access = TrialAccess(folder / "access", network.addresses if network else ["127.0.0.1"], proved.guarded)
+            new_callers = partial(HttpsCallers, access)
         async with AsyncExitStack() as stack:
             hosts = await stack.enter_async_context(
-                trial_hosts(proved.words, folder, count, network=network, streams=streams, regions=regions)
+                trial_hosts(
+                    proved.words, folder, count, network=network, streams=streams, regions=regions, access=access
+                )
             )
+            if access is not None:
+                await access.create_key(hosts.nodes[0].url)
             if network is not None and regions:
-                hosts.callers = await stack.enter_async_context(callers_in(regions, hosts, network))
+                hosts.callers = await stack.enter_async_context(callers_in(regions, hosts, network, new_callers))
             bars.update(task, description=f"asking {count} nodes")
             stopped = stop_signal()
             engine = NatsEngine(hosts.servers.urls_from(0), folder / "prover", name="prover", streams=streams)
@@ -112,12 +125,12 @@ def prove_on_nodes(
                 seconds=seconds,
                 stopped=stopped,
                 on_progress=show,
-                callers=hosts.callers,
+                callers=hosts.callers or [new_callers(engine.switchboard, [node.url for node in hosts.nodes])],
                 rate=rate,
             )
             if churn is not None and isinstance(ran.verdict, Passed):
                 ran = replace(ran, verdict=replace(ran.verdict, moved=churn.moved))
-            return Proof(ran, left_out, stopped.is_set())
+            return Proof(ran if access is None else _with_access(ran, access), left_out, stopped.is_set())
 
     columns = TextColumn("{task.description}"), BarColumn(), TimeRemainingColumn(), TextColumn("{task.fields[told]}")
     with (
@@ -125,6 +138,14 @@ def prove_on_nodes(
         Bars(*columns, console=error_console(), disable=not is_shown) as bars,
     ):
         return asyncio.run(run(folder, bars))
+
+
+def _with_access(ran: Ran, access: TrialAccess) -> Ran:
+    """Add the promise of access control to a result. If it is broken, the result has it already."""
+    state = State.HELD if access.refused and isinstance(ran.verdict, Passed) else State.UNKNOWN
+    note = f"Commands went through HTTPS with an API key. {access.refused:,} without one were refused with 401."
+    promises = {**ran.promises, Promise.ACCESS: ran.promises.get(Promise.ACCESS, state)}
+    return replace(ran, promises=promises, notes=[note, *ran.notes])
 
 
 class _Harmed:

@@ -4,7 +4,7 @@ Checked by: tests/cli/chaos/test_regions.py
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from threading import Thread
 from typing import Any, Final, TypeVar
@@ -21,17 +21,21 @@ _CONNECT_S: Final = 10.0
 
 
 @asynccontextmanager
-async def callers_in(regions: Sequence[str], hosts: TrialHosts, network: Hosts) -> AsyncIterator[Sequence[Callers]]:
+async def callers_in(
+    regions: Sequence[str], hosts: TrialHosts, network: Hosts, new_callers: Callable[..., Callers] = Callers
+) -> AsyncIterator[Sequence[Callers]]:
     """Yield one group of callers per host for the duration of the block. Host n is in `regions[n]`."""
     async with AsyncExitStack() as stack:
         yield [
-            await stack.enter_async_context(_callers_on(number, region, hosts, network))
+            await stack.enter_async_context(_callers_on(number, region, hosts, network, new_callers))
             for number, region in enumerate(regions)
         ]
 
 
 @asynccontextmanager
-async def _callers_on(number: int, region: str, hosts: TrialHosts, network: Hosts) -> AsyncIterator[Callers]:
+async def _callers_on(
+    number: int, region: str, hosts: TrialHosts, network: Hosts, new_callers: Callable[..., Callers]
+) -> AsyncIterator[Callers]:
     there = _There(network, number)
     try:
         connection = await there.run(
@@ -43,7 +47,7 @@ async def _callers_on(number: int, region: str, hosts: TrialHosts, network: Host
 
         switchboard = NatsRpcTransport(connected)
         try:
-            yield Callers(switchboard, [hosts.nodes[number].url], region=region, runs=there.run)
+            yield new_callers(switchboard, [hosts.nodes[number].url], region=region, runs=there.run)
         finally:
             await there.run(switchboard.close())
             await there.run(connection.close())

@@ -80,7 +80,7 @@ def tell_on_nodes(service: str, ran: Ran, left_out: Mapping[str, str]) -> None:
         print_table(faults, [{**each, "fault": each["what"]} for each in _harms(ran)])
     if ran.regions:
         print_table(_REGIONS, _regions(ran))
-    for line in (*_noticed(ran), *_left_out(left_out)):
+    for line in (*_noticed(ran), *ran.notes, *_left_out(left_out)):
         say(line)
 
 
@@ -91,6 +91,7 @@ def as_json_on_nodes(ran: Ran, left_out: Mapping[str, str]) -> dict[str, object]
         "promises": {promise.name.lower(): state.value for promise, state in ran.promises.items()},
         "faults": [*_harms(ran)],
         "left_out": dict(left_out),
+        "notes": list(ran.notes),
         "regions": [*_regions(ran)],
         "longest_pause_s": round(ran.timeline.longest_pause().seconds, 3),
         "longest_wait_s": round(ran.waited_s, 3),
@@ -107,7 +108,7 @@ def timeline_page(service: str, ran: Ran, left_out: Mapping[str, str]) -> str:
 
 def _parts(service: str, ran: Ran, left_out: Mapping[str, str]) -> Iterator[Markup]:
     yield el("p", _sentence(service, ran), class_="broken" if isinstance(ran.verdict, Violation) else "verdict")
-    for line in _left_out(left_out):
+    for line in (*ran.notes, *_left_out(left_out)):
         yield el("p", line, class_="note")
     yield el("h2", "Answers a second, and faults")
     yield _chart(ran)

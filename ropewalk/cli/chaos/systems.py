@@ -8,11 +8,15 @@ from itertools import repeat
 from random import Random
 from typing import Any, NamedTuple
 
+from ropewalk.app.application import App
+from ropewalk.app.registry import Registry
+from ropewalk.cli.chaos.access import PROVER
 from ropewalk.cli.registry import load_part, parts
 from ropewalk.core.machine import Request
 from ropewalk.errors import Rejected
 from ropewalk.runtime.service import Service
 from ropewalk.testing.checkers.history import Acknowledged, ChecksClientHistory
+from ropewalk.testing.cluster.app_workload import AppWorkload
 from ropewalk.testing.cluster.fault_run import Shown, Typed, Workload
 from ropewalk.testing.simulation.command_generator import CommandOf
 from ropewalk.testing.workload import Asked, Cut, PartitionedWorkload
@@ -20,16 +24,26 @@ from ropewalk.testing.workload import Workload as Simulated
 
 
 class ChaosTarget(NamedTuple):
-    """A service under test, with the command that starts its nodes and the workload to run."""
+    """A service under test, with the command that starts its nodes and the workload to run.
+
+    `guarded` is the code of an app that is to run under access control.
+    """
 
     words: Sequence[str]
     service: Service
     workload: Workload
+    guarded: Registry | None = None
 
 
 def own_on_nodes(name: str, service: Service, command_of: CommandOf | None) -> ChaosTarget:
     """Return the target for a user's own service. `name` is MODULE:SERVICE."""
     return ChaosTarget(["serve", name], service, Typed(service, command_of))
+
+
+def app_on_nodes(name: str, app: App, *, has_access: bool) -> ChaosTarget:
+    """Return the target for a user's app. `name` is MODULE:APP."""
+    workload = AppWorkload(app, PROVER if has_access else None)
+    return ChaosTarget(["serve", name], workload.service, workload, app.code if has_access else None)
 
 
 def on_nodes(name: str) -> ChaosTarget:

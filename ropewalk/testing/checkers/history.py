@@ -146,7 +146,7 @@ class LogReplay:
         for request, reply in zip(requests, replies, strict=True):
             key = (position, request.id if self.replica.evaluating is None else NO_ID, request.command)
             self._told.setdefault(key, []).append(_first_answer(request, reply, self._answers))
-        self.machine.check()
+        self.check_machine()
         for read in self._reads.get(position, ()):
             again = self.machine.read(read.query)
             if read.is_json:
@@ -159,6 +159,10 @@ class LogReplay:
                 answer=read.answer,
                 expected=again,
             )
+
+    def check_machine(self) -> None:
+        """Check the machine's invariants after a record."""
+        self.machine.check()
 
     def finish(self) -> None:
         """Check the clients' history against the fully replayed log."""

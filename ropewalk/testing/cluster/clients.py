@@ -9,6 +9,7 @@ Checked by: tests/testing/cluster/test_clients.py, tests/cli/chaos/test_regions.
 """
 
 import asyncio
+import ssl
 from bisect import bisect_left
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
@@ -58,11 +59,17 @@ class Callers:
     """Clients that call over one RPC transport, and read from the nodes at `urls`.
 
     `region` is empty if all clients are in one location. `newest_s` is the request time of the newest answered call,
-    by the event loop's clock.
+    by the event loop's clock. `trusted` verifies the nodes' certificates.
     """
 
     def __init__(
-        self, switchboard: RpcTransport, urls: Sequence[str] = (), *, region: str = "", runs: Runs = run_here
+        self,
+        switchboard: RpcTransport,
+        urls: Sequence[str] = (),
+        *,
+        region: str = "",
+        runs: Runs = run_here,
+        trusted: ssl.SSLContext | None = None,
     ) -> None:
         self.region = region
         self.urls = urls
@@ -73,7 +80,7 @@ class Callers:
         self._switchboard = switchboard
         self._runs = runs
         self._partitions: dict[str, RemotePartition] = {}
-        self._http = async_http_client(timeout=_HTTP_S)
+        self._http = async_http_client(timeout=_HTTP_S, trusted=trusted)
 
     async def submit(self, log: str, request: Request, *, deadline_s: float) -> Answers:
         """Submit a request to a partition. Raises as `PartitionHandle.submit` does."""

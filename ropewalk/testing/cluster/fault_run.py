@@ -17,7 +17,7 @@ Checked by: tests/cli/chaos/test_nodes.py
 import asyncio
 from array import array
 from bisect import bisect_right
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import cycle, islice
 from random import Random
@@ -29,6 +29,7 @@ import msgspec
 
 from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import encode_value
+from ropewalk.core.machine import Machine
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Bug, Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
@@ -52,7 +53,7 @@ from ropewalk.testing.checkers.history import (
 from ropewalk.testing.checkers.log_interleaving import read_side_by_side
 from ropewalk.testing.cluster.clients import Callers, Region, region_of
 from ropewalk.testing.cluster.timeline import Harm, Timeline
-from ropewalk.testing.promises import Promise, State, states
+from ropewalk.testing.promises import OF_SERVICES, Promise, State, states
 from ropewalk.testing.simulation.command_generator import CommandGenerator, CommandOf, services_of
 from ropewalk.testing.simulation.instrumentation import shown
 from ropewalk.testing.simulation.subscribers import Subscribers, subscriptions_among
@@ -74,6 +75,7 @@ _GIVE_UP_S: Final = 120.0
 _FOLLOW_S: Final = 1.0
 _REST_S: Final = 2.0
 _RESTS_MAX: Final = 30
+_CUTS_MAX: Final = 1_000
 _READ_RECORDS: Final = 1_000
 _TRIM_RECORDS: Final = 1_000
 """The number of records after which the prover lets a log be trimmed."""
@@ -143,6 +145,35 @@ class Workload(Protocol):
         ...
 
 
+@runtime_checkable
+class RecordedWorkload(Protocol):
+    """A workload for an app, whose logs hold the results of its commands, and may never stop growing.
+
+    It makes no reads. `services` are those whose logs it checks. `undecided` and `notes` are part of the result.
+    """
+
+    services: Sequence[Service]
+    promises: Collection[Promise]
+    undecided: Collection[Promise]
+    notes: Sequence[str]
+
+    def answered(self, acknowledged: Acknowledged) -> None:
+        """Receive a reply. Raises NotAccepted if it says that the request must be sent again."""
+        ...
+
+    def follow(self, log: str, payloads: Sequence[bytes]) -> None:
+        """Receive a log's new records while the clients run."""
+        ...
+
+    async def is_idle(self, switchboard: RpcTransport) -> bool:
+        """Return True if no background work is running or due."""
+        ...
+
+    def replay(self, log: str, payloads: Sequence[bytes], machine: Machine, history: History) -> LogReplay:
+        """Return the replay that checks a log."""
+        ...
+
+
 class Shown(NamedTuple):
     """The HTTP form of a query: a GET for JSON if `body` is None, else a POST of bytes."""
 
@@ -203,7 +234,7 @@ class Progress(NamedTuple):
 class Ran(msgspec.Struct, frozen=True):
     """The result of a fault run: the verdict, the state of each promise, and client latencies.
 
-    `regions` has the latencies per region, if clients were in several.
+    `regions` has the latencies per region, if clients were in several. `notes` say what the run has covered.
     """
 
     verdict: Passed | Violation
@@ -212,6 +243,7 @@ class Ran(msgspec.Struct, frozen=True):
     waited_s: float
     regions: Sequence[Region] = ()
     nodes: int = 3
+    notes: Sequence[str] = ()
 
     @property
     def undecided(self) -> Sequence[Promise]:
@@ -253,9 +285,10 @@ async def run_on_nodes(
     finally:
         for each in asking:
             await each.close()
-    promises = states(broken=broken, undecided=run.undecided)
-    regions = [region_of(each, run.timeline.harms) for each in callers]
-    return Ran(verdict, promises, run.timeline, run.waited_s, regions, len(nodes.urls))
+    among, notes = (run.app.promises, run.app.notes) if run.app else (OF_SERVICES, ())
+    promises = states(broken=broken, undecided={*run.undecided, *(run.app.undecided if run.app else ())}, among=among)
+    regions = [region_of(each, run.timeline.harms) for each in callers if each.region]
+    return Ran(verdict, promises, run.timeline, run.waited_s, regions, len(nodes.urls), notes)
 
 
 async def _cancel_if(stopped: asyncio.Event, task: asyncio.Task[None]) -> None:
@@ -306,7 +339,8 @@ class _Run:
         rate: int | None,
     ) -> None:
         self._callers = callers
-        self._services = services_of(service)
+        self.app = workload if isinstance(workload, RecordedWorkload) else None
+        self._services = self.app.services if self.app else services_of(service)
         self._workload = workload
         self._engine = engine
         self._nodes = nodes
@@ -382,7 +416,7 @@ class _Run:
         async with open_tasks() as harming:
             harmed = harming.create_task(harmer())
             places = list(islice(cycle(self._callers), max(CLIENTS, _READERS)))
-            readers = [self._read_for_ever(each) for each in places[:_READERS]]
+            readers = [self._read_for_ever(each) for each in places[: 0 if self.app else _READERS]]
             looking = [] if self._pace is _SIMULATED else [each.look_for_leaders() for each in self._callers]
             try:
                 async with background_tasks(self._follow(), *readers, *looking), open_tasks() as tasks:
@@ -424,6 +458,10 @@ class _Run:
                 return
             try:
                 answers = await callers.submit(log, request, deadline_s=_ANSWER_S)
+                answered_s = self._now_s()
+                told = Acknowledged(request, answers.replies[0], answers.position, asked_s, answered_s)
+                if self.app:
+                    self.app.answered(told)
             except NotAccepted as error:
                 await asyncio.sleep(min(error.retry_after_s, 0.1))
             except OutcomeUnknown:
@@ -435,8 +473,6 @@ class _Run:
             except Rejected:
                 return
             else:
-                answered_s = self._now_s()
-                told = Acknowledged(request, answers.replies[0], answers.position, asked_s, answered_s)
                 self._histories[log].acknowledged.append(told)
                 self._last[log].add(answered_s, answers.position)
                 self._answered_s.append(answered_s - self._began_s)
@@ -512,23 +548,16 @@ class _Run:
             self.undecided.add(Promise.READS)
         if not (self._harms and self._is_back):
             self.undecided.add(Promise.BACK)
-        payloads = await self._logs_at_rest()
-        readings = {
-            name: LogReplay(
-                payloads[name],
-                service.machine(MemorySegmentStore(), place),
-                judge=None,
-                history=self._histories[name],
-            )
-            for name, (service, place) in self._places.items()
-        }
+        is_at_rest, payloads = await self._read_to_rest(), self._payloads
+        readings = {name: self._replay(name) for name in self._places}
         subscribers = Subscribers(_Subscriptions(self._services), {}, is_calm=True)
         letters = await self._aside(
             read_side_by_side, readings, self._random, published=subscribers.heard, check=self._workload.check
         )
         for name, reading in readings.items():
             reading.finish()
-            letters.check_at_rest(name, reading.replica.mailbox)
+            if is_at_rest:
+                letters.check_at_rest(name, reading.replica.mailbox)
             await self._check_clients(self._histories[name], reading)
         await self._check_replicas()
         return Passed(
@@ -543,6 +572,13 @@ class _Run:
             messages=letters.taken_in,
             again=letters.again,
         )
+
+    def _replay(self, log: str) -> LogReplay:
+        service, place = self._places[log]
+        machine = service.machine(MemorySegmentStore(), place)
+        if self.app:
+            return self.app.replay(log, self._payloads[log], machine, self._histories[log])
+        return LogReplay(self._payloads[log], machine, judge=None, history=self._histories[log])
 
     async def _check_clients(self, history: History, reading: LogReplay) -> None:
         """Check the clients' view of one object without the log, if the workload supports that."""
@@ -570,18 +606,21 @@ class _Run:
                 # What can't be read now must be readable when all faults are over.
                 with suppress(RopewalkError):
                     read = await _read_on(storage.log, self._payloads[name])
+                    if self.app and read:
+                        self.app.follow(name, self._payloads[name][-read:])
                     kept[name] += read
                     if kept[name] >= _TRIM_RECORDS:
                         await storage.log.trim(through=Position(len(self._payloads[name])))
                         kept[name] = 0
 
-    async def _logs_at_rest(self) -> Mapping[str, Sequence[bytes]]:
-        """Wait until the logs stop growing, and return all their records.
+    async def _read_to_rest(self) -> bool:
+        """Read all logs until they stop growing. Return False if an app goes on working, as with retries of jobs.
 
         Read errors are retried: a log may be unreadable for some seconds after a fault that Ctrl-C interrupted.
         """
         unread: RopewalkError | None = None
-        for _ in range(_RESTS_MAX):
+        is_idle = self.app is None
+        for attempt in range(_RESTS_MAX + (_CUTS_MAX if self.app else 0)):
             news, unread = 0, None
             for name, storage in self._storages.items():
                 try:
@@ -590,9 +629,12 @@ class _Run:
                     unread = error
                 except RopewalkError as error:
                     raise Broken(f"every record can be read again: {error}", Promise.KEPT) from error
-            if not news and unread is None:
-                return self._payloads
-            await asyncio.sleep(_REST_S)
+            # Even without a pause, a pass that finds nothing new ends at a consistent cut.
+            if not news and unread is None and (is_idle or attempt >= _RESTS_MAX):
+                return attempt < _RESTS_MAX
+            if attempt < _RESTS_MAX:
+                is_idle = self.app is None or await self.app.is_idle(self._engine.switchboard)
+                await asyncio.sleep(_REST_S)
         if unread is not None:
             raise Broken(f"every record can be read again: {unread}", Promise.KEPT) from unread
         raise Broken("a service that nobody asks comes to rest", Promise.BACK)

@@ -403,11 +403,12 @@ class _ProvedCluster(SimulatedCluster):
     async def _run_prover(self) -> None:
         """Run the prover, which has its own clients, fault schedule and checks. Then kill all nodes."""
         ran = await self._prove(_Engine(self, PROVER), self, stopped=asyncio.Event(), on_progress=lambda _: None)
+        # Also after a violation: a live node's worker would hand its jobs back through a network that has ended.
+        for host in self.hosts:
+            self.kill(host)
         if isinstance(ran.verdict, Violation):
             raise Broken(ran.verdict.claim)
         self.counts.update({name: getattr(ran.verdict, name) for name in COUNTS})
-        for host in self.hosts:
-            self.kill(host)
 
 
 End = Callable[[], Awaitable[None]]

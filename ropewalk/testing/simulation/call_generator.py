@@ -24,13 +24,20 @@ from ropewalk.testing.simulation.value_generator import make
 Source = tuple[str, str]
 """A table, or the replies of a function, and a field."""
 
+Used = list[tuple[str, str, Source]]
+"""The function, the parameter and the source of each argument of a call."""
+
 _NEW: Final = ("", "")
 _TRIES_MAX: Final = 50
 _DEFAULTS: Final = 0.4
+_SUFFIXED: Final = 0.7
 
 
 class CallGenerator:
-    """Arguments for one run's calls. `rows` has each table's rows as JSON values: the caller updates it."""
+    """Arguments for one run's calls. `rows` has each table's rows as JSON values: the caller updates it.
+
+    Most new strings end with `suffix`, if their type allows it. `used` has the sources of the last arguments.
+    """
 
     def __init__(self, code: Registry, random: Random) -> None:
         self._code, self._random = code, random
@@ -38,24 +45,25 @@ class CallGenerator:
         self._replies: defaultdict[str, list[Mapping[str, Any]]] = defaultdict(list)
         self._tried = Counter[tuple[str, str, Source]]()
         self._succeeded = Counter[tuple[str, str, Source]]()
-        self._used: list[tuple[str, str, Source]] = []
+        self.used: Used = []
+        self.suffix = ""
 
     def arguments_for(self, function: Function[Any, Any]) -> dict[str, Any]:
         """Return valid arguments as JSON values. Raises Rejected if none can be made for a parameter."""
         arguments: dict[str, Any] = {}
         chosen: dict[str, Mapping[str, Any]] = {}
-        self._used = []
+        self.used = []
         for name, parameter in function.signature.parameters.items():
             if parameter.default is parameter.empty or self._random.random() >= _DEFAULTS:
                 arguments[name] = self._argument(function, name, chosen)
         return arguments
 
-    def learn(self, function: Function[Any, Any], result: bytes | None) -> None:
-        """Note the result of the last arguments, or None if they were refused."""
-        self._tried.update(self._used)
+    def learn(self, function: Function[Any, Any], result: bytes | None, used: Used) -> None:
+        """Note the result of the arguments from these sources, or None if they were refused."""
+        self._tried.update(used)
         if result is None:
             return
-        self._succeeded.update(self._used)
+        self._succeeded.update(used)
         reply = msgspec.json.decode(result)
         if reply is not None:
             self._replies[f"{function.name}()"].append(reply if isinstance(reply, dict) else {"": reply})
@@ -80,11 +88,13 @@ class CallGenerator:
                     value = make_json(*codec.json_schema, random)
                 else:
                     del weights[source]
-                    if pool not in chosen or any(source == used for _, _, used in self._used):
+                    if pool not in chosen or any(source == used for _, _, used in self.used):
                         chosen[pool] = random.choice(pools[pool])
                     value = chosen[pool].get(field)
+                if source == _NEW and self.suffix and isinstance(value, str) and random.random() < _SUFFIXED:
+                    value += self.suffix
                 codec.load(msgspec.json.encode(value))
-                self._used.append((function.name, name, source))
+                self.used.append((function.name, name, source))
                 return value
         raise Rejected(
             f"{function.line}: No valid `{name}` can be made for {function.name}. Give its type examples, as in "

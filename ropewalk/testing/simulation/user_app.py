@@ -106,7 +106,7 @@ def _steps(app: App, run: "_Run", random: Random) -> Iterator[_Step]:
             [function] = random.choices(functions, weights)
             step = _Step(seed, function, msgspec.json.encode(generator.arguments_for(function)))
             yield step
-            generator.learn(function, run.result)
+            generator.learn(function, run.result, generator.used)
             if isinstance(function, Command) and random.random() < _RETRIES:
                 yield step
     for _ in range(5):

@@ -57,6 +57,15 @@ def test_what_clients_were_told_follows_from_the_logs_whatever_happens_to_nodes(
     assert proved["faults"][0]["what"] in page.read_text()
 
 
+def test_an_app_with_jobs_is_proved_under_access_control() -> None:
+    options = "--access", "--for", "4", "--rate", "40", "--faults", "stop"
+    ran = prove("tests.testing.cluster.test_app_workload:SHOP", *options)
+    assert ran.returncode == 0, ran.stdout + ran.stderr
+    promises = json.loads(ran.stdout)["promises"]
+    assert (promises["jobs"], promises["access"], promises["once"]) == ("held", "held", "held")
+    assert "reads" not in promises
+
+
 def too_much(_: Random) -> Add:
     """The second of these is more than a counter can hold."""
     return Add("visits", 2**63)

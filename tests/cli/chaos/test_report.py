@@ -8,7 +8,7 @@ import pytest
 from ropewalk.cli.chaos.report import as_json_on_nodes, tell_on_nodes, timeline_page
 from ropewalk.testing.cluster.fault_run import Ran
 from ropewalk.testing.cluster.timeline import Harm, Timeline
-from ropewalk.testing.promises import Promise, states
+from ropewalk.testing.promises import OF_SERVICES, Promise, states
 from ropewalk.testing.verdict import Passed, Violation
 
 TIMELINE = Timeline(
@@ -24,7 +24,9 @@ def ran(*undecided: Promise, broken: Promise | None = None) -> Ran:
 
 def test_json_has_each_promise_each_fault_and_what_clients_noticed() -> None:
     told = as_json_on_nodes(ran(Promise.READS), LEFT_OUT)
-    assert told["promises"] == {each.name.lower(): "unknown" if each is Promise.READS else "held" for each in Promise}
+    assert told["promises"] == {
+        each.name.lower(): "unknown" if each is Promise.READS else "held" for each in OF_SERVICES
+    }
     assert told["faults"] == [
         {"kind": "kill", "what": "kill node-1", "began_s": 1.5, "seconds": 1.5, "pause_s": 2.5},
         {"kind": "cut", "what": "cut <host>", "began_s": 5.0, "seconds": 3.0, "pause_s": 5.0},
