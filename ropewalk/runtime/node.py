@@ -217,6 +217,7 @@ class _Process:
         self._now_ns = now_ns if isinstance(engine, MemoryEngine) else guarded(now_ns)
         self._watches_clock = False
         self.is_apart = False
+        self.closing = asyncio.Event()
         self._switchboard: RpcTransport | None = getattr(engine, "switchboard", None)
         self._has_shared_logs = self._switchboard is not None
         if worker is not None and self._switchboard is None:
@@ -285,14 +286,14 @@ class _Process:
             yield self.replicas.watch_remote_leaders()
         for node in self.nodes.values():
             for follower in node.service.followers:
-                yield _follow(node, follower, is_shared=self._switchboard is not None)
+                yield _follow(node, follower, self.closing, is_shared=self._switchboard is not None)
 
     def workers(self) -> Iterator[Coroutine[object, object, None]]:
         """Yield the supervised tasks that companions run on every node."""
         for node in self.nodes.values():
             for each in node.service.followers:
                 if each.on_every_node is not None:
-                    yield _follow(node, Companion(each.service, each.on_every_node), is_shared=False)
+                    yield _follow(node, Companion(each.service, each.on_every_node), self.closing, is_shared=False)
 
     async def _watch_clock(self) -> None:
         """Start the clock monitor, which first compares clocks before any record is written."""
@@ -329,7 +330,7 @@ async def _conclude(opinion: "DeterminismChecker", _: object, error: BaseExcepti
         raise NotDeterministic(str(difference))
 
 
-async def _follow(node: "Node", companion: Companion, *, is_shared: bool) -> None:
+async def _follow(node: "Node", companion: Companion, closing: asyncio.Event, *, is_shared: bool) -> None:
     """Supervise a companion's task: log its errors and restart it, without affecting anything else.
 
     If several processes run the companion, only the leader of its first partition runs the task.
@@ -347,6 +348,9 @@ async def _follow(node: "Node", companion: Companion, *, is_shared: bool) -> Non
             LOG.warning("%s: %s (trying again in %s s)", name, error, _FOLLOW_AGAIN_S)
         except Exception:
             LOG.exception("%s failed. Trying again in %s s.", name, _FOLLOW_AGAIN_S)
+        if closing.is_set():
+            # An error in the task's cleanup may have replaced its cancellation.
+            return None
         await asyncio.sleep(_FOLLOW_AGAIN_S)
 
 

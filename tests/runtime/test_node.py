@@ -255,3 +255,21 @@ def impatient(partitions: int) -> Service:
         return Impatient("counters", commands=Command, value=int, apply=apply, place=place)
 
     return msgspec.structs.replace(counters(partitions), machine=machine)
+
+
+def test_a_node_stops_although_a_companion_fails_in_its_cleanup() -> None:
+    async def follow(*_: object) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            raise NotAccepted("The cleanup has failed.")
+
+    async def scenario() -> None:
+        parent = msgspec.structs.replace(
+            COUNTERS, followers=[Companion(msgspec.structs.replace(COUNTERS, name="other"), follow)]
+        )
+        async with asyncio.timeout(60), open_node(parent, MemoryEngine(), check=False) as node:
+            await passed(1)
+        assert all(each.has_ended for each in node.replicas)
+
+    run_virtual(scenario())

@@ -19,8 +19,9 @@ from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.companions import Caller, call_companion
 from ropewalk.http.server import serving
-from ropewalk.runtime.node import Node, _Post, open_node
+from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.operations import DEADLINE
+from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.runtime.service import Service
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
@@ -205,9 +206,9 @@ def bank_with_a_query(name: str) -> Service:
 async def half_way(monkeypatch: pytest.MonkeyPatch, *, at: str = "bank") -> AsyncIterator[tuple[Node, asyncio.Event]]:
     """The decision has reached Ada's account and is kept from Bob's, in her bank or in another."""
     may_arrive = asyncio.Event()
-    deliver = _Post.deliver
+    deliver = ReplicaSet.deliver
 
-    async def held_up(post: _Post, delivery: Delivery) -> int:
+    async def held_up(post: ReplicaSet, delivery: Delivery) -> int:
         is_decision = any(b"Commit" in letter.command for letter in delivery.letters)
         if is_decision and delivery.receiver == PartitionId(at, 0, 4).log_of(BOB):
             await may_arrive.wait()
@@ -216,7 +217,7 @@ async def half_way(monkeypatch: pytest.MonkeyPatch, *, at: str = "bank") -> Asyn
     def parts_there(move: Move) -> list[Part]:
         return [msgspec.structs.replace(each, service=at if each.key == BOB else "") for each in parts(move)]
 
-    monkeypatch.setattr(_Post, "deliver", held_up)
+    monkeypatch.setattr(ReplicaSet, "deliver", held_up)
     other = bank_with_a_query("other")
     service = with_transactions(bank_with_a_query("bank"), commands=Move, parts=parts_there, others=[other])
     async with open_node(service, MemoryEngine()) as node, asyncio.TaskGroup() as tasks:

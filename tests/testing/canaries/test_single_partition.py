@@ -18,7 +18,6 @@ from ropewalk.core.machine import NO_ID, Batch, Outcome, Request
 from ropewalk.core.reply_store import ReplyStore
 from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.partition import checkpoints, recovery
-from ropewalk.runtime.partition.calls import Call
 from ropewalk.runtime.partition.replica import Replica
 from ropewalk.runtime.partition.writer import Draft, Writer
 from ropewalk.systems.payments.ledger.commands import Operation, encode
@@ -133,9 +132,8 @@ def test_a_strong_read_that_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_answers_that_go_to_the_wrong_caller(monkeypatch: pytest.MonkeyPatch) -> None:
-    answer = Call.answer
     monkeypatch.setattr(
-        Call, "answer", lambda call, answers: answer(call, Answers(answers.replies, Position(answers.position - 1)))
+        "ropewalk.runtime.partition.calls.Answers", lambda replies, position: Answers(replies, Position(position - 1))
     )
     assert "in the log at its position" in claim_found()
 

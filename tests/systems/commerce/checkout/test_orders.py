@@ -87,6 +87,8 @@ def test_an_agent_of_a_named_host_is_sent_the_whole_order_each_time() -> None:
                     (each.headers["x-event-type"], json.loads(each.body))
                     for each in [await events.get() for _ in range(2)]
                 ]
+        # Webhooks are delivered in no fixed order.
+        received.sort(key=lambda each: each[0])
         assert [kind for kind, _ in received] == ["order_placed", "order_shipped"]
         assert received[0][1] == order
         assert received[1][1]["fulfillment"]["events"][0]["type"] == "shipped"
