@@ -192,7 +192,10 @@ async def open_nodes(
             await worker.barrier(Stage.RECOVERED)
         async with background_tasks(*process.supervisors()), nullcontext() if apart else process.cluster.joined():
             async with background_tasks(*(process.workers() if works else ())):
-                yield nodes
+                try:
+                    yield nodes
+                finally:
+                    process.closing.set()
             if worker is not None and not apart:
                 await worker.barrier(Stage.IDLE)
 

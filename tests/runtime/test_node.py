@@ -17,12 +17,16 @@ from ropewalk.core.machine import Batch, Outcome
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged, NotAccepted, Rejected
 from ropewalk.events.webhooks.service import with_webhooks
+from ropewalk.runtime.service import Companion
 from ropewalk.storage.engine import Storage
-from ropewalk.storage.memory import MemoryLog
+from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.transactions import Move, bank
 from tests.runtime.counter import Add, Command, apply
+from tests.runtime.test_handles import COUNTERS
+from tests.runtime.test_replicas import passed
 
 pytestmark = pytest.mark.slow
 

@@ -42,6 +42,9 @@ async def wire(address: tuple[str, int]) -> AsyncIterator[tuple[asyncio.StreamRe
     try:
         yield reader, writer
     finally:
+        # Closing waits until all is sent: for ever, if a test fails while the server reads no further.
+        if writer.transport.get_write_buffer_size():
+            writer.transport.abort()
         writer.close()
         with suppress(ConnectionError):
             await writer.wait_closed()
