@@ -217,7 +217,7 @@ def test_the_readme_repeats_five_figures_of_the_last_benchmarks() -> None:
 
 def test_a_measured_figure_gets_into_the_readme(tmp_path: Path) -> None:
     measure = Measure(
-        "single transfers over HTTP, 64 connections",
+        "ledger: batches of 8,190, plain transfers, 10,000 accounts",
         "transfers/s",
         12_345.6,
         must=3_000.0,
@@ -227,10 +227,7 @@ def test_a_measured_figure_gets_into_the_readme(tmp_path: Path) -> None:
     report = Report(look_around(tmp_path)).with_row("ledger", Result([measure, other]))
     (tmp_path / "results.json").write_bytes(to_json(report))
     filled = filled_readme("<!-- measured -->\nold\n<!-- end -->", tmp_path / "results.json")
-    assert (
-        "| ledger transfers one by one over HTTP, 64 connections | 12,350 transfers/s | 1.2 times PostgreSQL |\n"
-        in filled
-    )
+    assert "| the payments ledger, in batches of 8,190 | 12,350 transfers/s, 1.2 times PostgreSQL |\n" in filled
     assert "old" not in filled
 
 

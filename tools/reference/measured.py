@@ -101,11 +101,19 @@ SUBJECTS: Final = (
 )
 
 HEADLINES: Final = {
-    "ledger: batches of 8,190, plain transfers, 10,000 accounts": "ledger transfers in batches of 8,190",
-    "ledger: single transfers, 256 callers": "ledger transfers one by one, 256 callers",
-    "single transfers over HTTP, 64 connections": "ledger transfers one by one over HTTP, 64 connections",
-    "transfers across shards by two-phase commit, 4 partitions, batches of 8,190": "transfers between partitions",
-    "lock acquired and released over HTTP, uncontended, 64 clients": "locks taken and released over HTTP, 64 clients",
+    "app: ropewalk serve, against FastAPI, asyncpg and PostgreSQL 15": (
+        "an app over HTTP, against FastAPI with PostgreSQL"
+    ),
+    "a counter over HTTP with ids, 64 connections, against FastAPI, asyncpg and PostgreSQL 15": (
+        "a counter over HTTP, against FastAPI with PostgreSQL"
+    ),
+    "a counter over HTTP with ids, 64 connections, against a Restate 1.8.1 virtual object in Python": (
+        "the same, against Restate"
+    ),
+    "jobs: from enqueue to recorded result, three processes, against the faster of Celery and DBOS": (
+        "jobs, against the faster of Celery and DBOS"
+    ),
+    "ledger: batches of 8,190, plain transfers, 10,000 accounts": "the payments ledger, in batches of 8,190",
 }
 """The measures that the README repeats, and its words for each."""
 
@@ -144,9 +152,16 @@ class _Results(msgspec.Struct):
 def headlines(results: Path) -> str:
     """Return the README's table: the most important figures, each beside the tool that it is compared with."""
     measures = {each.name: each for each in _read(results).measures}
-    rows = [(text, _value(each), _compared(each)) for name, text in HEADLINES.items() if (each := measures.get(name))]
-    more = "[All figures](docs/reference/measured.md) have their method and machine."
-    return f"{table(('what', 'measured', 'compared with'), rows)}\n{more}\n"
+    rows = [(text, _headline(each)) for name, text in HEADLINES.items() if (each := measures.get(name))]
+    more = "[All figures](docs/reference/measured.md) have their method and machine. A ✗ marks a missed target."
+    return f"{table(('what', 'rate'), rows)}\n{more}\n"
+
+
+def _headline(measure: _Measure) -> str:
+    """Return a ratio with two digits, or a rate with its ratios to the peers."""
+    if measure.unit == "times":
+        return f"{measure.value:.2g} times{'' if measure.must_is_kept else ' ✗'}"
+    return f"{_value(measure)}, {_compared(measure)}"
 
 
 def measured_page() -> str:
