@@ -84,9 +84,10 @@ def clustered(command: F) -> F:
         ),
         click.option(
             "--nodes",
-            type=click.IntRange(1, NODES_MAX),
-            default=1,
+            type=click.Choice([str(count) for count in range(1, NODES_MAX + 1)]),
+            default="1",
             show_default=True,
+            callback=lambda _, __, value: int(value),
             help="Number of nodes on this machine, with 3 NATS servers (5 from five nodes). Any one process may die.",
         ),
     )(cast(F, one_or_more))

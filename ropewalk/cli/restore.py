@@ -49,7 +49,8 @@ class Restored(msgspec.Struct, frozen=True):
 )
 @click.option(
     "--nodes",
-    type=click.IntRange(2, NODES_MAX),
+    type=click.Choice([str(count) for count in range(2, NODES_MAX + 1)]),
+    callback=lambda _, __, value: None if value is None else int(value),
     help="In place of --engine: so many nodes of this machine, for a start with the same --nodes and --folder.",
 )
 @click.option(

@@ -16,7 +16,7 @@ SERVICE = "tests.runtime.test_handles:COUNTERS"
         ("--machine rack-1", "--machine needs a cluster"),
         ("--replace-after 60", "--replace-after needs a cluster"),
         ("--nodes 3 --machine rack-1", "Leave out --machine"),
-        ("--nodes 10", "1<=x<=9"),
+        ("--nodes 10", "'10' is not one of"),
     ],
 )
 def test_an_option_that_would_have_no_effect_is_refused(words, message):
