@@ -1,4 +1,4 @@
-"""What `flow.do` does in an app's workflow, and the workflow as the platform runs it.
+"""Adapts an app's workflows to the workflow engine, and its functions to steps of `flow.do`.
 
     a job                    is enqueued, and keeps its limits
     a workflow               is started as a child

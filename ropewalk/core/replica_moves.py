@@ -44,9 +44,9 @@ PlaceFunction = Callable[[Roster, str, int], Mapping[str, Sequence[str]]]
 
 
 class Moves(msgspec.Struct, frozen=True):
-    """What a node does next: logs to `add` and to `drop`, and nodes to `remove` from the roster.
+    """A node's next moves: replicas to `add` and to `drop`, and nodes to `remove` from the roster.
 
-    `surplus` are the replicas that it must report as such from now on, and `missing` all that it has yet to add.
+    The node reports the `surplus` replicas to the others from now on. `missing` lists every replica left to add.
     """
 
     add: Sequence[str] = ()

@@ -125,7 +125,7 @@ Its parent's other logs must be able to rebuild it, or have sent it messages: th
 """
 
 FALLBACK_OPERATIONS: Final = ExtensionKey[Sequence[Operation]]("ropewalk.fallback_operations", default=())
-"""Those of a service's operations that are left out if it has another one with the same method and path."""
+"""Default operations. A service's own operation with the same method and path replaces one."""
 
 START_CHECK: Final = ExtensionKey[Callable[[Any, Any], Awaitable[None]] | None]("ropewalk.start_check", default=None)
 """A function that is awaited with a service's recovered partitions and the engine, before they take any request.

@@ -1,4 +1,4 @@
-"""What an app has stored stays readable.
+"""An app's stored data stays readable in later releases.
 
 stored/bank.backup has a snapshot, and records after it, of `history`. stored/mail.backup has the schema of `mail`,
 and one run each of its job and its workflow, with the key "k", a priority, and a delay of an hour.

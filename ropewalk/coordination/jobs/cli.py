@@ -89,7 +89,7 @@ def _has_workflows(client: CommandClient) -> bool:
 
 
 def _find_job(client: CommandClient, id_: str) -> Json | None:
-    """Return a job, or None if there is none, or if it has only started the scheduled run with this id."""
+    """Return the job with this id. Return None if the id is unknown, or names a scheduled workflow run."""
     try:
         row = client.get("/job-details", _DETAILS, id=id_)
     except Refusal as refusal:
