@@ -21,6 +21,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cache
@@ -208,6 +209,7 @@ def _run(asked: _Asked) -> None:
     os.chdir(asked.folder)
     os.environ.clear()
     os.environ.update(asked.environment)
+    tempfile.tempdir = None
     sys.path[0] = asked.folder
     sys.argv = ["ropewalk", *asked.words]
     runpy.run_module("ropewalk", run_name="__main__", alter_sys=True)

@@ -53,7 +53,9 @@ def test_a_key_is_sent_to_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
         assert asked(node, "console", "users") == []
 
 
-def test_without_a_node_there_is_no_key() -> None:
+def test_without_a_node_there_is_no_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    # Nodes that other tests have killed leave their keys in the shared temporary folder, possibly for this port.
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
     with socket.create_server(("127.0.0.1", 0)) as other:
         url = f"http://127.0.0.1:{other.getsockname()[1]}"
         done = ropewalk("console", "invite", "ada", "--url", url)
