@@ -13,10 +13,10 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
 from benchmarks.children import Failure, run_row
-from benchmarks.environment import look_around
+from benchmarks.environment import Environment, look_around
 from benchmarks.measures import FULL, QUICK, Result, Scale
 from benchmarks.picture import draw
-from benchmarks.report import Report, merged, to_json
+from benchmarks.report import Report, merged, resumed, to_checkpoint, to_json
 from benchmarks.rows import ROWS
 from benchmarks.table import table
 
@@ -24,12 +24,14 @@ _ROOT = Path(__file__).parents[1]
 _FILE_COLUMNS = 180
 RESULTS = _ROOT / "benchmarks" / "results.json"
 PICTURE = _ROOT / "docs" / "images" / "throughput.png"
+CHECKPOINT = _ROOT / "build" / "bench.checkpoint"
 
 
 @click.command()
 @click.option("--only", "only", multiple=True, type=click.Choice(list(ROWS)), help="Run this row; may be repeated.")
 @click.option("--quick", is_flag=True, help="One short round, small states: shows that it works, not how fast.")
 @click.option("--save", is_flag=True, help="With --only: put these rows into benchmarks/results.json.")
+@click.option("--resume", is_flag=True, help="Continue the last whole run with the rows that it did not measure.")
 @click.option("--json", "as_json", is_flag=True, help="Print the results as JSON and nothing else.")
 @click.option(
     "--folder",
@@ -38,13 +40,16 @@ PICTURE = _ROOT / "docs" / "images" / "throughput.png"
     show_default=True,
     help="Where to keep what is measured: on a disk, and not in memory.",
 )
-def main(only: tuple[str, ...], quick: bool, save: bool, as_json: bool, folder: Path) -> None:
+def main(only: tuple[str, ...], quick: bool, save: bool, resume: bool, as_json: bool, folder: Path) -> None:
     """Measure Ropewalk on this machine, beside PostgreSQL and the raw disk.
 
     The whole run writes benchmarks/results.json and docs/images/throughput.png.
     """
     if save and quick:
         raise click.UsageError("--quick gives no figures worth saving: leave out --quick or --save")
+    is_whole = not only and not quick
+    if resume and not is_whole:
+        raise click.UsageError("--resume continues a whole run: leave out --only and --quick")
     # Progress goes to stderr, so that what is on stdout can be read by a program.
     console = Console(stderr=as_json)
     if not console.is_terminal:
@@ -52,12 +57,16 @@ def main(only: tuple[str, ...], quick: bool, save: bool, as_json: bool, folder: 
     environment = look_around(folder)
     console.print(environment.line(), highlight=False)
     began = time.monotonic()
-    report = Report(environment)
-    for name, result in _run(only or tuple(ROWS), QUICK if quick else FULL, folder=folder, console=console):
+    report = _resumed(environment) if resume else Report(environment)
+    names = only or [name for name in ROWS if name not in report.rows]
+    for name, result in _run(names, QUICK if quick else FULL, folder=folder, console=console):
         report = report.with_row(name, result)
+        if is_whole:
+            CHECKPOINT.parent.mkdir(exist_ok=True)
+            CHECKPOINT.write_bytes(to_checkpoint(report))
     console.print(table(report))
     console.print(f"{time.monotonic() - began:.0f} s in all")
-    if not only and not quick:
+    if is_whole:
         RESULTS.write_bytes(to_json(report))
         draw(report.points, PICTURE)
         console.print(f"wrote {RESULTS.relative_to(_ROOT)} and {PICTURE.relative_to(_ROOT)}")
@@ -67,6 +76,15 @@ def main(only: tuple[str, ...], quick: bool, save: bool, as_json: bool, folder: 
     if as_json:
         sys.stdout.buffer.write(to_json(report))
     sys.exit(1 if report.failures else 0)
+
+
+def _resumed(environment: Environment) -> Report:
+    try:
+        return resumed(CHECKPOINT.read_bytes(), environment)
+    except FileNotFoundError:
+        raise click.UsageError("There is no run to resume: leave out --resume") from None
+    except ValueError as error:
+        raise click.UsageError(f"{CHECKPOINT} can't be resumed. {error}") from None
 
 
 def _run(
@@ -81,8 +99,10 @@ def _run(
             def tell(what: str, row: str = name) -> None:
                 progress.update(rows, description=f"{row}: {what}")
 
+            began = time.monotonic()
             result = run_row(ROWS[name], scale, folder=folder, tell=tell)
             _print(console, name, result)
+            console.print(f"[dim]{name} took {time.monotonic() - began:.0f} s", highlight=False)
             progress.advance(rows)
             yield name, result
 

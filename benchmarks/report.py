@@ -26,10 +26,28 @@ class Report(msgspec.Struct, frozen=True):
                 measures = [msgspec.structs.replace(each, row=name) for each in measures]
                 return msgspec.structs.replace(self, measures=self.measures + measures, points=self.points + points)
 
+    @property
+    def rows(self) -> set[str]:
+        """The names of the rows that have been measured."""
+        return {each.row for each in self.measures}
+
     def ratios(self, measure: Measure) -> dict[str, float]:
         """How a measure compares with each of its yardsticks that was measured in this run."""
         values = {each.name: each.value for each in self.measures}
         return {name: done / values[name] for name, done in measure.against.items() if name in values}
+
+
+def to_checkpoint(report: Report) -> bytes:
+    """Serialize a report for `resumed`."""
+    return msgspec.msgpack.encode(report, enc_hook=float)  # Some values are NumPy's numbers.
+
+
+def resumed(checkpoint: bytes, environment: Environment) -> Report:
+    """Return the measured rows of an interrupted run. Raises ValueError if it ran in another environment."""
+    report = msgspec.msgpack.decode(checkpoint, type=Report)
+    if msgspec.structs.replace(report.environment, load_before=environment.load_before) != environment:
+        raise ValueError(f"The interrupted run was on another machine: {report.environment.line()}.")
+    return msgspec.structs.replace(report, failures={})
 
 
 class _Line(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -8,6 +8,8 @@ from collections.abc import Awaitable, Callable, Iterator
 from importlib import import_module
 from pathlib import Path
 
+import msgspec
+import numpy as np
 import pytest
 from rich.console import Console
 
@@ -16,7 +18,7 @@ from benchmarks.driving import drive
 from benchmarks.environment import look_around
 from benchmarks.measures import Measure, Point, Result, Round, Scale, median_round
 from benchmarks.picture import draw
-from benchmarks.report import Report, merged, to_json
+from benchmarks.report import Report, merged, resumed, to_checkpoint, to_json
 from benchmarks.rows import ROWS, Row
 from benchmarks.table import table
 
@@ -109,6 +111,19 @@ def test_saving_some_rows_replaces_them_and_keeps_the_others(tmp_path: Path) -> 
     saved["environment"]["processor"] = "another"
     again = json.loads(merged(json.dumps(saved).encode(), report(b=5)))
     assert [each.get("processor") for each in again["measures"]] == [None, look_around(tmp_path).processor, None]
+
+
+def test_a_resumed_run_keeps_the_measured_rows_and_forgets_the_failed_ones() -> None:
+    points = [Point("ours", 64, np.float64(2.5), 1)]
+    before = report().with_row("c", Result([Measure("third", "ms", np.float64(3))], points))
+    after = resumed(to_checkpoint(before), msgspec.structs.replace(before.environment, load_before=9.0))
+    assert (after.rows, after.failures) == ({"a", "c"}, {})
+    assert (after.measures, after.points) == (before.measures, before.points)
+
+
+def test_a_run_is_not_resumed_on_another_machine() -> None:
+    with pytest.raises(ValueError, match="another machine"):
+        resumed(to_checkpoint(report()), msgspec.structs.replace(report().environment, processor="another"))
 
 
 def test_the_table_shows_what_missed_and_what_could_not_be_measured() -> None:
