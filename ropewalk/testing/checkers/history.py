@@ -5,11 +5,12 @@ it, and a small oracle gives the expected replies.
 
 Promise:    `check_history` raises Broken if an acknowledged request is lost, took effect twice or got a reply that
             its position in the log does not give; if a read saw what its level forbids; if two replicas differ.
+Not given:  that a request takes effect once if it is repeated after its id's retention period.
 Checked by: tests/testing/canaries/
 """
 
 from collections.abc import Iterator, Sequence
-from typing import Protocol, cast, runtime_checkable
+from typing import NamedTuple, Protocol, cast, runtime_checkable
 
 import msgspec
 
@@ -58,6 +59,14 @@ class Seen(msgspec.Struct, frozen=True):
     is_json: bool = False
 
 
+class _Answer(NamedTuple):
+    """The first reply to a request id, with its command and the time of its record."""
+
+    command: bytes
+    reply: bytes
+    time_ns: int
+
+
 _Told = dict[tuple[Position, bytes, bytes], list[Reply]]
 """The replayed replies by position and request. There are several if a record repeats a request."""
 
@@ -104,7 +113,7 @@ class LogReplay:
         self._judge = judge
         self._history = history
         self._reads = _by_position(history.seen)
-        self._answers: dict[bytes, tuple[bytes, bytes]] = {}
+        self._answers: dict[bytes, _Answer] = {}
         self._told: _Told = {}
         self._time_ns = 0
         self._records = counting(payloads)
@@ -134,6 +143,7 @@ class LogReplay:
             position=position,
             seen=seen,
         )
+        self._forget_expired_ids()
         fresh = _fresh(requests, self._answers)
         own = [*self.outcome.replies[: len(messages)], *_replies_to(fresh, requests, replies)]
         expected = own
@@ -142,7 +152,7 @@ class LogReplay:
         _require(expected == own, "the machine answers as its judge", position=position)
         for request, answer in zip(fresh, expected[len(messages) :], strict=True):
             if request.id != NO_ID:
-                self._answers[request.id] = (request.command, answer)
+                self._answers[request.id] = _Answer(request.command, answer, self._time_ns)
         for request, reply in zip(requests, replies, strict=True):
             key = (position, request.id if self.replica.evaluating is None else NO_ID, request.command)
             self._told.setdefault(key, []).append(_first_answer(request, reply, self._answers))
@@ -159,6 +169,14 @@ class LogReplay:
                 answer=read.answer,
                 expected=again,
             )
+
+    def _forget_expired_ids(self) -> None:
+        """Accept that a request was applied again if its id's retention period has passed, and only then."""
+        period_ns = self._observed.ids_kept_ns
+        for request in self._observed.requests if period_ns else ():
+            first = self._answers.get(request.id)
+            if first is not None and self._time_ns - first.time_ns > period_ns:
+                del self._answers[request.id]
 
     def check_machine(self) -> None:
         """Check the machine's invariants after a record."""
@@ -181,7 +199,7 @@ class LogReplay:
 
 
 class _Observed:
-    """A machine wrapper that records each batch's messages and outcome."""
+    """A machine wrapper that records each batch's requests, messages and outcome."""
 
     def __init__(self, machine: Machine) -> None:
         self.name = machine.name
@@ -192,12 +210,14 @@ class _Observed:
         self.load = machine.load
         self.digest = machine.digest
         self.check = machine.check
+        self.requests: Sequence[Request] = ()
         self.messages: Sequence[Received] = ()
+        self.ids_kept_ns = 0
         self.outcome = Outcome([])
         self._machine = machine
 
     def apply(self, batch: Batch) -> Outcome:
-        self.messages = batch.messages
+        self.requests, self.messages, self.ids_kept_ns = batch.requests, batch.messages, batch.ids_kept_ns
         self.outcome = self._machine.apply(batch)
         return self.outcome
 
@@ -248,7 +268,7 @@ def _apply(replica: Partition, stored: Stored) -> Sequence[Reply]:
     return cast(Sequence[Reply], replies)
 
 
-def _fresh(requests: Sequence[Request], answers: dict[bytes, tuple[bytes, bytes]]) -> list[Request]:
+def _fresh(requests: Sequence[Request], answers: dict[bytes, _Answer]) -> list[Request]:
     seen: dict[bytes, None] = {}
     fresh = []
     for request in requests:
@@ -258,10 +278,10 @@ def _fresh(requests: Sequence[Request], answers: dict[bytes, tuple[bytes, bytes]
     return fresh
 
 
-def _first_answer(request: Request, reply: Reply, answers: dict[bytes, tuple[bytes, bytes]]) -> Reply:
+def _first_answer(request: Request, reply: Reply, answers: dict[bytes, _Answer]) -> Reply:
     if request.id == NO_ID:
         return reply
-    command, first = answers[request.id]
+    command, first, _ = answers[request.id]
     expected = first if command == request.command else None
     _require(reply == expected, "a repeated request gets the first answer", Promise.ONCE, request=request.id.hex())
     return expected
