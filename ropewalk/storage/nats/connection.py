@@ -479,6 +479,11 @@ _TOKEN_BYTES: Final = 12
 """The random part of a reply subject, which other clients must not be able to guess."""
 
 
+def _is_not_eof_warning(record: logging.LogRecord) -> bool:
+    """Drop asyncio's warning at the end of each TLS connection, which nats-py causes by its use of `start_tls`."""
+    return not str(record.msg).startswith("returning true from eof_received()")
+
+
 class PersistentClient(Client):
     """A NATS client that reconnects after server errors instead of closing itself."""
 
@@ -490,6 +495,7 @@ class PersistentClient(Client):
         self.attempted = ""
         """The host and port of the last server that the client tried."""
         self.subscriptions_refused = 0
+        logging.getLogger("asyncio").addFilter(_is_not_eof_warning)
 
     async def _request_new_style(
         self, subject: str, payload: bytes, timeout: float = 1, headers: dict[str, Any] | None = None

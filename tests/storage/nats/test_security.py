@@ -75,6 +75,29 @@ def test_a_first_server_that_is_passed_over_is_named_with_the_reason(
     assert f"This node uses {by_name}" in caplog.text
 
 
+def test_a_server_that_ends_a_tls_connection_causes_no_warning_of_asyncio(
+    keys: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main(server: LocalServers) -> None:
+        lost = asyncio.Event()
+
+        async def disconnected() -> None:
+            lost.set()
+
+        security = Security({"tls_name": "localhost", "tls_ca": f"{keys}/server.pem"})
+        options = {"disconnected_cb": disconnected}
+        connection = await connect(server.urls_from(0), name="ada", timeout_s=30, options=options, security=security)
+        try:
+            await asyncio.to_thread(server.stop_all)
+            await asyncio.wait_for(lost.wait(), 60)
+        finally:
+            await connection.close()
+
+    with configured(tmp_path, tls(keys)) as server:
+        asyncio.run(main(server))
+    assert "eof_received" not in caplog.text
+
+
 def test_a_server_without_tls_is_refused_if_the_url_demands_it(one_server: LocalServers) -> None:
     assert "demands TLS" in refusal(one_server, tls="true")
 
