@@ -30,6 +30,7 @@ from benchmarks.report import Report, to_json
 from ropewalk.host.system import free_ports
 from tests.programs import PROGRAMS
 from tests.requirements import require
+from tools.reference.measured import HEADLINES
 from tools.reference.pages import filled_readme, pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
@@ -229,6 +230,28 @@ def test_a_measured_figure_gets_into_the_readme(tmp_path: Path) -> None:
     filled = filled_readme("<!-- measured -->\nold\n<!-- end -->", tmp_path / "results.json")
     assert "| the payments ledger, in batches of 8,190 | 12,350 transfers/s, 1.2 times PostgreSQL |\n" in filled
     assert "old" not in filled
+
+
+@pytest.mark.parametrize(
+    ("unit", "value", "must", "more_is_better", "cell"),
+    [
+        ("times", 1.385, 2.5, True, "1.4 times (target: ≥ 2.5) ✗"),
+        ("times", 2.392, 2.0, False, "2.4 times (target: ≤ 2) ✗"),
+        ("transfers/s", 12_345.6, 20_000.0, True, "12,350 transfers/s (target: ≥ 20,000) ✗, 1.2 times PostgreSQL"),
+        ("times", 5.399, 3.0, True, "5.4 times"),
+        ("times", 5.399, None, True, "5.4 times"),
+    ],
+)
+def test_the_readme_states_a_target_only_if_it_is_missed(
+    tmp_path: Path, unit: str, value: float, must: float | None, more_is_better: bool, cell: str
+) -> None:
+    name, label = next(iter(HEADLINES.items()))
+    measure = Measure(name, unit, value, more_is_better, must=must, against={"PostgreSQL": value})
+    other = Measure("PostgreSQL", unit, 10_000.0)
+    report = Report(look_around(tmp_path)).with_row("app", Result([measure, other]))
+    (tmp_path / "results.json").write_bytes(to_json(report))
+    filled = filled_readme("<!-- measured -->\n<!-- end -->", tmp_path / "results.json")
+    assert f"| {label} | {cell} |\n" in filled
 
 
 def test_the_glossary_has_each_word_once_and_in_order() -> None:

@@ -158,10 +158,11 @@ def headlines(results: Path) -> str:
 
 
 def _headline(measure: _Measure) -> str:
-    """Return a ratio with two digits, or a rate with its ratios to the peers."""
+    """Return a ratio with two digits, or a rate with its ratios to the peers. State the target if it is missed."""
+    missed = "" if measure.must_is_kept else f" (target: {_target(measure)}) ✗"
     if measure.unit == "times":
-        return f"{measure.value:.2g} times{'' if measure.must_is_kept else ' ✗'}"
-    return f"{_value(measure)}, {_compared(measure)}"
+        return f"{measure.value:.2g} times{missed}"
+    return f"{number(measure.value)} {measure.unit}{missed}, {_compared(measure)}"
 
 
 def measured_page() -> str:
@@ -192,9 +193,12 @@ def _read(results: Path) -> _Results:
 
 
 def _line(measure: _Measure) -> Sequence[str]:
+    return (measure.name + (" †" if measure.processor else ""), _value(measure), _target(measure), _compared(measure))
+
+
+def _target(measure: _Measure) -> str:
     sign = "≥" if measure.limits_are == "from below" else "≤"
-    target = "" if measure.must is None else f"{sign} {number(measure.must)}"
-    return (measure.name + (" †" if measure.processor else ""), _value(measure), target, _compared(measure))
+    return "" if measure.must is None else f"{sign} {number(measure.must)}"
 
 
 def _compared(measure: _Measure) -> str:
