@@ -245,8 +245,9 @@ class _SampledReplay(LogReplay):
             if recorded[id_] != 1:
                 claim = f"an acknowledged command is recorded once [{key}: {recorded[id_]} times]"
                 raise Broken(claim, Promise.ONCE if recorded[id_] else Promise.KEPT)
-            if self._answers[id_] != (checksum(each.request.command), each.reply):
-                replies = f"{each.reply!r}, but first {self._answers[id_][1]!r}"
+            first = self._answers[id_]
+            if (first.command, first.reply) != (checksum(each.request.command), each.reply):
+                replies = f"{each.reply!r}, but first {first.reply!r}"
                 raise Broken(f"every attempt gets the first reply [{key}: {replies}]", Promise.ONCE)
         super().finish()
 
