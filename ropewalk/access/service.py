@@ -5,7 +5,8 @@
 
 The key store has its own log. It is left out of backups, so a restore revives no revoked key.
 
-Promise:    if the key store can't be opened, the node doesn't start.
+Promise:    if the key store can't be opened, the node doesn't start. Nor does a node without an access folder that
+            finds a running node with one.
 Checked by: tests/access/test_keys.py, test_revocation.py
 """
 
@@ -19,6 +20,7 @@ from ropewalk.access.authenticator import Authenticator
 from ropewalk.access.key_directory import KEY_STORE, UNCONFIRMED, KeyDirectory
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.tasks import background_tasks
+from ropewalk.net.rpc import Blocked, RpcTransport
 from ropewalk.net.security.access_folder import DATA_KEY_FILE, AccessFolder
 from ropewalk.runtime.extensions import ACCESS_REFUSAL
 from ropewalk.runtime.node import Node, open_nodes
@@ -30,6 +32,12 @@ from ropewalk.storage.engine import Engine
 FOLDER: Final = ".access"
 
 _DATA_KEY_NOTE: Final = "access/data-key"
+
+_GUARDED: Final = "access-control"
+"""The RPC name that all nodes with access control serve, and no others."""
+
+_ASK_S: Final = 2.0
+_TRIES: Final = 5
 
 
 def node_folder(path: str | Path) -> AccessFolder:
@@ -56,6 +64,8 @@ async def open_guarded_nodes(
         open_nodes(services, engine, access=folder, **options) as nodes,
         nullcontext() if folder is None else guarding(nodes, engine, folder),
     ):
+        if folder is None:
+            await _check_none_guarded(engine)
         yield nodes
 
 
@@ -64,7 +74,11 @@ async def guarding(nodes: Mapping[str, Node], engine: Engine, folder: AccessFold
     """Run the key store, and give a guard to nodes that were opened with `access=folder`, until the block ends."""
     await _check_same_data_key(next(iter(nodes.values())), folder)
     worker = next(iter(nodes.values())).cluster.worker
-    async with open_system_service(KEY_STORE, engine, folder=FOLDER, worker=worker) as store:
+    transport: RpcTransport | None = getattr(engine, "switchboard", None)
+    async with (
+        open_system_service(KEY_STORE, engine, folder=FOLDER, worker=worker) as store,
+        nullcontext() if transport is None else transport.answering(_GUARDED, _confirm),
+    ):
         directory = KeyDirectory(store)
         guard = Authenticator(folder, directory)
         if worker is not None:
@@ -80,6 +94,33 @@ async def guarding(nodes: Mapping[str, Node], engine: Engine, folder: AccessFold
             directory.confirm_for_ever(), guard.review_for_ever(), guard.tokens.refresh_for_ever()
         ):
             yield
+
+
+async def _confirm(_: bytes) -> bytes:
+    return b"yes"
+
+
+async def _check_none_guarded(engine: Engine) -> None:
+    """Raise Rejected if a running node of the cluster has access control, which this one would bypass."""
+    transport: RpcTransport | None = getattr(engine, "switchboard", None)
+    if transport is not None and await _is_any_guarded(transport):
+        raise Rejected(
+            "Another running node of this cluster has access control, and this node would admit everybody to the "
+            "same data. Add --access FOLDER. To switch access control off, stop all nodes first."
+        )
+
+
+async def _is_any_guarded(transport: RpcTransport) -> bool:
+    # A node that is slow to respond looks like no node, so one try is too few.
+    for _ in range(_TRIES):
+        try:
+            await transport.ask(_GUARDED, b"", deadline_s=_ASK_S)
+        except Blocked:
+            return True  # On PostgreSQL, it refuses connections without its group key.
+        except RopewalkError:
+            continue
+        return True
+    return False
 
 
 async def _check_same_data_key(node: Node, folder: AccessFolder) -> None:

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from starlette.responses import StreamingResponse
 
+from ropewalk.access import open_guarded_nodes
 from ropewalk.access.key_directory import KeyDirectory
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.operations import Operation
@@ -53,6 +54,21 @@ def test_a_node_with_the_folder_of_another_cluster_does_not_start(tmp_path) -> N
         async with secured(counters(), tmp_path / "ours", shared.engine()):
             with pytest.raises(Rejected, match=r"different data\.key"):
                 await secured(counters(), tmp_path / "other", shared.engine()).__aenter__()
+
+    asyncio.run(main())
+
+
+def test_a_node_without_access_control_starts_only_when_no_node_with_it_runs(tmp_path) -> None:
+    async def start_open(shared: SharedMemory) -> None:
+        async with open_guarded_nodes([counters()], shared.engine(), access=None, check=False):
+            pass
+
+    async def main() -> None:
+        shared = SharedMemory()
+        async with secured(counters(), tmp_path, shared.engine()):
+            with pytest.raises(Rejected, match="Add --access FOLDER"):
+                await start_open(shared)
+        await start_open(shared)
 
     asyncio.run(main())
 

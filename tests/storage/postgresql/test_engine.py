@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from ropewalk import open_node
-from ropewalk.access import AccessFolder
+from ropewalk.access import AccessFolder, open_guarded_nodes
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
@@ -664,5 +664,18 @@ def test_under_access_control_only_nodes_with_the_group_key_are_answered(databas
                     await stranger.switchboard.ask("snapshots/counters/0/a", b"", deadline_s=60)
             finally:
                 await stranger.close()
+
+    asyncio.run(main())
+
+
+def test_a_node_without_access_control_does_not_join_nodes_with_it(database: Server, tmp_path: Path) -> None:
+    def node(name: str, access: Path | None):
+        engine = open_engine(database.url(tmp_path / name, more=f"&namespace=secured&name={name}"))
+        return open_guarded_nodes([COUNTERS], engine, access=access, check=False)
+
+    async def main() -> None:
+        async with node("a", access_folder(tmp_path / "acc") / "node"):
+            with pytest.raises(Rejected, match="Add --access FOLDER"):
+                await node("b", None).__aenter__()
 
     asyncio.run(main())
