@@ -67,6 +67,31 @@ def test_the_second_process_follows_and_passes_calls_on() -> None:
     run(body)
 
 
+def test_a_node_that_starts_while_the_log_s_servers_hold_an_election_leads_afterwards(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    append, is_electing = CommonLog.append, False
+
+    async def append_unless_electing(log: CommonLog, payload: bytes) -> Position:
+        if is_electing:
+            raise NotAccepted("The stream has no leader.")
+        return await append(log, payload)
+
+    async def scenario() -> None:
+        nonlocal is_electing
+        shared = SharedMemory()
+        async with open_node(COUNTERS, shared.engine()) as node:
+            await add(node)
+        is_electing = True
+        async with open_node(COUNTERS, shared.engine()) as node:
+            assert not leads(node)
+            is_electing = False
+            assert await add(node) == 2
+
+    monkeypatch.setattr(CommonLog, "append", append_unless_electing)
+    run_virtual(scenario())
+
+
 def test_a_replica_knows_every_event_that_callers_may_have_heard_of() -> None:
     async def body(first: Node, second: Node) -> None:
         partition = second.partition_of("visits")

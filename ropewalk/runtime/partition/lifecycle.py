@@ -210,6 +210,14 @@ class PartitionLifecycle:
             # It follows until there is room: only a node that runs writes snapshots and trims the logs.
             self.stopped_because = error
             return
+        except NotAccepted as error:
+            # The first term of a new log must be opened before any partition runs: see `missing_partitions`.
+            applied = self.partition.applied
+            if self._elsewhere is None or not applied.position or self.partition.head != applied:
+                raise
+            LOG.warning("Can't lead %s now. %s This node follows, and tries again.", self.log_name, error)
+            self.stopped_because = error
+            return
         self._step(ElectionEvent.TERM_OPENED)
 
     def reset(self, machine: Machine) -> None:

@@ -33,6 +33,9 @@ from ropewalk.storage.snapshots import Snapshot, SnapshotSource, copy_snapshot, 
 
 LOG = logging.getLogger("ropewalk")
 
+_STARTING_S = 2.0
+"""How long another node may take to start a new service's log, before an empty one causes a warning."""
+
 _BEHIND_S = 10.0
 """How long a start waits for a lagging server of a shared log."""
 
@@ -413,7 +416,8 @@ async def check_none_lost(
             "time. No record was written there. Remove their new, empty folders, and restore them from a "
             "backup."
         )
-    if len(empty) == len(storages) and has_older_data:
+    # In a new cluster, the node that has written the other services is about to start this one.
+    if len(empty) == len(storages) and has_older_data and await _still_empty({empty[0]: storages[0]}, _STARTING_S):
         LOG.warning(
             "%s has no data, but services on the same node do. If it ran before, its log is missing: "
             "stop, and restore it from a backup.",
@@ -430,13 +434,13 @@ async def check_none_empty(storages: Mapping[str, Storage]) -> None:
         )
 
 
-async def _still_empty(storages: Mapping[str, Storage]) -> list[str]:
+async def _still_empty(storages: Mapping[str, Storage], within_s: float | None = None) -> list[str]:
     """Return the sorted names of the partitions that have no first record.
 
     A shared log may only have seemed empty: its server was behind, or another node has started it since.
     """
     now_s = asyncio.get_running_loop().time
-    ends_s = now_s() + _BEHIND_S
+    ends_s = now_s() + (_BEHIND_S if within_s is None else within_s)
     empty = []
     for name, storage in sorted(storages.items()):
         with suppress(Trimmed):
