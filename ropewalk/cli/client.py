@@ -78,6 +78,8 @@ def as_url(_: click.Context, __: click.Parameter, url: str) -> str:
     """Validate and return a service URL. Raises BadParameter if it is invalid."""
     if not re.match(r"https?://[^/?#]", url):
         raise click.BadParameter(f"{without_password(url)!r} is not the URL of a service. Use one like {URL}.")
+    if re.match(r"https?://([^/?#]*@)?[^/?#@]*,[^/?#@]*([/?#]|$)|.*,\s*https?://", url):
+        raise click.BadParameter("Give one URL, not a comma-separated list. Any node of a cluster will do.")
     return url
 
 

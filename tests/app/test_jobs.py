@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import socket
 import subprocess
 import sys
 from contextlib import ExitStack, asynccontextmanager, contextmanager
@@ -223,9 +224,12 @@ def test_a_bad_schedule_is_refused_with_its_cause_and_line(cron, options, job, c
 @pytest.mark.slow
 def test_a_worker_runs_the_jobs_of_a_node_without_work_and_ends_at_sigterm():
     m = mail()
-    with served(work=False) as url, m.app.connect(url):
+    with served(work=False) as url, m.app.connect(url), socket.socket() as down:
         run = m.in_thread.start_sync("ada")
-        words = [sys.executable, "-m", "ropewalk", "work", "tests.app.mail:app", "--url", url, "--json"]
+        down.bind(("127.0.0.1", 0))
+        words = [sys.executable, "-m", "ropewalk", "work", "tests.app.mail:app", "--json"]
+        for each in (f"http://127.0.0.1:{down.getsockname()[1]}", url, f"http://localhost:{down.getsockname()[1]}"):
+            words += ["--url", each]
         with subprocess.Popen([*words, "--only", "in_thread", "--only", "send"], cwd=ROOT, stdout=-1) as worker:
             try:
                 assert json.loads(worker.stdout.readline())["jobs"] == ["send", "in_thread"]

@@ -239,3 +239,9 @@ def test_what_a_stranger_answers_is_told_as_one(words: str, content: bytes, url:
     assert done.exit_code == NO_SERVICE, done.output
     assert url in done.output
     assert "heck --url." in done.output or "Check the URL." in done.output
+
+
+@pytest.mark.parametrize("urls", ["http://127.0.0.1:1,http://127.0.0.1:2", "http://127.0.0.1:1,127.0.0.1:2"])
+def test_a_list_of_urls_is_refused_as_such(urls: str) -> None:
+    done = CliRunner().invoke(main, ["status", "--url", urls])
+    assert (done.exit_code, "Give one URL" in done.output) == (2, True)

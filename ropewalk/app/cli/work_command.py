@@ -4,10 +4,13 @@ Promise:    on SIGTERM or SIGINT it takes no more jobs, and finishes or hands ba
 Checked by: tests/app/test_jobs.py
 """
 
+from collections.abc import Sequence
+from contextlib import suppress
+
 import click
 
 from ropewalk.app.job_service import kinds_of
-from ropewalk.cli.client import client_options, open_command_client, print_result
+from ropewalk.cli.client import URL, NotDone, as_url, open_command_client, print_result
 from ropewalk.cli.foreground import run_in_foreground
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.serve import app_named, found_service
@@ -28,12 +31,22 @@ from ropewalk.coordination.jobs.worker import CONCURRENCY, running_jobs
     show_default=True,
     help="How many jobs this process runs at once.",
 )
-@client_options
-def work(*, name: str, only: tuple[str, ...], concurrency: int, url: str, as_json: bool) -> None:
+@click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")
+@click.option(
+    "--url",
+    "urls",
+    multiple=True,
+    default=[URL],
+    envvar="ROPEWALK_URL",
+    show_default=True,
+    callback=lambda context, option, urls: [as_url(context, option, each) for each in urls],
+    help="URL of the service, or set ROPEWALK_URL. Repeat the option to fail over between nodes.",
+)
+def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[str], as_json: bool) -> None:
     """Run an app's jobs and workflows in a process of their own, until Ctrl-C.
 
     MODULE:APP is the app that the nodes at --url serve, for example mail:app. Its jobs' calls of commands and queries
-    go to the same URL. On SIGTERM or Ctrl-C, running jobs get 20 seconds to finish, and the rest are handed back.
+    go to the same nodes. On SIGTERM or Ctrl-C, running jobs get 20 seconds to finish, and the rest are handed back.
     """
     found_service(name)
     if (app := app_named(name)) is None or not app.code.queued:
@@ -44,14 +57,26 @@ def work(*, name: str, only: tuple[str, ...], concurrency: int, url: str, as_jso
     names = [each for each in app.code.queued if each in only or not only]
     kinds = kinds_of(app.code, names)
     # A running worker waits for its nodes however long they are away, so a wrong URL must show now.
-    with open_command_client(url) as client:
-        client.post(AWAIT_JOBS.path, {"queues": [each.settings.name for each in kinds]}, bool)
+    _check_any_serves(urls, [each.settings.name for each in kinds])
 
     async def run() -> None:
         stopped = stop_signal()
-        async with app.connect(url), running_jobs(url, kinds, concurrency=concurrency) as worker:
-            words = f"The worker {worker.name} runs {', '.join(names)} for {url}. Stop it with Ctrl-C."
+        async with app.connect(*urls), running_jobs(urls, kinds, concurrency=concurrency) as worker:
+            words = f"The worker {worker.name} runs {', '.join(names)} for {', '.join(urls)}. Stop it with Ctrl-C."
             print_result({"worker": worker.name, "jobs": names}, words, as_json=as_json)
             await stopped.wait()
 
     run_in_foreground(f"{app.name}-worker", run())
+
+
+def _check_any_serves(urls: Sequence[str], queues: Sequence[str]) -> None:
+    """Raise the last node's error if no node responds, or a node's refusal of these queues."""
+
+    def check(url: str) -> None:
+        with open_command_client(url) as client:
+            client.post(AWAIT_JOBS.path, {"queues": queues}, bool)
+
+    for url in urls[:-1]:
+        with suppress(NotDone):
+            return check(url)
+    return check(urls[-1])
