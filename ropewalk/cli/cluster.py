@@ -211,7 +211,9 @@ def verify(*, url: str, as_json: bool) -> None:
     if skipped := ", ".join(each["log"] for each in found["partitions"] if not each["digests"]):
         raise NotDone(f"No replica of {skipped} answered. See `ropewalk status`, then try again.", "not_accepted")
     if not found["equal"]:
-        raise NotDone("Some nodes have not read all logs yet. Run this again later.", "not_accepted")
+        silent = ", ".join(sorted({node for each in found["partitions"] for node in each["missing"]}))
+        also = f", and there is no answer from {silent}" if silent else ""
+        raise NotDone(f"Some nodes have not read all logs yet{also}. Run this again later.", "not_accepted")
 
 
 def _is_wrong(verified: _Verified) -> bool:

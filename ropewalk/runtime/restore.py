@@ -205,7 +205,7 @@ async def _open_empty(head: Head, engine: Engine) -> Mapping[str, Storage]:
 def _not_empty(services: Sequence[str] | set[str]) -> Rejected:
     return Rejected(
         f"The engine already has data of {', '.join(sorted(services))}. Nothing was changed. Restore "
-        "into an empty engine."
+        "into an empty engine: a new folder, or on a server a new namespace=NAME in the URL."
     )
 
 

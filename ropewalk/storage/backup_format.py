@@ -24,6 +24,9 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.errors import Damaged, Rejected
 
+_COMPRESSED: Final = (b"\x1f\x8b", b"BZh", b"\xfd7zXZ\0", b"\x28\xb5\x2f\xfd", b"PK\3\4")
+"""The magic numbers of gzip, bzip2, xz, Zstandard and ZIP."""
+
 MAGIC: Final = b"ropewalk backup\n"
 FORMAT: Final = 1
 PIECE_BYTES: Final = 1_048_576
@@ -122,8 +125,9 @@ def read_frames(pieces: Iterator[bytes], *, where: str) -> Iterator[Frame]:
     a newer release. Error messages begin with `where`.
     """
     stream = _Stream(pieces)
-    if stream.take(len(MAGIC)) != MAGIC:
-        raise Rejected(f"{where} is not a Ropewalk backup.")
+    if (start := stream.take(len(MAGIC))) != MAGIC:
+        hint = " It is compressed: decompress it first." if start.startswith(_COMPRESSED) else ""
+        raise Rejected(f"{where} is not a Ropewalk backup.{hint}")
     before = NO_CHECKSUM
     while True:
         begin = stream.at

@@ -1,5 +1,8 @@
 """The frames of a backup: what is read is what was written, or it is said where not."""
 
+import bz2
+import gzip
+import lzma
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -89,6 +92,12 @@ def test_what_is_behind_the_end_is_noticed() -> None:
 def test_another_file_is_refused(content: bytes) -> None:
     with pytest.raises(Rejected, match="FILE is not a Ropewalk backup"):
         read(content)
+
+
+@pytest.mark.parametrize("compress", [gzip.compress, bz2.compress, lzma.compress])
+def test_a_compressed_file_is_refused_with_a_hint(compress) -> None:
+    with pytest.raises(Rejected, match="decompress it first"):
+        read(compress(b"ropewalk backup\n"))
 
 
 def test_a_backup_of_a_newer_release_is_refused() -> None:

@@ -56,6 +56,14 @@ PAYLOAD_MIN: Final = 1_048_576
 _CONNECT_S: Final = 1
 """The connection timeout for one server, after which the next is tried."""
 
+_CERTIFICATE_ALERTS: Final = (
+    "TLSV1_ALERT_UNKNOWN_CA",
+    "TLSV13_ALERT_CERTIFICATE_REQUIRED",
+    "SSLV3_ALERT_BAD_CERTIFICATE",
+    "SSLV3_ALERT_CERTIFICATE_EXPIRED",
+)
+"""OpenSSL's names of the alerts with which a server rejects a client's certificate."""
+
 _API_TRIES: Final = 5
 """The maximum attempts at a JetStream request whose connection keeps getting lost."""
 
@@ -448,6 +456,11 @@ def _reason(error: Exception) -> str:
         return (
             f"Its certificate is not accepted: {sentence(error.verify_message)} Use a host name that the certificate "
             "has, or the options tls_name and tls_ca."
+        )
+    if isinstance(error, ssl.SSLError) and error.reason in _CERTIFICATE_ALERTS:
+        return (
+            f"It rejects this client's certificate ({error.reason}). Set the option tls_cert to a valid one from the "
+            "authority in the server's ca_file."
         )
     if isinstance(error, SecureConnWantedError):
         return "The URL demands TLS, and the server does not offer it."

@@ -789,9 +789,11 @@ def _servers_of(peers: Mapping[str, Any]) -> Sequence[str]:
 def _warn_of_absent(stream: str, told: Mapping[str, Any], *, replicas: int) -> None:
     """Warn about a stream's missing replicas: one more server failure would stop writes."""
     peers = (told.get("cluster") or {}).get("replicas") or ()
-    absent = sorted(each["name"] for each in peers if each.get("offline") or not each.get("current"))
+    # The replicas of a stream that another node has just created are not current yet.
+    is_new = not told["state"]["last_seq"]
+    absent = sorted(each["name"] for each in peers if each.get("offline") or not (is_new or each.get("current")))
     if absent:
         LOG.warning(
-            "%s has %s of %s current replicas. Start the NATS servers %s.",
+            "%s has %s of %s current replicas. These NATS servers are down, or still catching up: %s.",
             stream, replicas - len(absent), replicas, ", ".join(absent),
         )  # fmt: skip

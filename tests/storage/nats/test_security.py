@@ -10,12 +10,15 @@ from pathlib import Path
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from ropewalk.access import open_guarded_nodes
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.net.security.certificates import AUTHORITY_FILE, create_certificates
 from ropewalk.storage.nats.connection import connect
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.security import Security
 from ropewalk.storage.urls import open_engine
+from tests.access.secured import access_folder
+from tests.runtime.served import counters
 from tests.storage.nats.conftest import configured
 
 pytestmark = pytest.mark.slow
@@ -62,6 +65,13 @@ def test_a_client_certificate_is_shown_to_a_server_that_handshakes_first(keys: P
         assert append(tmp_path, server.addresses[0], options) == 1
         assert append(tmp_path, server.addresses[0], f"{options}&tls_key={keys}/node.pem") == 2
         assert "certificate is not accepted" in refusal(server, tls="first", tls_name="localhost")
+
+
+def test_a_client_certificate_of_another_authority_is_named_as_the_cause(keys: Path, tmp_path: Path) -> None:
+    create_certificates(tmp_path, ["stranger"])
+    with configured(tmp_path, tls(keys, f'ca_file: "{keys / AUTHORITY_FILE}", verify: true')) as server:
+        trust = {"tls_name": "localhost", "tls_ca": f"{keys}/server.pem"}
+        assert "rejects this client's certificate" in refusal(server, **trust, tls_cert=f"{tmp_path}/stranger.pem")
 
 
 def test_a_first_server_that_is_passed_over_is_named_with_the_reason(
@@ -185,3 +195,18 @@ def test_options_that_can_not_work_are_refused_without_showing_secrets(
     with pytest.raises(Rejected, match=message) as refused:
         open_engine("nats://" + url.format(file=tmp_path / "file"))
     assert "secret" not in str(refused.value).replace(str(tmp_path), "")
+
+
+def test_a_node_without_access_control_does_not_join_nodes_with_it(one_server: LocalServers, tmp_path: Path) -> None:
+    def node(name: str, access: Path | None):
+        engine = open_engine(
+            f"nats://{one_server.addresses[0]}?replicas=1&namespace=secured&name={name}&folder={tmp_path / name}"
+        )
+        return open_guarded_nodes([counters()], engine, access=access, check=False)
+
+    async def main() -> None:
+        async with node("a", access_folder(tmp_path / "acc") / "node"):
+            with pytest.raises(Rejected, match="Add --access FOLDER"):
+                await node("b", None).__aenter__()
+
+    asyncio.run(main())
