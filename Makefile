@@ -4,7 +4,7 @@ BIN := .venv/bin
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
 test quick lowest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo test quick programs lint check lowest prove prove-cluster bench reference docs
+.PHONY: demo setup test quick programs lint check lowest prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -13,6 +13,8 @@ DEMO_NEEDS := $(or $(wildcard .venv/ready),.venv/demo$(if $(filter cluster,$(DEM
 
 demo: $(DEMO_NEEDS)  ## an order from the click to the doorstep; DEMO="--port 8081" elsewhere, DEMO=payments for a system
 	@$(BIN)/python -m ropewalk demo $(if $(filter $(SHOWN),$(DEMO)),,story) $(DEMO) || { [ $$? -eq 1 ] && echo 'with options: make demo DEMO="$(or $(filter $(SHOWN),$(DEMO)),story) --port 8081"'; exit 1; }
+
+setup: .venv/ready  ## install the development tools in .venv
 
 COMPILE_LEDGER := $(BIN)/python -c 'from ropewalk.systems.payments.warmup import warm_up_payments; warm_up_payments()'
 
@@ -68,7 +70,7 @@ prove-cluster: .venv/ready  ## an hour of faults on real nodes: make prove-clust
 bench: .venv/ready  ## measure: a table, a JSON file and a picture
 	$(BIN)/python -m benchmarks $(BENCH)
 
-reference: .venv/ready  ## write the generated pages in docs/reference again
+reference: .venv/ready  ## write the generated pages in docs/reference, and the README's figures
 	$(BIN)/python -m tools.reference.pages docs/reference
 
 docs: reference  ## build the manual as a site in build/site; a broken link is an error
