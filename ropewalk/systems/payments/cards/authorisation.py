@@ -19,7 +19,7 @@ from ropewalk.systems.payments.banks.directory import Restriction
 from ropewalk.systems.payments.cards import postings
 from ropewalk.systems.payments.cards.commands import Answer, Authorise
 from ropewalk.systems.payments.cards.duplicates import Sent, sent_all
-from ropewalk.systems.payments.cards.holds import link_increment
+from ropewalk.systems.payments.cards.holds import link_increments
 from ropewalk.systems.payments.cards.merchants import merchant_rows
 from ropewalk.systems.payments.cards.postings import DAY_NS, Code, Entry, Made, Named, Purpose, transfer_id
 from ropewalk.systems.payments.cards.reasons import Reason
@@ -121,14 +121,14 @@ def authorise_all(state: State, cases: Sequence[Case], *, time_ns: int) -> list[
         rulings.append(ruling._replace(references=[*ruling.references, *_pointers(case)]))
     postings.create_judged(state.ledger, [entry for ruling in rulings for entry in ruling.entries], time_ns=time_ns)
     rows = [row for ruling in rulings for row in ruling.references]
-    for row, status in zip(rows, postings.create(state.ledger, rows, time_ns=time_ns), strict=True):
-        # A reference that was used before stays that of the first hold, and later ones are its increments.
-        if (
-            status != TransferStatus.CREATED
-            and row.id >> 112 & 0xFF == Purpose.REFERENCE
-            and state.rules >= HOLDS_ADD_UP
-        ):
-            link_increment(state.ledger, row, time_ns=time_ns)
+    # A reference that was used before stays that of the first hold, and later ones are its increments.
+    increments = [
+        row
+        for row, status in zip(rows, postings.create(state.ledger, rows, time_ns=time_ns), strict=True)
+        if status != TransferStatus.CREATED and row.id >> 112 & 0xFF == Purpose.REFERENCE
+    ]
+    if increments and state.rules >= HOLDS_ADD_UP:
+        link_increments(state.ledger, increments, time_ns=time_ns)
     return [ruling.answer for ruling in rulings]
 
 

@@ -12,6 +12,7 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/systems/payments/cards/test_stories.py
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from ropewalk.systems.payments.cards import postings
@@ -36,22 +37,26 @@ class Hold(NamedTuple):
     ended: Reason | None
 
 
-def link_increment(ledger: Ledger, reference: Entry, *, time_ns: int) -> None:
-    """Link an incremental card authorisation to the first hold with the same reference number.
+def link_increments(ledger: Ledger, references: Sequence[Entry], *, time_ns: int) -> None:
+    """Link new holds to the first with their reference number. `references` are their refused REFERENCE rows."""
+    existing = postings.found(ledger, [each.id for each in references])
+    counts = _count_increments(ledger, [each.token for each in existing.values()])
+    rows = []
+    for reference in references:
+        first, key = existing[reference.id].token, reference.token
+        if counts[first] < INCREMENTS_MAX:
+            counts[first] += 1
+            rows += [
+                reference._replace(id=transfer_id(Purpose.INCREMENT, first, counts[first])),
+                reference._replace(id=transfer_id(Purpose.INCREMENT, key), token=first),
+            ]
+    # The ledger's segments must end where they did when each increment had a call of its own.
+    postings.create_judged(ledger, rows, time_ns=time_ns, per_call=2)
 
-    `reference` is its REFERENCE row, whose id was already in the ledger.
-    """
-    earlier = postings.found(ledger, [reference.id]).get(reference.id)
-    if earlier is None:
-        return
-    first, key = earlier.token, reference.token
-    number = len(postings.numbered(ledger, Purpose.INCREMENT, first)) + 1
-    if number <= INCREMENTS_MAX:
-        rows = [
-            reference._replace(id=transfer_id(Purpose.INCREMENT, first, number)),
-            reference._replace(id=transfer_id(Purpose.INCREMENT, key), token=first),
-        ]
-        postings.create_judged(ledger, rows, time_ns=time_ns)
+
+def link_increment(ledger: Ledger, reference: Entry, *, time_ns: int) -> None:
+    """Link one new hold, as `link_increments` does."""
+    link_increments(ledger, [reference], time_ns=time_ns)
 
 
 def holds_of(ledger: Ledger, key: int, *, time_ns: int) -> list[Hold]:
@@ -78,6 +83,17 @@ def reduce_hold(ledger: Ledger, hold: Hold, remainder: int, *, time_ns: int) -> 
         )  # fmt: skip
         # An account that was frozen or limited meanwhile refuses this. The advice of the sale is still paid.
         postings.create(ledger, [rest], time_ns=time_ns)
+
+
+def _count_increments(ledger: Ledger, keys: Sequence[int]) -> dict[int, int]:
+    """Return the number of increments of each first hold, with one lookup for all holds and each number."""
+    counts = dict.fromkeys(keys, 0)
+    while keys:
+        following = {transfer_id(Purpose.INCREMENT, key, counts[key] + 1): key for key in keys}
+        keys = [following[id_] for id_ in postings.found(ledger, list(following))]
+        for key in keys:
+            counts[key] += 1
+    return counts
 
 
 def _hold(ledger: Ledger, key: int, *, time_ns: int) -> Hold:

@@ -249,18 +249,22 @@ def takes_nothing(ledger: Ledger, account: int) -> bool:
     return is_closed or bool(ledger.guards.frozen_of(int(ledger.slots_of(ids)[0])) & Sides.CREDITS)
 
 
-def create(ledger: Ledger, entries: Sequence[Entry], *, time_ns: int) -> list[int]:
-    """Create ledger transfers, and return the status of each."""
+def create(ledger: Ledger, entries: Sequence[Entry], *, time_ns: int, per_call: int = 0) -> list[int]:
+    """Create ledger transfers, and return the status of each. For a nonzero `per_call`, see `Ledger.create_each`."""
     if not entries:
         return []
     rows = np.frombuffer(b"".join([_packed(entry) for entry in entries]), TRANSFER)
-    statuses: list[int] = ledger.create_transfers(rows, time_ns=time_ns)["status"].tolist()
+    if per_call:
+        results = ledger.create_each(rows, time_ns=time_ns, per_call=per_call)
+    else:
+        results = ledger.create_transfers(rows, time_ns=time_ns)
+    statuses: list[int] = results["status"].tolist()
     return statuses
 
 
-def create_judged(ledger: Ledger, entries: Sequence[Entry], *, time_ns: int) -> None:
+def create_judged(ledger: Ledger, entries: Sequence[Entry], *, time_ns: int, per_call: int = 0) -> None:
     """Create transfers that are already validated. A refusal violates an invariant."""
-    statuses = create(ledger, entries, time_ns=time_ns)
+    statuses = create(ledger, entries, time_ns=time_ns, per_call=per_call)
     refused = [status for status in statuses if status != TransferStatus.CREATED]
     invariant(not refused, "what was judged can be made", refused=refused)
 

@@ -151,13 +151,14 @@ class Ledger:
         self._transfers.settle(rows_before=rows_before, entries_before=entries_before)
         return results
 
-    def create_each(self, rows: Rows, *, time_ns: int) -> Rows:
-        """Create transfers with the same outcome as one `create_transfers` call per row, but faster."""
+    def create_each(self, rows: Rows, *, time_ns: int, per_call: int = 1) -> Rows:
+        """Create transfers with the same outcome as one `create_transfers` call per `per_call` rows, but faster."""
         if self._transfers.only_adds(rows.size):
-            # One by one the first would have this time if it is not behind, and each of the others the next.
-            first = max(time_ns, self.last_timestamp + 1)
+            # The first call would end at this time if it is not behind, and the other rows would follow it.
+            first = max(time_ns - per_call + 1, self.last_timestamp + 1)
             return self.create_transfers(rows, time_ns=first + rows.size - 1)
-        return np.concatenate([self.create_transfers(row, time_ns=time_ns) for row in np.split(rows, rows.size)])
+        calls = np.split(rows, rows.size // per_call)
+        return np.concatenate([self.create_transfers(each, time_ns=time_ns) for each in calls])
 
     def hold(self, rows: Rows, instead: Slots, *, time_ns: int) -> Rows:
         """Create, post or void held transfers: pending transfers that only this method can resolve.

@@ -185,8 +185,8 @@ def test_any_number_of_rows_may_come_at_once():
     assert np.all(again[1:] == TransferStatus.LINKED_EVENT_FAILED)
 
 
-@pytest.mark.parametrize("segment_rows", [4, 100, 10_000])
-def test_transfers_created_together_leave_the_state_of_those_created_one_by_one(segment_rows):
+@pytest.mark.parametrize(("segment_rows", "per_call"), [(4, 1), (100, 1), (10_000, 1), (100, 2), (10_000, 2)])
+def test_transfers_created_together_leave_the_state_of_those_created_one_by_one(segment_rows, per_call):
     together, alone = (Ledger(MemorySegmentStore(), segment_rows=segment_rows, piece_entries=16) for _ in range(2))
     for ledger in (together, alone):
         ledger.create_accounts(
@@ -200,7 +200,7 @@ def test_transfers_created_together_leave_the_state_of_those_created_one_by_one(
         posts["amount_low"] = posts["amount_high"] = 2**64 - 1
         posts["flags"] = TransferFlags.POST_PENDING_TRANSFER
         asked, time_ns = np.concatenate((rows, posts)), 10 + number // 2 * 7
-        results = together.create_each(asked, time_ns=time_ns)
-        expected = [alone.create_transfers(row, time_ns=time_ns) for row in np.split(asked, asked.size)]
+        results = together.create_each(asked, time_ns=time_ns, per_call=per_call)
+        expected = [alone.create_transfers(row, time_ns=time_ns) for row in np.split(asked, asked.size // per_call)]
         assert results.tobytes() == np.concatenate(expected).tobytes()
     assert together.digest() == alone.digest()
