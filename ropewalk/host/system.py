@@ -10,6 +10,7 @@ import socket
 import sys
 import sysconfig
 import time
+from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from functools import cache
@@ -20,6 +21,9 @@ _PR_SET_PDEATHSIG: Final = 1
 
 _SERVER_PORTS: Final = range(10_000, 32_768)
 """Ports below the ephemeral range, which starts at 32,768 on Linux and at 49,152 on other systems."""
+
+_RECENT_PORTS: Final = deque[int](maxlen=2_000)
+"""The last ports that `free_ports` has returned. They look free until their servers have started."""
 
 _UPTIME: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 """The clock that includes suspend. `time.monotonic` leaves that out on Linux and macOS."""
@@ -60,7 +64,8 @@ def random_below(bound: int) -> int:
 def free_ports(count: int) -> list[int]:
     """Return `count` free local ports.
 
-    They are below the ephemeral range, so no outgoing connection can take one before a server binds it.
+    They are below the ephemeral range, so no outgoing connection can take one before a server binds it. Successive
+    calls return different ports.
     """
     found: list[int] = []
     with ExitStack() as stack:
@@ -70,7 +75,9 @@ def free_ports(count: int) -> list[int]:
                 break
             with suppress(OSError):
                 stack.enter_context(socket.socket()).bind(("127.0.0.1", port))
-                found.append(port)
+                if port not in _RECENT_PORTS:
+                    _RECENT_PORTS.append(port)
+                    found.append(port)
     return found
 
 
