@@ -37,7 +37,7 @@ ROWS: Final = {
     "access": Row("access", 240),
     "http-batches": Row("http_batches", 90),
     "workers": Row("workers", 240),
-    "overload": Row("overload", 90),
+    "overload": Row("overload", 300),
     "locks": Row("locks", 120),
     "edges": Row("edges", 60),
     "edges-redis": Row("edges", 60, {"in_redis": True}),

@@ -50,7 +50,6 @@ _CALLERS = 24
 
 _CALLS = 800
 _BATCHES = 5_000
-"""So many that an id comes again only when the partition has forgotten it, though it refuses two of three."""
 
 _REFUSES_NOBODY = Bounds(answer_target_s=3_600)
 
@@ -98,25 +97,29 @@ async def _rounds(setting: Setting) -> list[_Overloaded]:
     random = Random(6)
     names = [f"account-{number}" for number in range(_ACCOUNTS)]
     new_id = new_request_ids()
-    batches = [[_transfer(random, names, new_id) for _ in range(_BATCH)] for _ in range(_BATCHES)]
+    commands = cycle([[_transfer(random, names) for _ in range(_BATCH)] for _ in range(_BATCHES)])
+
+    def batches(count: int) -> Iterator[Sequence[Request]]:
+        """Build batches before they are timed. Their ids are new, or they would be answered as retries."""
+        return iter([[Request(new_id(), each) for each in batch] for batch in islice(commands, count)])
+
     async with (
         _bank(setting.folder / "full", names, bounds=_REFUSES_NOBODY) as full,
         _bank(setting.folder / "overloaded", names, bounds=Bounds()) as overloaded,
     ):
         # What callers hold in other processes, the partition's does not have to collect.
         gc.freeze()
-        held, offered = cycle(batches), cycle(batches)
         seconds = setting.scale.seconds * _SECONDS
 
         async def full_per_second() -> float:
-            calls = _calls(full, islice(held, setting.scale.count(_CALLS)))
+            calls = _calls(full, batches(setting.scale.count(_CALLS)))
             return (await drive(calls, callers=_CALLERS, work_per_call=1)).per_second
 
         rounds = []
         before = await full_per_second()
         for number in range(setting.scale.rounds * _ROUNDS + 1):
             per_second = before * _TIMES
-            due = islice(offered, max(1, round(per_second * seconds)))
+            due = batches(max(1, round(per_second * seconds)))
             answered_s, refused_s, took_s = await _on_a_timetable(overloaded, due, per_second=per_second)
             after = await full_per_second()
             rounds.append(_Overloaded((before + after) / 2, len(answered_s) / took_s, answered_s, refused_s))
@@ -134,9 +137,9 @@ async def _bank(folder: Path, names: Sequence[str], *, bounds: Bounds) -> AsyncI
         yield node
 
 
-def _transfer(random: Random, names: list[str], new_id: Callable[[], bytes]) -> Request:
+def _transfer(random: Random, names: list[str]) -> bytes:
     debit, credit = random.sample(names, 2)
-    return Request(new_id(), encode_value(Transfer(debit, credit, random.randint(1, 1000))))
+    return encode_value(Transfer(debit, credit, random.randint(1, 1000)))
 
 
 def _calls(node: Node, batches: Iterator[Sequence[Request]]) -> Iterator[Callable[[], Awaitable[None]]]:
