@@ -53,6 +53,7 @@ SUPERVISORS = {
     "ropewalk/app/steps.py::_run",
     "ropewalk/app/steps.py::_call",
     "ropewalk/app/table_views.py::_rows",
+    "ropewalk/compat/app_views.py::TableView.page",
     "ropewalk/app/export.py::ExportedTable._migrated",
     "ropewalk/app/migrations.py::first_misfit",
     "ropewalk/app/migrations.py::_fill",

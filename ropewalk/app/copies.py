@@ -38,14 +38,11 @@ class AppCopy(NamedTuple):
 
     name: str
     time_ns: int
-    partitions: Sequence[Partition]
+    machines: Sequence[AppMachine]
+    partitions: Sequence[Partition] = ()
+    """The replicas that hold the machines, with their undelivered messages. `queue` and `journal` need them."""
     queue: JobMachine | None = None
     journal: Machine | None = None
-
-    @property
-    def machines(self) -> Sequence[AppMachine]:
-        """The machine of each partition."""
-        return [cast(AppMachine, each.machine) for each in self.partitions]
 
 
 @asynccontextmanager
@@ -68,7 +65,8 @@ async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIt
             partitions = [await _recovered(engine, PartitionId(name, *place), head.time_ns) for place in places]
             queue = await recovered_queue(engine, name) if queue_log(name) in head.partitions else None
             journal = await recovered_journal(engine, name) if journal_log(name) in head.partitions else None
-            yield AppCopy(name, head.time_ns, partitions, queue, journal)
+            machines = [cast(AppMachine, each.machine) for each in partitions]
+            yield AppCopy(name, head.time_ns, machines, partitions, queue, journal)
 
 
 async def _chosen(head: Head, engine: Engine, name: str | None) -> str:

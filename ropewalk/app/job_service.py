@@ -187,7 +187,12 @@ def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], 
         step = msgspec.json.decode(arguments, type=CommandStep)
         name, arguments = step.command, bytes(step.arguments)
     command = code.commands[name]
-    return command, command.call_from(arguments), Options(key=f"schedule\0{leased.id}")
+    return command, command.call_from(arguments), scheduled_options(leased)
+
+
+def scheduled_options(leased: LeasedJob) -> Options:
+    """Return the options under which the command of a schedule's or a step's job takes effect once."""
+    return Options(key=f"schedule\0{leased.id}")
 
 
 def _with_backend(code: Registry, handler: Handler) -> Handler:

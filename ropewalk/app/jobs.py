@@ -334,8 +334,8 @@ class Job(QueuedFunction[P, R]):
 class JobRun(Generic[R]):
     """One run of a job. Its `id` is also `this_step().key` inside the job."""
 
-    def __init__(self, function: QueuedFunction[Any, R], id_: str) -> None:
-        self._function, self.id = function, id_
+    def __init__(self, job: QueuedFunction[Any, R], id_: str) -> None:
+        self._function, self.id = job, id_
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.id}>"

@@ -30,7 +30,8 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     refusals = [
         each for machine in copy.machines for each in migrations.problems(machine.schema, code, machine.store)
     ]
-    refusals += job_problems(code, copy.partitions, copy.queue, copy.journal)
+    if copy.partitions:
+        refusals += job_problems(code, copy.partitions, copy.queue, copy.journal)
     if partitions != len(copy.machines):
         refusals.append(
             f"The data has {len(copy.machines)} partitions, but the code has {partitions}. Keep the number, or "

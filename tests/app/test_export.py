@@ -16,7 +16,6 @@ from ropewalk.app.rehearsal import rehearse
 from ropewalk.app.schema import COUNTS, Schema, prefix_of
 from ropewalk.cli.main import main
 from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
 from tests import patient_httpx as httpx
@@ -102,7 +101,7 @@ def stored(rows, *apps):
         machine.store.put(prefix + definition.key_of(row), b"\0\0" + definition.codec.dump(row))
     machine.store.put(COUNTS + prefix, b"%d" % len(rows))
     machine.schema = migrations.reconciled(machine.schema, apps[-1].code, machine.store)
-    return AppCopy("shop", 0, [Partition(machine)], None)
+    return AppCopy("shop", 0, [machine])
 
 
 def exported(copy, code=None):
