@@ -457,7 +457,7 @@ def _reason(error: Exception) -> str:
             f"Its certificate is not accepted: {sentence(error.verify_message)} Use a host name that the certificate "
             "has, or the options tls_name and tls_ca."
         )
-    if isinstance(error, ssl.SSLError) and error.reason in _CERTIFICATE_ALERTS:
+    if isinstance(error, ssl.SSLError) and getattr(error, "reason", None) in _CERTIFICATE_ALERTS:
         return (
             f"It rejects this client's certificate ({error.reason}). Set the option tls_cert to a valid one from the "
             "authority in the server's ca_file."

@@ -71,7 +71,9 @@ def test_a_client_certificate_of_another_authority_is_named_as_the_cause(keys: P
     create_certificates(tmp_path, ["stranger"])
     with configured(tmp_path, tls(keys, f'ca_file: "{keys / AUTHORITY_FILE}", verify: true')) as server:
         trust = {"tls_name": "localhost", "tls_ca": f"{keys}/server.pem"}
-        assert "rejects this client's certificate" in refusal(server, **trust, tls_cert=f"{tmp_path}/stranger.pem")
+        # The reset of the connection may overtake the server's alert.
+        refusals = (refusal(server, **trust, tls_cert=f"{tmp_path}/stranger.pem") for _ in range(50))
+        assert any("rejects this client's certificate" in each for each in refusals)
 
 
 def test_a_first_server_that_is_passed_over_is_named_with_the_reason(
