@@ -66,8 +66,9 @@ def rest_page(
         for page, other in earlier.items()
     }
     counts = Counter(each for operation in operations.values() for each in _own_parameters(operation))
-    repeated = sorted(each for each, count in counts.items() if count >= _REPEATED_MIN and each[1])
-    repeated = [each for each in repeated if [name for name, _ in repeated].count(each[0]) == 1]
+    # Of several descriptions of one name, the most frequent comes last and wins. The others stay with their routes.
+    frequent = [each for each, count in reversed(counts.most_common()) if count >= _REPEATED_MIN and each[1]]
+    repeated = sorted(dict(frequent).items())
     parts = [
         f"It also has the routes of {', '.join(sorted({*map(_group, found.values())}))} on [this page]({page}).\n"
         for page, found in elsewhere.items()
