@@ -43,6 +43,8 @@ def link_increments(ledger: Ledger, references: Sequence[Entry], *, time_ns: int
     counts = _count_increments(ledger, [each.token for each in existing.values()])
     rows = []
     for reference in references:
+        if reference.id not in existing:
+            continue  # The ledger refused it for another reason, so there is no first hold.
         first, key = existing[reference.id].token, reference.token
         if counts[first] < INCREMENTS_MAX:
             counts[first] += 1

@@ -1,5 +1,7 @@
 """Incremental authorisations that arrive in one record are linked together."""
 
+from ropewalk.systems.payments.cards.holds import link_increments
+from ropewalk.systems.payments.cards.postings import Purpose, index_entry
 from tests.systems.payments.cards.story import Story
 
 OPENING = "bank\naccount 7 300\ncard 1 7\naccount 8 300\ncard 2 8\naccount 9 300\ncard 3 9"
@@ -31,3 +33,11 @@ def test_increments_of_several_holds_in_one_record_each_add_up_with_their_own() 
     together.bank.batch(singly.commands)
     assert together.run(BILLS) == singly.run(BILLS) == "0230 8: 00\n0230 9: 00\n0230 10: 00"
     assert [together.bank.balance(slot) for slot in range(3)] == [(27_000, 0), (26_000, 0), (27_000, 3_000)]
+
+
+def test_a_reference_that_the_ledger_refused_for_another_reason_links_nothing() -> None:
+    bank = Recording().bank
+    refused = index_entry(Purpose.REFERENCE, 1, 0, target=2)
+    before = bank.machine.digest()
+    link_increments(bank.ledger, [refused], time_ns=bank.time_ns)
+    assert bank.machine.digest() == before
