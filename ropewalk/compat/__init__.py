@@ -3,10 +3,11 @@
     modules.txt     old module path, and its present one
     names.txt       old name in a module, and its present one
     members.txt     old attribute of a class or keyword of a method, and its present one
+    signatures.txt  method that took other arguments, and its adapter in `signatures.py`
 
 An old module path gives the very module that its new path gives, so patching either changes both. Old names are not
 listed by `dir` or `help`, except old attributes of a class and old keywords in a signature. Only methods with old
-keywords are wrapped, and none of them is called for a command.
+arguments are wrapped, and none of them is called for a command.
 
 Promise:    every module and public name of an earlier release can be imported, and gives its successor.
 Not given:  types for all old names. The wheel has stubs for the old module paths that were documented
@@ -48,6 +49,12 @@ MEMBERS: Final[dict[str, dict[str, dict[str, str]]]] = {}
 for _module, _owner, _old, _new in _read_table("members.txt"):
     MEMBERS.setdefault(_module, {}).setdefault(_owner, {})[_old] = _new
 
+SIGNATURES: Final[dict[str, dict[str, str]]] = {}
+"""For each present module and each `Class.method` in it, the name of the adapter for its old arguments."""
+
+for _module, _owner, _new in _read_table("signatures.txt"):
+    SIGNATURES.setdefault(_module, {})[_owner] = _new
+
 _OLD_PACKAGES: Final = {old.rpartition(".")[0] for old in MODULES}
 
 
@@ -64,7 +71,7 @@ class _AliasFinder:
         if fullname in MODULES:
             loader: Any = _AliasLoader()
             return ModuleSpec(fullname, loader, is_package=fullname in _OLD_PACKAGES)
-        has_old_names = fullname in NAMES or fullname in MEMBERS
+        has_old_names = fullname in NAMES or fullname in MEMBERS or fullname in SIGNATURES
         if has_old_names and (spec := PathFinder.find_spec(fullname, path, target)) and spec.origin:
             spec.loader = _LoaderWithOldNames(fullname, spec.origin)
             return spec
@@ -113,6 +120,10 @@ class _LoaderWithOldNames(SourceFileLoader):
                 for old, new in renamed.items():
                     setattr(cls, old, _AttributeAlias(cls, new))
                 _honour_old_overrides(cls, renamed)
+        for owner, adapter in SIGNATURES.get(self.name, {}).items():
+            class_name, _, method = owner.partition(".")
+            cls = getattr(module, class_name)
+            setattr(cls, method, _with_old_signature(getattr(cls, method), adapter))
 
 
 def _old_name(module: ModuleType, own_getattr: Callable[[str], object] | None, name: str) -> object:
@@ -164,6 +175,29 @@ def _calling_old_name(old: str, keywords_renamed: dict[str, str]) -> Callable[..
         return getattr(self, old)(*arguments, **given)
 
     vars(call)["calls_old_name"] = True
+    return call
+
+
+def _with_old_signature(function: Callable[..., object], adapter_name: str) -> Callable[..., object]:
+    from inspect import Signature, signature
+
+    present = signature(function)
+
+    def fits(wanted: Signature, arguments: Sequence[object], keywords: dict[str, object]) -> bool:
+        try:
+            wanted.bind(*arguments, **keywords)
+        except TypeError:
+            return False
+        return True
+
+    @wraps(function)
+    def call(*arguments: object, **keywords: object) -> object:
+        if not fits(present, arguments, keywords):
+            adapter = partial(getattr(import_module("ropewalk.compat.signatures"), adapter_name), function)
+            if fits(signature(adapter), arguments, keywords):
+                return adapter(*arguments, **keywords)
+        return function(*arguments, **keywords)
+
     return call
 
 

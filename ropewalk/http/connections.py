@@ -721,7 +721,11 @@ def _written(error: RopewalkError) -> bytes:
 class BufferedBody:
     """The body of one request, as the application reads it. Reads after its end go to `watch`."""
 
-    def __init__(self, cycle: RequestResponseCycle, watch: Callable[[RequestResponseCycle], Awaitable[Any]]) -> None:
+    def __init__(
+        self,
+        cycle: RequestResponseCycle,
+        watch: Callable[[RequestResponseCycle], Awaitable[Any]] = lambda cycle: cycle.receive(),
+    ) -> None:
         self._cycle = cycle
         self._watch = watch
         self._has_ended = False

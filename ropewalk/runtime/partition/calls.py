@@ -92,7 +92,10 @@ class Call:
         self.connection = CALLER.get()
 
     def settle(
-        self, replies: Sequence[Reply | Failure], position: Position, errors: Mapping[Failure, BaseException]
+        self,
+        replies: Sequence[Reply | Failure],
+        position: Position,
+        errors: Mapping[Failure, BaseException] | None = None,
     ) -> None:
         """Complete the call with its replies, or fail it if one of its commands raised.
 
@@ -107,7 +110,7 @@ class Call:
             self.answer(Answers(answered, position))
             return
         failure = next(reply for reply in replies if isinstance(reply, Failure))
-        cause = errors.get(failure)
+        cause = errors.get(failure) if errors else None
         what = f"Internal error ({failure.error.partition(':')[0]})."
         error: RopewalkError
         if isinstance(cause, InvalidResult):

@@ -58,8 +58,9 @@ class CallGenerator:
                 arguments[name] = self._argument(function, name, chosen)
         return arguments
 
-    def learn(self, function: Function[Any, Any], result: bytes | None, used: Used) -> None:
-        """Note the result of the arguments from these sources, or None if they were refused."""
+    def learn(self, function: Function[Any, Any], result: bytes | None, used: Used | None = None) -> None:
+        """Note the result of arguments from these sources (by default the last), or None if they were refused."""
+        used = self.used if used is None else used
         self._tried.update(used)
         if result is None:
             return
