@@ -7,14 +7,17 @@ The key store has its own log. It is left out of backups, so a restore revives n
 
 Promise:    if the key store can't be opened, the node doesn't start. Nor does a node without an access folder that
             finds a running node with one.
+Not given:  that it finds one that is stalled, or starts later. Then it runs, and warns.
 Checked by: tests/access/test_keys.py, test_revocation.py
 """
 
+import asyncio
 import hmac
+import logging
 from collections.abc import AsyncIterator, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from ropewalk.access.authenticator import Authenticator
 from ropewalk.access.key_directory import KEY_STORE, UNCONFIRMED, KeyDirectory
@@ -29,6 +32,8 @@ from ropewalk.runtime.system_services import open_system_service
 from ropewalk.runtime.worker import Stage
 from ropewalk.storage.engine import Engine
 
+LOG = logging.getLogger("ropewalk")
+
 FOLDER: Final = ".access"
 
 _DATA_KEY_NOTE: Final = "access/data-key"
@@ -38,6 +43,17 @@ _GUARDED: Final = "access-control"
 
 _ASK_S: Final = 2.0
 _TRIES: Final = 5
+"""A node that is slow to respond looks like no node, so one try is too few."""
+
+_RECHECK_S: Final = 10.0
+
+_REFUSAL: Final = (
+    "Another running node of this cluster has access control, and this node would admit everybody to the same data. "
+    "Add --access FOLDER. To switch access control off, stop all nodes first."
+)
+_BYPASS: Final = (
+    "Another node has access control, but this node admits everybody to the same data. Restart it with --access."
+)
 
 
 def node_folder(path: str | Path) -> AccessFolder:
@@ -60,12 +76,13 @@ async def open_guarded_nodes(
     for service in services if folder is not None else ():
         if reason := ACCESS_REFUSAL.of(service):
             raise Rejected(reason)
+    transport: RpcTransport | None = getattr(engine, "switchboard", None)
     async with (
-        open_nodes(services, engine, access=folder, **options) as nodes,
+        _open_unguarded(services, engine, transport, **options)
+        if folder is None and transport is not None
+        else open_nodes(services, engine, access=folder, **options) as nodes,
         nullcontext() if folder is None else guarding(nodes, engine, folder),
     ):
-        if folder is None:
-            await _check_none_guarded(engine)
         yield nodes
 
 
@@ -100,19 +117,37 @@ async def _confirm(_: bytes) -> bytes:
     return b"yes"
 
 
-async def _check_none_guarded(engine: Engine) -> None:
-    """Raise Rejected if a running node of the cluster has access control, which this one would bypass."""
-    transport: RpcTransport | None = getattr(engine, "switchboard", None)
-    if transport is not None and await _is_any_guarded(transport):
-        raise Rejected(
-            "Another running node of this cluster has access control, and this node would admit everybody to the "
-            "same data. Add --access FOLDER. To switch access control off, stop all nodes first."
-        )
+@asynccontextmanager
+async def _open_unguarded(
+    services: Sequence[Service], engine: Engine, transport: RpcTransport, **options: Any
+) -> AsyncIterator[Mapping[str, Node]]:
+    """Run services without access control. Raises Rejected if a node has it, and warns of one that comes later."""
+    # The first check keeps a refused node from joining. The second finds nodes that started meanwhile.
+    async with AsyncExitStack() as unless_admitted:
+        unless_admitted.push_async_callback(engine.close)
+        if await _is_any_guarded(transport, tries=1):
+            raise Rejected(_REFUSAL)
+        unless_admitted.pop_all()
+    async with open_nodes(services, engine, **options) as nodes:
+        if await _is_any_guarded(transport):
+            raise Rejected(_REFUSAL)
+        warnings: list[str] = []
+
+        async def watch() -> NoReturn:
+            while True:
+                await asyncio.sleep(_RECHECK_S)
+                is_bypassing = await _is_any_guarded(transport, tries=1)
+                if is_bypassing and not warnings:
+                    LOG.warning(_BYPASS)
+                warnings[:] = [_BYPASS] if is_bypassing else []
+
+        next(iter(nodes.values())).cluster.warning_sources.append(lambda: warnings)
+        async with background_tasks(watch()):
+            yield nodes
 
 
-async def _is_any_guarded(transport: RpcTransport) -> bool:
-    # A node that is slow to respond looks like no node, so one try is too few.
-    for _ in range(_TRIES):
+async def _is_any_guarded(transport: RpcTransport, *, tries: int = _TRIES) -> bool:
+    for _ in range(tries):
         try:
             await transport.ask(_GUARDED, b"", deadline_s=_ASK_S)
         except Blocked:

@@ -10,7 +10,8 @@ from ropewalk.access.key_directory import KeyDirectory
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.operations import Operation
 from ropewalk.storage.shared_memory import SharedMemory
-from tests.access.secured import problem, secured
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.access.secured import access_folder, problem, secured
 from tests.runtime.served import counters, with_operations
 from tests.waiting import pause
 
@@ -71,6 +72,40 @@ def test_a_node_without_access_control_starts_only_when_no_node_with_it_runs(tmp
         await start_open(shared)
 
     asyncio.run(main())
+
+
+def test_a_refused_node_has_opened_no_log(tmp_path) -> None:
+    async def main() -> None:
+        shared = SharedMemory()
+        engine, opened = shared.engine(), []
+        engine.open = lambda *place: opened.append(place)
+        async with secured(counters(), tmp_path, shared.engine()):
+            with pytest.raises(Rejected, match="Add --access FOLDER"):
+                await open_guarded_nodes([counters()], engine, access=None, check=False).__aenter__()
+        assert opened == []
+
+    asyncio.run(main())
+
+
+def test_a_node_without_access_control_warns_while_a_later_node_has_it(tmp_path) -> None:
+    access = access_folder(tmp_path / "acc") / "node"
+
+    async def main() -> None:
+        shared, options = SharedMemory(), {"check": False, "clock_ns": virtual_loop().now_ns}
+        async with open_guarded_nodes([counters()], shared.engine(), access=None, **options) as nodes:
+
+            def warns() -> bool:
+                return any("admits everybody" in each for each in nodes["counters"].cluster.warnings)
+
+            assert not warns()
+            async with asyncio.timeout(60):
+                async with open_guarded_nodes([counters()], shared.engine(), access=access, **options):
+                    while not warns():
+                        await pause()
+                while warns():
+                    await pause()
+
+    run_virtual(main())
 
 
 class Unreachable:
