@@ -74,12 +74,13 @@ _TOO_MANY: Final = f"{_OURS}too_many"
 _RETRIED: Final = frozenset({httpx.codes.SERVICE_UNAVAILABLE, httpx.codes.GATEWAY_TIMEOUT})
 
 
-def as_url(_: click.Context, __: click.Parameter, url: str) -> str:
+def as_url(_: click.Context, option: click.Parameter, url: str) -> str:
     """Validate and return a service URL. Raises BadParameter if it is invalid."""
     if not re.match(r"https?://[^/?#]", url):
         raise click.BadParameter(f"{without_password(url)!r} is not the URL of a service. Use one like {URL}.")
     if re.match(r"https?://([^/?#]*@)?[^/?#@]*,[^/?#@]*([/?#]|$)|.*,\s*https?://", url):
-        raise click.BadParameter("Give one URL, not a comma-separated list. Any node of a cluster will do.")
+        advice = "Repeat the option for several." if option.multiple else "Any node of a cluster will do."
+        raise click.BadParameter(f"Give one URL, not a comma-separated list. {advice}")
     return url
 
 

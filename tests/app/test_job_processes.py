@@ -73,3 +73,17 @@ def test_at_once_schedules_and_workflows_hold_when_the_queue_s_leader_is_killed(
         pids = {run.result_sync(), *(gated.hold.using(deadline_s=60).run_with_id(each).result_sync() for each in ids)}
         assert pids <= {second.process.pid, third.process.pid}
         assert set(counts.call_sync().values()) == {1}
+
+
+def test_a_worker_checks_each_of_its_urls(monkeypatch):
+    with (
+        running("serve", APP, "--engine", "memory:") as node,
+        running("serve", "examples.first_service:seats", "--engine", "memory:") as other,
+    ):
+        for first, second in (node, other), (other, node):
+            refused = ropewalk("work", APP, "--url", first.url, "--url", second.url)
+            assert (refused.returncode, refused.stdout) == (69, "")
+            assert f"{other.url} runs a service without jobs" in refused.stderr
+        assert "Repeat the option" in ropewalk("work", APP, "--url", f"{node.url},{other.url}").stderr
+    monkeypatch.setenv("ROPEWALK_URL", " ")
+    assert "is not the URL of a service" in ropewalk("work", APP).stderr

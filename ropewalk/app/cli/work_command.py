@@ -5,18 +5,23 @@ Checked by: tests/app/test_jobs.py
 """
 
 from collections.abc import Sequence
-from contextlib import suppress
 
 import click
 
 from ropewalk.app.job_service import kinds_of
-from ropewalk.cli.client import URL, NotDone, as_url, open_command_client, print_result
+from ropewalk.cli.client import URL, NotDone, WrongService, as_url, open_command_client, print_result
 from ropewalk.cli.foreground import run_in_foreground
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.serve import app_named, found_service
 from ropewalk.coordination.jobs.client import AWAIT_JOBS
 from ropewalk.coordination.jobs.limits import RUNNING_MAX
 from ropewalk.coordination.jobs.worker import CONCURRENCY, running_jobs
+from ropewalk.net.urls import without_password
+
+
+def _as_urls(context: click.Context, option: click.Parameter, urls: Sequence[str]) -> list[str]:
+    # Click splits ROPEWALK_URL at spaces, so a blank one gives no URL.
+    return [as_url(context, option, each) for each in urls or [""]]
 
 
 @click.command()
@@ -39,7 +44,7 @@ from ropewalk.coordination.jobs.worker import CONCURRENCY, running_jobs
     default=[URL],
     envvar="ROPEWALK_URL",
     show_default=True,
-    callback=lambda context, option, urls: [as_url(context, option, each) for each in urls],
+    callback=_as_urls,
     help="URL of the service, or set ROPEWALK_URL. Repeat the option to fail over between nodes.",
 )
 def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[str], as_json: bool) -> None:
@@ -57,7 +62,7 @@ def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[s
     names = [each for each in app.code.queued if each in only or not only]
     kinds = kinds_of(app.code, names)
     # A running worker waits for its nodes however long they are away, so a wrong URL must show now.
-    _check_any_serves(urls, [each.settings.name for each in kinds])
+    _check_nodes(urls, [each.settings.name for each in kinds])
 
     async def run() -> None:
         stopped = stop_signal()
@@ -69,14 +74,16 @@ def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[s
     run_in_foreground(f"{app.name}-worker", run())
 
 
-def _check_any_serves(urls: Sequence[str], queues: Sequence[str]) -> None:
-    """Raise the last node's error if no node responds, or a node's refusal of these queues."""
-
-    def check(url: str) -> None:
-        with open_command_client(url) as client:
-            client.post(AWAIT_JOBS.path, {"queues": queues}, bool)
-
-    for url in urls[:-1]:
-        with suppress(NotDone):
-            return check(url)
-    return check(urls[-1])
+def _check_nodes(urls: Sequence[str], queues: Sequence[str]) -> None:
+    """Raise if a node refuses these queues or runs another service, or if no node responds."""
+    silent: list[NotDone] = []
+    for url in urls:
+        try:
+            with open_command_client(url) as client:
+                client.post(AWAIT_JOBS.path, {"queues": queues}, bool)
+        except WrongService as error:
+            raise WrongService(f"{without_password(url)} runs a service without jobs. Check --url.") from error
+        except NotDone as error:
+            silent.append(error)
+    if len(silent) == len(urls):
+        raise silent[-1]
