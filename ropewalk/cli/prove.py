@@ -36,6 +36,7 @@ from ropewalk.cli.registry import INSTALLED
 from ropewalk.cli.serve import app_named, found_function, found_service
 from ropewalk.cli.terminal import error_console, reporting, say
 from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.host.code_references import is_local_code, reference_mistake
 from ropewalk.host.system import end_with_parent
 from ropewalk.replication.sites.service import at_site
 from ropewalk.runtime.extensions import AT_SITE
@@ -348,6 +349,9 @@ def _check(proof: Proof, nodes: str) -> None:
     from ropewalk.cli.prove_workloads import NAMES, SIMULATIONS
 
     if proof.service not in SIMULATIONS and (nodes == "1" or proof.service not in INSTALLED):
+        is_code = proof.service not in INSTALLED and is_local_code(proof.service)
+        if is_code and (mistake := reference_mistake(proof.service, "MODULE:SERVICE")):
+            raise click.BadParameter(mistake, param_hint="MODULE:SERVICE")
         told = f"{proof.service!r} is not a service. Use MODULE:SERVICE, or one of {', '.join(NAMES)}."
         raise click.BadParameter(told, param_hint="MODULE:SERVICE")
     if proof.commands:

@@ -27,6 +27,7 @@ from ropewalk.cli.workers import WORKERS_MAX
 from ropewalk.core.limits import REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.host.code_references import Form, reference_mistake
 from ropewalk.http.limits import IDLE_S
 from ropewalk.http.public_urls import parse_public_url
 from ropewalk.http.server import DEFAULT_HOST, PORT
@@ -221,9 +222,16 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
     return add
 
 
+def _well_formed(_: click.Context, __: click.Parameter, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
+    """Check the form of MODULE:SERVICE before `--nodes`, `--sites` or `--reload` start any process."""
+    for name in [value] if isinstance(value, str) else value:
+        _parts(name, "MODULE:SERVICE")
+    return value
+
+
 @click.command()
-@click.argument("service", metavar="MODULE:SERVICE")
-@click.argument("others", metavar="[MODULE:SERVICE]...", nargs=-1)
+@click.argument("service", metavar="MODULE:SERVICE", callback=_well_formed)
+@click.argument("others", metavar="[MODULE:SERVICE]...", nargs=-1, callback=_well_formed)
 @click.option(
     "--check", is_flag=True, help="Apply every record in a second process too, and stop if the results differ."
 )
@@ -260,10 +268,10 @@ def serve(
     run_services(placed_at(services, site, peers), there, as_json=as_json)
 
 
-def found_service(name: str) -> Service:
+def found_service(name: str, hint: Form = "MODULE:SERVICE") -> Service:
     """Return the service that MODULE:SERVICE names. Raises ClickException if there is none."""
-    module, attribute = _parts(name, "MODULE:SERVICE")
-    names = vars(_imported(module, "MODULE:SERVICE"))
+    module, attribute = _parts(name, hint)
+    names = vars(_imported(module, hint))
     if attribute not in names:
         services = ", ".join(f"{module}:{each}" for each, found in names.items() if isinstance(found, App | Service))
         there = f"Its services: {services}." if services else "It has no ropewalk.Service at all."
@@ -290,7 +298,7 @@ def app_named(name: str) -> App | None:
 
 def found_app(name: str) -> App:
     """Return the app that MODULE:APP names. Raises ClickException if there is none, or its code has a mistake."""
-    found_service(name)
+    found_service(name, "MODULE:APP")
     if (found := app_named(name)) is None:
         raise click.ClickException(f"{name} is a Service, which has no tables. This command needs an App.")
     return found
@@ -305,15 +313,11 @@ def found_function(name: str) -> Callable[..., object]:
     return cast("Callable[..., object]", found)
 
 
-def _parts(name: str, hint: str) -> tuple[str, str]:
+def _parts(name: str, hint: Form) -> tuple[str, str]:
     """Split MODULE:NAME into its two parts. Raises BadParameter if it is malformed."""
-    module, colon, attribute = name.partition(":")
-    if not module or not colon:
-        raise click.BadParameter(f"{name!r} names no {hint.split(':')[1].lower()}. Use {hint}.", param_hint=hint)
-    if module.endswith(".py") or "/" in module or module.startswith("."):
-        imported = ".".join(part for part in module.removesuffix(".py").replace("/", ".").split(".") if part)
-        told = f"{module!r} is a path, not a module. Use {imported}:{attribute}."
-        raise click.BadParameter(told, param_hint=hint)
+    if mistake := reference_mistake(name, hint):
+        raise click.BadParameter(mistake, param_hint=hint)
+    module, _, attribute = name.partition(":")
     return module, attribute
 
 

@@ -15,6 +15,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
+from ropewalk.host.code_references import reference_mistake
 from ropewalk.testing.conformance.crashes import check_crashes, factory
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS
 
@@ -24,10 +25,13 @@ _CRASHES: Final = "what_was_durable_survives_kill_9_of_its_process"
 
 def main(arguments: Sequence[str]) -> int:
     """Run every check and print a line for each. Return 1 if any fails."""
-    if len(arguments) != 1 or ":" not in arguments[0]:
+    if len(arguments) != 1:
         sys.stderr.write("usage: python -m ropewalk.testing MODULE:FUNCTION\n")
         return 2
     [place] = arguments
+    if mistake := reference_mistake(place, "MODULE:FUNCTION"):
+        sys.stderr.write(f"{mistake}\n")
+        return 2
     open_numbered = factory(place)
     broken = 0
     for number, check in enumerate(ENGINE_CHECKS):

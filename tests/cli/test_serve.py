@@ -11,11 +11,13 @@ from queue import Queue
 from threading import Thread
 
 import pytest
+from click.testing import CliRunner
 from opentelemetry.proto.logs.v1.logs_pb2 import LogsData
 from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 from opentelemetry.proto.trace.v1.trace_pb2 import Status, TracesData
 
 from ropewalk.cli.foreground import left_open
+from ropewalk.cli.main import main
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
 
@@ -75,6 +77,29 @@ def test_what_can_not_be_served_is_told_in_a_sentence(words: list[str], code: in
     assert done.returncode == code
     assert told in done.stderr
     assert "Traceback" not in done.stderr
+
+
+@pytest.mark.parametrize("name", ["library.py", "library"])
+@pytest.mark.parametrize(
+    "command",
+    [
+        "serve {}",
+        "serve other:app {} --nodes 3 --port 0",
+        "prove {}",
+        "work {}",
+        "schema check {}",
+        "split {} --folder data --partitions 2",
+    ],
+)
+def test_a_file_or_a_bare_module_is_answered_with_what_to_type(
+    command: str, name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("library.py").write_text("from ropewalk import App\nbooks = App('library')\n")
+    Path("data").mkdir()
+    result = CliRunner().invoke(main, command.format(name).split())
+    assert (result.exit_code, "Use library:books." in result.output) == (2, True), result.output
+    assert sorted(os.listdir()) == ["data", "library.py"]
 
 
 @pytest.mark.parametrize(

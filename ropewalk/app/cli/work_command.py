@@ -53,7 +53,7 @@ def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[s
     MODULE:APP is the app that the nodes at --url serve, for example mail:app. Its jobs' calls of commands and queries
     go to the same nodes. On SIGTERM or Ctrl-C, running jobs get 20 seconds to finish, and the rest are handed back.
     """
-    found_service(name)
+    found_service(name, "MODULE:APP")
     if (app := app_named(name)) is None or not app.code.queued:
         raise click.ClickException(f"{name} has no jobs. Define one with @app.job or @app.workflow.")
     if unknown := [each for each in only if each not in app.code.queued]:
