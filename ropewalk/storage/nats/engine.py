@@ -51,7 +51,7 @@ from ropewalk.storage.nats.reports import AccountReport, Monitors, RaftGroup, Se
 from ropewalk.storage.nats.retention import Members
 from ropewalk.storage.nats.rpc import NatsRpcTransport
 from ropewalk.storage.nats.security import OPTIONS, Security
-from ropewalk.storage.nats.streams import TooFewServers
+from ropewalk.storage.nats.streams import TooFewServers, warn_of_absent_replicas
 from ropewalk.storage.roster import delete_replica_folder, replica_folder
 from ropewalk.storage.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
 from ropewalk.storage.snapshots import StoredSnapshots
@@ -192,6 +192,10 @@ class NatsEngine:
         log = await self._open_log(connection, names)
         opened = self._opened[service, partition]
         opened.push_async_callback(log.close)
+        # In the background: a lost server must not delay the start.
+        checks = await opened.enter_async_context(LongLivedTaskGroup())
+        for each in (names, second_of(names)) if isinstance(log, NatsFailoverLog) else (names,):
+            opened.callback(checks.create_task(warn_of_absent_replicas(connection, each.stream)).cancel)
         folder = replica_folder(self._folder, service, partition)
         snapshots, shelf = FileSnapshots(folder / "snapshots"), FileSegmentStore(folder / "shelf")
         giving = SnapshotServer(StoredSnapshots(snapshots, shelf))

@@ -383,7 +383,6 @@ class NatsLog:
         }
         try:
             told = await self._connection.api(f"STREAM.INFO.{stream}")
-            _warn_of_absent(stream, told, replicas=self._replicas)
         except Refused as error:
             if error.error.err_code != NO_STREAM:
                 raise
@@ -784,16 +783,3 @@ def _servers_of(peers: Mapping[str, Any]) -> Sequence[str]:
     """Return the names of the servers that have a copy of a stream."""
     names = [str(peers.get("leader", "")), *(str(each["name"]) for each in peers.get("replicas") or ())]
     return sorted(filter(None, names))
-
-
-def _warn_of_absent(stream: str, told: Mapping[str, Any], *, replicas: int) -> None:
-    """Warn about a stream's missing replicas: one more server failure would stop writes."""
-    peers = (told.get("cluster") or {}).get("replicas") or ()
-    # The replicas of a stream that another node has just created are not current yet.
-    is_new = not told["state"]["last_seq"]
-    absent = sorted(each["name"] for each in peers if each.get("offline") or not (is_new or each.get("current")))
-    if absent:
-        LOG.warning(
-            "%s has %s of %s current replicas. These NATS servers are down, or still catching up: %s.",
-            stream, replicas - len(absent), replicas, ", ".join(absent),
-        )  # fmt: skip
