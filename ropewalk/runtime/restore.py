@@ -34,7 +34,7 @@ from ropewalk.runtime.node import open_nodes
 from ropewalk.runtime.repartition import check_divides, split_together
 from ropewalk.runtime.service import Service
 from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records, read_frames
-from ropewalk.storage.engine import Engine, Storage
+from ropewalk.storage.engine import Engine, InspectableEngine, Storage
 from ropewalk.storage.log import Log
 from ropewalk.storage.snapshots import copy_snapshot, read_stored
 from ropewalk.storage.sqlite import SqliteEngine, open_folder
@@ -193,6 +193,11 @@ async def _open_empty(head: Head, engine: Engine) -> Mapping[str, Storage]:
     """Open the storage of each partition. Raises Rejected if any of them already has data."""
     if isinstance(engine, SqliteEngine) and (kept := engine.partitions()):
         raise _not_empty({service for service, _ in kept})
+    if isinstance(engine, InspectableEngine):
+        # Opening a log would join its nodes, and keep them from trimming it.
+        for at in head.partitions.values():
+            if await engine.has_records(at.service, at.partition):
+                raise _not_empty([at.service])
     storages = {}
     # The first partitions of all services first, so that no others are made beside what is there.
     for log, at in sorted(head.partitions.items(), key=lambda part: part[1].partition):

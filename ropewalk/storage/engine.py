@@ -5,7 +5,7 @@ Checked by: ropewalk.testing.conformance.ports, on every engine
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any, NamedTuple, Protocol, Self
+from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 from ropewalk.storage.checkpoint_archive import CheckpointArchive
 from ropewalk.storage.high_water_mark import Marker, NoMarker
@@ -80,4 +80,13 @@ class Engine(Protocol):
 
     async def close(self) -> None:
         """Close every storage that this engine opened, and release its resources."""
+        ...
+
+
+@runtime_checkable
+class InspectableEngine(Protocol):
+    """A shared engine that can look at a log without opening it, which would make this node one of its readers."""
+
+    async def has_records(self, service: str, partition: int) -> bool:
+        """Return True if a partition's log was ever written to."""
         ...

@@ -270,3 +270,25 @@ def test_a_backup_of_the_first_release_that_had_them_can_be_restored() -> None:
             assert (await node.get("ada")).value == 8
 
     run(body)
+
+
+async def check_a_refused_restore_joins_nobody(
+    open_member: Callable[[str], Engine], caplog: pytest.LogCaptureFixture
+) -> None:
+    """Check on a shared engine that the refused node gives no warning, and gets no hold on the log."""
+    service = town(1)
+    async with open_node(service, open_member("first"), check=False) as node:
+        backup = await back_up(node)
+    caplog.clear()
+    refused = open_member("refused")
+    try:
+        with pytest.raises(Rejected, match="already has data"):
+            await restored(backup, refused)
+    finally:
+        await refused.close()
+    assert caplog.messages == []
+    first = open_member("first")
+    try:
+        assert not (await first.open(service.name, 0)).others
+    finally:
+        await first.close()

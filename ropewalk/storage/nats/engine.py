@@ -221,6 +221,16 @@ class NatsEngine:
             full=capacity.full,
         )
 
+    async def has_records(self, service: str, partition: int) -> bool:
+        """Return True if a partition's log was ever written to."""
+        names, connection = names_of(service, partition, self._prefix), await self._connected()
+        for stream in (names.stream, second_of(names).stream):
+            if await _patiently(partial(is_there, connection, stream)):
+                info = await _patiently(partial(connection.api, f"STREAM.INFO.{stream}"))
+                if info["state"]["last_seq"]:
+                    return True
+        return False
+
     async def read_roster(self) -> Mapping[str, bytes]:
         """Return each node's roster entry by its name."""
         await self._connected()

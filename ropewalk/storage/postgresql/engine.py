@@ -60,6 +60,7 @@ ON CONFLICT (log, member) DO UPDATE SET through = excluded.through, said = exclu
 _RELEASED: Final = "SELECT min(through) FROM ropewalk.needs WHERE log = %s AND said > now() - interval '1 day'"
 _OTHERS: Final = "SELECT member FROM ropewalk.needs WHERE log = %s AND member <> %s ORDER BY member"
 _FORGET: Final = "DELETE FROM ropewalk.needs WHERE log = %s AND member = %s"
+_WRITTEN: Final = "SELECT 1 FROM ropewalk.logs WHERE service = %s AND partition = %s AND last > 0"
 
 _ROSTER_TABLE: Final = "CREATE TABLE IF NOT EXISTS ropewalk.roster (member text PRIMARY KEY, entry bytea NOT NULL);"
 _ROSTER: Final = "SELECT member, entry FROM ropewalk.roster"
@@ -137,6 +138,11 @@ class PostgresqlEngine:
             self.switchboard.answering(f"snapshots/{name}/{self.member}", giving.answer)
         )
         return Storage(log, snapshots, shelf, others=others, archive=archive)
+
+    async def has_records(self, service: str, partition: int) -> bool:
+        """Return True if a partition's log was ever written to."""
+        await self._start()
+        return bool(await self._connections.run(_WRITTEN, (service, partition)))
 
     async def read_roster(self) -> Mapping[str, bytes]:
         """Return each node's roster entry by its name."""

@@ -10,7 +10,16 @@ from ropewalk import open_engine, open_node
 from ropewalk.runtime.service import Service
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.nats.local_servers import LocalServers
-from tests.runtime.test_backup import FULL, PURSES, at_rest, back_up, fill, paying, restored
+from tests.runtime.test_backup import (
+    FULL,
+    PURSES,
+    at_rest,
+    back_up,
+    check_a_refused_restore_joins_nobody,
+    fill,
+    paying,
+    restored,
+)
 from tests.runtime.town import Fill, town
 
 pytestmark = pytest.mark.slow
@@ -63,3 +72,10 @@ def test_a_service_moves_into_a_cluster_and_its_nodes_copy_what_one_has(
                 assert (await first.get("ada")).value == 6
 
     asyncio.run(scenario())
+
+
+def test_a_refused_restore_does_not_join_the_cluster(
+    one_server: LocalServers, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    url = f"nats://{one_server.addresses[0]}?replicas=1&namespace=refused&folder={tmp_path}/"
+    asyncio.run(check_a_refused_restore_joins_nobody(lambda name: open_engine(url + name), caplog))

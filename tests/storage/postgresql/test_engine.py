@@ -35,6 +35,7 @@ from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.cli.running import Running, running
 from tests.relay import relaying
+from tests.runtime.test_backup import check_a_refused_restore_joins_nobody
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import Server
 
@@ -596,6 +597,15 @@ def test_only_the_first_start_of_a_node_says_whom_it_joins(
     asyncio.run(scenario())
     [message] = caplog.messages
     assert message.startswith("The new node b joins a, and shares the data of joined")
+
+
+def test_a_refused_restore_does_not_join_the_cluster(
+    database: Server, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    def open_member(name: str) -> Engine:
+        return open_engine(database.url(tmp_path / name, more="&namespace=refused"))
+
+    asyncio.run(check_a_refused_restore_joins_nobody(open_member, caplog))
 
 
 def test_a_node_leaves_the_lead_to_a_running_one_that_it_can_not_connect_to(
