@@ -8,16 +8,18 @@ A page is one story in one empty folder:
     ```sh                runs, and what it prints is not compared
 
 Commands with `make` are those of a clone, and only looked up in the Makefile. `/path/to/ropewalk` is this clone.
-Ports 8080, 8081 and those of NATS servers are replaced by free ones.
+Every port that a page names behind a host or in a port option is replaced by a free one, wherever the page has it.
 """
 
 import os
 import re
 import signal
+import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
@@ -43,7 +45,14 @@ HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 COMMAND = re.compile(r"(?:^|[|;&({!]) *(?:(?:do|then|if|until|while|timeout \d+) )*([\w-]+)(?= [^=]|$)", re.MULTILINE)
 MARK = "=== end of command ==="
 PAGE_SECONDS = 180
-PORTS = ("8080", "8081", "4222", "6222", "8222")
+PORT = re.compile(
+    r"(?:(?:localhost|\d+\.\d+\.\d+\.\$?\w+|//[\w.$-]+|\[::1?\]):|(?<![a-z])port ?[ =:] ?)(\d{4,5})\b", re.IGNORECASE
+)
+SERVER = re.compile(r"^[^#`\n]*\b(?:ropewalk (?:serve|up|proxy)|uvicorn|nats-server) (?!.*--help).*", re.MULTILINE)
+CARD_CLIENT = re.compile(r"ropewalk payments cards (?:authorise|complete|reverse)\b")
+"""These commands have a default port, which no environment variable can change."""
+NODE_PORTS = ("8080", "8081", "8082")
+"""These stay consecutive: `--nodes 3 --port 8080` takes all three."""
 CLONE = "/path/to/ropewalk"
 
 
@@ -104,20 +113,36 @@ def matches(printed: list[str], expected: list[str]) -> bool:
 
 
 def replaced(text: str, words: Mapping[str, str]) -> str:
-    return re.sub("|".join(words), lambda found: words[found[0]], text)
+    return re.sub(rf"(?<!\d)(?:{'|'.join(words)})(?!\d)", lambda found: words[found[0]], text)
+
+
+def free_ports_for(script: str) -> dict[str, str]:
+    """Return a free port for each port that a script uses."""
+    first = next(port for port in iter(lambda: free_ports(1)[0], None) if is_free(port + 1) and is_free(port + 2))
+    nodes = range(first, first + len(NODE_PORTS))
+    named = sorted(set(PORT.findall(script)).difference(NODE_PORTS))
+    others = [port for port in free_ports(len(named) + len(nodes)) if port not in nodes][: len(named)]
+    return dict(zip([*NODE_PORTS, *named], map(str, [*nodes, *others]), strict=True))
+
+
+def is_free(port: int) -> bool:
+    with suppress(OSError), socket.socket() as probe:
+        probe.bind(("127.0.0.1", port))
+        return True
+    return False
 
 
 def run(page_steps: list[Step], folder: Path) -> list[list[str]]:
     """Run the commands in one shell and return what each printed."""
-    lines = ["set -e"]
+    # What still runs would keep the pipe open that its output is read from, also after a command has failed.
+    lines = ["set -e", "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT"]
     for step in page_steps:
         lines += [step.command, f"echo '{MARK}'"]
-    # What still runs would keep the pipe open that its output is read from.
-    lines.append("kill $(jobs -p) 2>/dev/null || true")
-    ports = dict(zip(PORTS, map(str, free_ports(len(PORTS))), strict=True))
+    script = CARD_CLIENT.sub(r"\g<0> --address 127.0.0.1:8583", "\n".join(lines))
+    ports = free_ports_for(script)
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
     bash = subprocess.Popen(
-        ["bash", "-c", replaced("\n".join(lines), {**ports, CLONE: str(ROOT)})],
+        ["bash", "-c", replaced(script, {**ports, CLONE: str(ROOT)})],
         cwd=folder,
         env=os.environ | {"PATH": path, "COLUMNS": "120", "ROPEWALK_URL": f"http://127.0.0.1:{ports['8080']}"},
         stdout=subprocess.PIPE,
@@ -141,6 +166,33 @@ def test_what_a_page_shows_runs_and_prints_what_it_says(page: Path, tmp_path: Pa
     for step, printed in zip(page_steps, run(page_steps, tmp_path), strict=True):
         if step.printed is not None:
             assert matches(printed, step.printed), "\n".join([f"$ {step.command}", *printed])
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "ropewalk webhooks add http://127.0.0.1:8093/",
+        "curl localhost:8093/health",
+        "ropewalk up payments --cards-port 8093",
+        "nats-server --https_port=8093",
+        "nats-server --cluster_listen nats://127.0.0.$1:8093",
+        "serving(node, port=8093)",
+    ],
+)
+def test_any_port_of_a_page_is_replaced_and_no_other_number(command: str) -> None:
+    script = f"{command}; python receiver.py 8093; pay 180930 2500"
+    ports = free_ports_for(script)
+    assert (
+        replaced(script, ports)
+        == f"{command}; python receiver.py 8093".replace("8093", ports["8093"]) + "; pay 180930 2500"
+    )
+
+
+def test_no_page_starts_a_server_on_its_default_port() -> None:
+    commands = [(page, step.command.replace("\\\n", " ")) for page in PAGES for step in steps(page.read_text())]
+    servers = [(relative(page), line) for page, command in commands for line in SERVER.findall(command)]
+    assert len(servers) > 10
+    assert [(page, line) for page, line in servers if "--port" not in line] == []
 
 
 def test_the_outside_programs_of_a_page_are_found() -> None:
