@@ -25,7 +25,7 @@ _CRASHES: Final = "what_was_durable_survives_kill_9_of_its_process"
 
 def main(arguments: Sequence[str]) -> int:
     """Run every check and print a line for each. Return 1 if any fails."""
-    if len(arguments) != 1:
+    if len(arguments) != 1 or arguments[0].startswith("-"):
         sys.stderr.write("usage: python -m ropewalk.testing MODULE:FUNCTION\n")
         return 2
     [place] = arguments
