@@ -531,7 +531,9 @@ class PersistentClient(Client):
         self.attempted = s.uri.netloc
         if self._security is not None:
             self._secure(self._security)
-        await super()._connect_to_server(s)
+        # Otherwise a client that is closed as an attempt fails would go on reconnecting for ever.
+        with heeding_cancellation():
+            await super()._connect_to_server(s)
 
     def _secure(self, security: Security) -> None:
         secrets = security.secrets()
@@ -551,7 +553,8 @@ class PersistentClient(Client):
 
     async def _process_connect_init(self) -> None:
         try:
-            await super()._process_connect_init()
+            with heeding_cancellation():
+                await super()._process_connect_init()
         finally:
             # Until the server repeats the account's limit.
             self._max_payload = min(self._max_payload, self._account_payload_max or self._max_payload)

@@ -232,3 +232,23 @@ def test_a_refused_subscription_is_repeated_when_there_is_room(tmp_path: Path) -
 
     with configured(tmp_path, "max_subscriptions: 1") as server:
         asyncio.run(main(server.addresses[0]))
+
+
+def test_no_reconnection_outlives_a_close_at_any_turn_of_the_event_loop() -> None:
+    async def is_reconnecting_after_close(turns: int) -> bool:
+        async with listening(login={}) as server:
+            connection = await connect([f"nats://{server}"], name="ada", timeout_s=60)
+        client = connection.client
+        client.options["reconnect_time_wait"] = 0
+        await client._process_op_err(ConnectionResetError())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        await connection.close()
+        _, pending = await asyncio.wait([client._reconnection_task], timeout=10)
+        while not client._reconnection_task.done():
+            client._reconnection_task.cancel()
+            await asyncio.sleep(0)
+        return bool(pending)
+
+    for turns in range(30):
+        assert not asyncio.run(is_reconnecting_after_close(turns)), turns
