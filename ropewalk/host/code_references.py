@@ -19,7 +19,7 @@ _SUGGESTIONS_MAX: Final = 5
 
 
 def reference_mistake(text: str, form: Form) -> str | None:
-    """Return what to type instead of `text`, or None if it has the form MODULE:NAME."""
+    """Return an error message with a suggested correction, or None if `text` has the form MODULE:NAME."""
     module, _, name = text.partition(":")
     if module and name and not _is_path(module):
         return None
