@@ -13,7 +13,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from ropewalk.cli.registry import BUILT_IN, INSTALLED
+from ropewalk.cli_toolkit.registry import BUILT_IN, INSTALLED
 from ropewalk.errors import Rejected
 from ropewalk.plugins import SYSTEMS_GROUP, entry_points, load
 from ropewalk.storage import folder_of, is_shared, open_engine

@@ -10,8 +10,8 @@ import click
 import pytest
 
 from ropewalk import errors
-from ropewalk.cli.groups import Group
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.groups import Group
 from tools.reference.pages import is_for_users, limits_of
 
 ROOT = Path(__file__).parents[1]

@@ -12,12 +12,12 @@ import click
 import msgspec
 
 from ropewalk.access.limits import IMPORT_BYTES_MAX, LIFETIME_MAX_S
-from ropewalk.cli.client import CommandClient, Json, json_with, print_json, print_result, with_client
-from ropewalk.cli.groups import Group
-from ropewalk.cli.input_files import INPUT_FILE, READ_ERRORS, content_of
-from ropewalk.cli.options import Seconds, stacked
-from ropewalk.cli.tables import print_rows
-from ropewalk.cli.terminal import reporting, say
+from ropewalk.cli_toolkit.client import CommandClient, Json, json_with, print_json, print_result, with_client
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.input_files import INPUT_FILE, READ_ERRORS, content_of
+from ropewalk.cli_toolkit.options import Seconds, stacked
+from ropewalk.cli_toolkit.tables import print_rows
+from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.core.callers import ROLES
 from ropewalk.errors import reason_of
 

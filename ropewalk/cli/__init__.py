@@ -5,9 +5,18 @@ from typing import TYPE_CHECKING
 from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from ropewalk.cli.atomic_write import atomic_write_to
     from ropewalk.cli.chaos.systems import ChaosTarget, PartitionedOnNodes, SingleLogOnNodes
-    from ropewalk.cli.client import (
+    from ropewalk.cli.demo_output import DemoRun, print_figures, progress
+    from ropewalk.cli.edge_nodes import EdgeStarted, joining, run_edge, serve_edge
+    from ropewalk.cli.foreground import ExtraListener, ServeOptions, nothing, run_in_foreground, run_services
+    from ropewalk.cli.local_cluster import LocalCluster, local_cluster_of
+    from ropewalk.cli.local_sites import placed_at, sited
+    from ropewalk.cli.processes import demo_folder, start_process, start_process_with_info, stop_signal
+    from ropewalk.cli.repartition import Program
+    from ropewalk.cli.serve import PORTS, serve_options
+    from ropewalk.cli.up import partitions_option
+    from ropewalk.cli_toolkit.atomic_write import atomic_write_to
+    from ropewalk.cli_toolkit.client import (
         NO_SERVICE,
         TRY_AGAIN,
         UPLOAD_S,
@@ -29,10 +38,8 @@ if TYPE_CHECKING:
         print_result,
         with_client,
     )
-    from ropewalk.cli.demo_output import DemoRun, print_figures, progress
-    from ropewalk.cli.foreground import ExtraListener, ServeOptions, nothing, run_in_foreground, run_services
-    from ropewalk.cli.groups import CommandTable, Group, LazyGroup
-    from ropewalk.cli.input_files import (
+    from ropewalk.cli_toolkit.groups import CommandTable, Group, LazyGroup
+    from ropewalk.cli_toolkit.input_files import (
         ALL_VALID,
         ANY_INVALID,
         ANY_UNREADABLE,
@@ -45,17 +52,10 @@ if TYPE_CHECKING:
         source_of,
         unpacked,
     )
-    from ropewalk.cli.local_cluster import LocalCluster, local_cluster_of
-    from ropewalk.cli.local_sites import placed_at, sited
-    from ropewalk.cli.options import Seconds, actor_options, as_cents, as_units, signed, stacked
-    from ropewalk.cli.processes import demo_folder, start_process, start_process_with_info, stop_signal
-    from ropewalk.cli.registry import INSTALLED
-    from ropewalk.cli.repartition import Program
-    from ropewalk.cli.serve import PORTS, serve_options
-    from ropewalk.cli.tables import dollars, moment, print_rows, print_table
-    from ropewalk.cli.terminal import error_console, open_console, reporting, say, say_document, spinner
-    from ropewalk.cli.up import partitions_option
-    from ropewalk.replication.caches.cli import EdgeStarted, joining, run_edge, serve_edge
+    from ropewalk.cli_toolkit.options import Seconds, actor_options, as_cents, as_units, signed, stacked
+    from ropewalk.cli_toolkit.registry import INSTALLED
+    from ropewalk.cli_toolkit.tables import dollars, moment, print_rows, print_table
+    from ropewalk.cli_toolkit.terminal import error_console, open_console, reporting, say, say_document, spinner
     from ropewalk.replication.sites.cli import conflicts
 else:
     __getattr__, __dir__ = lazy_exports(__name__)

@@ -14,7 +14,7 @@ import click
 import msgspec
 from rich.progress import FileSizeColumn, Progress, SpinnerColumn, TimeElapsedColumn
 
-from ropewalk.cli.terminal import error_console, say
+from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.errors import Rejected
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.runtime.archive.audit import AuditedTimeline, audit_timeline

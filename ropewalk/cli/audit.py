@@ -21,8 +21,8 @@ import msgspec
 from rich.text import Text
 
 from ropewalk.cli.archives import audit_archive, is_archive, key_option
-from ropewalk.cli.client import NotDone
-from ropewalk.cli.terminal import open_console, reporting, say
+from ropewalk.cli_toolkit.client import NotDone
+from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.errors import Damaged, Rejected, RopewalkError, reason_of
 from ropewalk.runtime.audit import Audited, audited_missing, missing_after_splits
 from ropewalk.runtime.audit import audit as audit_partition

@@ -13,10 +13,10 @@ import click
 import msgspec
 from rich.progress import Progress
 
-from ropewalk.cli.atomic_write import atomic_write_to
-from ropewalk.cli.client import NotDone, client_options, open_command_client, print_result
-from ropewalk.cli.tables import moment
-from ropewalk.cli.terminal import error_console
+from ropewalk.cli_toolkit.atomic_write import atomic_write_to
+from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
+from ropewalk.cli_toolkit.tables import moment
+from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.errors import Damaged, Rejected, reason_of, sentence
 from ropewalk.runtime.operations import BYTES
 from ropewalk.storage.backup_format import Content, Head, Part, read_frames

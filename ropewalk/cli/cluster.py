@@ -10,11 +10,11 @@ from typing import Final, NotRequired, TypedDict
 
 import click
 
-from ropewalk.cli.client import NotDone, client_options, open_command_client, print_json
 from ropewalk.cli.home_regions import partition_of_key, set_home
 from ropewalk.cli.replica_map import ADDING, DROPPING, FAILED, FOLLOWS, LEADS, Marks, in_order, replica_map
-from ropewalk.cli.tables import print_table
-from ropewalk.cli.terminal import open_console, say
+from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_json
+from ropewalk.cli_toolkit.tables import print_table
+from ropewalk.cli_toolkit.terminal import open_console, say
 from ropewalk.core.placement import REPLICAS
 
 

@@ -7,9 +7,16 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.client import CommandClient, Json, default_limit_option, json_with, print_result, with_client
-from ropewalk.cli.groups import Group
-from ropewalk.cli.tables import moment, print_rows
+from ropewalk.cli_toolkit.client import (
+    CommandClient,
+    Json,
+    default_limit_option,
+    json_with,
+    print_result,
+    with_client,
+)
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.tables import moment, print_rows
 
 _TITLES: Final = {
     "service": "service", "partition": "partition", "number": "number", "since": "since", "attempts": "tried",

@@ -9,10 +9,11 @@ from typing import Any, Final, NamedTuple
 import click
 
 from ropewalk.cli.demo_output import DemoRun
-from ropewalk.cli.processes import check_room, without_access, without_proxies
-from ropewalk.cli.registry import BUILT_IN, INSTALLED, load_part, warn
+from ropewalk.cli.processes import check_room, without_proxies
 from ropewalk.cli.serve import PORTS
-from ropewalk.cli.terminal import open_console, reporting
+from ropewalk.cli_toolkit.environment import without_access
+from ropewalk.cli_toolkit.registry import BUILT_IN, INSTALLED, load_part, warn
+from ropewalk.cli_toolkit.terminal import open_console, reporting
 from ropewalk.http.server import PORT
 from ropewalk.net.listener import open_listener
 from ropewalk.plugins import Demo

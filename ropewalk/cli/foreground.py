@@ -25,8 +25,8 @@ from rich.text import Text
 from ropewalk.access.service import node_folder, open_guarded_nodes
 from ropewalk.cli.garbage_collector import GarbageCollector
 from ropewalk.cli.processes import stop_signal
-from ropewalk.cli.terminal import open_console, reporting, say
 from ropewalk.cli.workers import Supervisor, check_workers
+from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.console.application import CONSOLE_VARIABLE, console_on, has_console
 from ropewalk.console.markup import ROOT
 from ropewalk.core.mailbox import Retention

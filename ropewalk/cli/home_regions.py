@@ -10,8 +10,8 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.client import CommandClient, Json, NotDone, WrongService, json_with
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.client import CommandClient, Json, NotDone, WrongService, json_with
+from ropewalk.cli_toolkit.terminal import say
 
 _CLUSTER: Final = json_with(members=[json_with(partitions=list)])
 _CHANGED: Final = json_with(home_regions={str: str})

@@ -22,10 +22,10 @@ import msgspec
 
 from ropewalk.cli.launcher import launch
 from ropewalk.cli.nodes import access_of, client_of, words_of
-from ropewalk.cli.options import stacked
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
-from ropewalk.cli.terminal import reporting, say
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.host.system import free_ports
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.replication.sites.service import SECRET, at_site

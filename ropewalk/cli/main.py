@@ -9,8 +9,8 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.groups import CommandTable, LazyGroup
-from ropewalk.cli.registry import parts, warn
+from ropewalk.cli_toolkit.groups import CommandTable, LazyGroup
+from ropewalk.cli_toolkit.registry import parts, warn
 from ropewalk.plugins import System
 
 INTERRUPTED: Final = 128 + signal.SIGINT
@@ -25,16 +25,16 @@ TASKS: Final[dict[str, CommandTable]] = {
     },
     "Work with an app's data": {
         "import": ("ropewalk.app.cli.import_command:import_rows", "Send an app's command for each row of a file."),
-        "export": ("ropewalk.app.cli.copy_commands:export", "Write an app's tables as CSV, JSON Lines or SQLite."),
+        "export": ("ropewalk.cli.app_copies:export", "Write an app's tables as CSV, JSON Lines or SQLite."),
         "mirror": ("ropewalk.app.cli.mirror_command:mirror", "Keep an app's tables in SQLite or PostgreSQL."),
-        "schema": ("ropewalk.app.cli.copy_commands:schema", "Check that an app's new code would start on its data."),
+        "schema": ("ropewalk.cli.app_copies:schema", "Check that an app's new code would start on its data."),
         "purge": ("ropewalk.cli.purge:purge", "Remove deleted data from the files of all replicas."),
     },
     "Manage background work": {
-        "job": ("ropewalk.coordination.jobs.cli:job", "List, retry and cancel jobs, and pause their queues."),
-        "schedule": ("ropewalk.coordination.jobs.cli:schedule", "List, pause and run the schedules of a service."),
+        "job": ("ropewalk.cli.jobs:job", "List, retry and cancel jobs, and pause their queues."),
+        "schedule": ("ropewalk.cli.jobs:schedule", "List, pause and run the schedules of a service."),
         "workflow": (
-            "ropewalk.coordination.workflows.cli:workflow",
+            "ropewalk.cli.workflows:workflow",
             "Show the workflows of a service, and look after them.",
         ),
         "saga": ("ropewalk.coordination.sagas.cli:saga", "Show the sagas of a service, and act on stuck ones."),
@@ -43,7 +43,7 @@ TASKS: Final[dict[str, CommandTable]] = {
             "ropewalk.cli.dead_letters:dead_letters",
             "List and retry dead letters: failed messages and timers.",
         ),
-        "work": ("ropewalk.app.cli.work_command:work", "Run an app's jobs in a process of their own."),
+        "work": ("ropewalk.cli.work:work", "Run an app's jobs in a process of their own."),
     },
     "Protect and recover data": {
         "access": ("ropewalk.access.cli:access", "Manage API keys, certificates and the rights of callers."),
@@ -63,8 +63,8 @@ TASKS: Final[dict[str, CommandTable]] = {
             "ropewalk.replication.sites.cli:sites",
             "Show how sites exchange changes, and cut links between them.",
         ),
-        "edge": ("ropewalk.replication.caches.cli:edge", "Run an edge node: reads of a service from a cache."),
-        "proxy": ("ropewalk.replication.caches.cli:proxy", "Give all edge nodes of a service one address."),
+        "edge": ("ropewalk.cli.edge_nodes:edge", "Run an edge node: reads of a service from a cache."),
+        "proxy": ("ropewalk.cli.edge_nodes:proxy", "Give all edge nodes of a service one address."),
     },
     "Choose and test a design": {
         "advise": ("ropewalk.advice.cli.advise:advise_command", "Decide whether to distribute a workload, and how."),
@@ -110,7 +110,7 @@ class _Ropewalk(LazyGroup):
         try:
             return super().invoke(ctx)
         except click.ClickException as error:
-            from ropewalk.cli.terminal import visible
+            from ropewalk.cli_toolkit.terminal import visible
 
             message = visible(error.message)
             # The text of a cause may be a caller's. Indented, it can't pass for a line of the log.

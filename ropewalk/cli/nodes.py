@@ -25,10 +25,10 @@ from rich.table import Table
 
 from ropewalk.access.service import node_folder
 from ropewalk.cli.launcher import launch, node_engine, node_name
-from ropewalk.cli.options import stacked
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
-from ropewalk.cli.terminal import open_console, reporting, say
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.host.system import free_ports
 from ropewalk.http.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
 from ropewalk.net.security.access_folder import AccessFolder

@@ -13,7 +13,7 @@ import click
 import msgspec
 from rich.progress import Progress
 
-from ropewalk.cli.client import (
+from ropewalk.cli_toolkit.client import (
     CommandClient,
     Json,
     NotDone,
@@ -23,7 +23,7 @@ from ropewalk.cli.client import (
     open_command_client,
     print_result,
 )
-from ropewalk.cli.terminal import error_console, say
+from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.net.urls import is_local_host
 from ropewalk.runtime.online_split import SplitPlan, SplitRequest, SplitStatus
 

@@ -21,8 +21,6 @@ from ropewalk.host.tasks import background_tasks
 
 _AS_HERE: Final[Mapping[str, str]] = {}
 
-_ACCESS_VARIABLES: Final = ("ROPEWALK_ACCESS", "ROPEWALK_API_KEY", "ROPEWALK_CA", "ROPEWALK_CLIENT_CERT")
-
 _NEEDED_MB: Final = 300
 """Free disk space required to start a demonstration, sized for payments, which writes the most."""
 
@@ -71,19 +69,6 @@ def _check_room(folder: Path, needed_mb: int) -> None:
             f"The disk of {folder} has {free_mb} MB left, and the demonstration needs {needed_mb} MB. Free some, or "
             "set TMPDIR to a folder on another disk."
         )
-
-
-@contextmanager
-def without_access() -> Iterator[None]:
-    """Hide the access folder and the credentials in the environment from this process and its children.
-
-    They belong to the user's own service, and not to those that a demonstration or a test starts.
-    """
-    before = {name: os.environ.pop(name) for name in _ACCESS_VARIABLES if name in os.environ}
-    try:
-        yield
-    finally:
-        os.environ.update(before)
 
 
 @contextmanager

@@ -30,11 +30,12 @@ from ropewalk.cli.chaos.report import as_json_on_nodes, tell_on_nodes, timeline_
 from ropewalk.cli.chaos.sites import PROVED, prove_sites
 from ropewalk.cli.main import INTERRUPTED
 from ropewalk.cli.nodes import words_of
-from ropewalk.cli.options import Seconds
-from ropewalk.cli.processes import without_access, without_proxies
-from ropewalk.cli.registry import INSTALLED
+from ropewalk.cli.processes import without_proxies
 from ropewalk.cli.serve import app_named, found_function, found_service
-from ropewalk.cli.terminal import error_console, reporting, say
+from ropewalk.cli_toolkit.environment import without_access
+from ropewalk.cli_toolkit.options import Seconds
+from ropewalk.cli_toolkit.registry import INSTALLED
+from ropewalk.cli_toolkit.terminal import error_console, reporting, say
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.code_references import is_local_code, reference_mistake

@@ -6,7 +6,7 @@ Checked by: tests/testing/simulation/test_single_partition.py, test_multi_partit
 from collections.abc import Callable, Mapping
 from typing import Final, TypeVar
 
-from ropewalk.cli.registry import INSTALLED, LazyTable, load_part, parts
+from ropewalk.cli_toolkit.registry import INSTALLED, LazyTable, load_part, parts
 from ropewalk.testing.gossip.scenarios import run_gossip
 from ropewalk.testing.simulation.placement import run_placement
 from ropewalk.testing.simulation.selection import Simulations

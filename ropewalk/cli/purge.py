@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.client import CommandClient, Json, json_with, print_result, with_client
+from ropewalk.cli_toolkit.client import CommandClient, Json, json_with, print_result, with_client
 
 _PURGED: Final = json_with(partitions=[json_with(partition=str, trimmed=int, nodes=[str], blobs_kept=int)])
 

@@ -18,7 +18,7 @@ import click
 
 from ropewalk.cli.nodes import words_of
 from ropewalk.cli.processes import stop_signal
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.host.system import end_with_parent
 from ropewalk.host.tasks import is_set_within
 

@@ -11,9 +11,9 @@ from typing import NamedTuple
 import click
 from msgspec.structs import replace
 
-from ropewalk.cli.registry import INSTALLED, load_part
 from ropewalk.cli.serve import found_service
-from ropewalk.cli.terminal import reporting
+from ropewalk.cli_toolkit.registry import INSTALLED, load_part
+from ropewalk.cli_toolkit.terminal import reporting
 from ropewalk.core.machine import Growing
 from ropewalk.errors import Rejected
 from ropewalk.runtime.handles import ServiceHandle

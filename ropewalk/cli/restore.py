@@ -23,8 +23,8 @@ from ropewalk.cli.backup import read_whole, services_in, told
 from ropewalk.cli.nodes import FOLDER, NODES_MAX, engine_in
 from ropewalk.cli.repartition import Program, next_step, to_divide
 from ropewalk.cli.restored_work import PendingWork, pending_work
-from ropewalk.cli.tables import moment
-from ropewalk.cli.terminal import error_console, say
+from ropewalk.cli_toolkit.tables import moment
+from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.errors import RopewalkError, reason_of, sentence

@@ -8,7 +8,7 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.client import CommandClient, json_with, print_result, with_client
+from ropewalk.cli_toolkit.client import CommandClient, json_with, print_result, with_client
 
 _REWOUND: Final = json_with(partitions=[json_with(partition=str, ahead_s=int)])
 

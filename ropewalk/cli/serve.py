@@ -23,9 +23,9 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.cli.foreground import ServeOptions, run_services
 from ropewalk.cli.local_sites import placed_at, sited
 from ropewalk.cli.nodes import clustered
-from ropewalk.cli.options import Seconds, as_region, stacked
 from ropewalk.cli.reloader import reloading
 from ropewalk.cli.workers import WORKERS_MAX
+from ropewalk.cli_toolkit.options import Seconds, as_region, stacked
 from ropewalk.core.limits import PARTITIONS_MAX, REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import Rejected, RopewalkError

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import click
 
-from ropewalk.cli.client import print_result
+from ropewalk.cli_toolkit.client import print_result
 from ropewalk.storage.nats.engine import open_nats
 
 

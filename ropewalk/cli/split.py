@@ -21,10 +21,10 @@ from click.core import ParameterSource
 from rich.progress import Progress
 from rich.table import Table
 
-from ropewalk.cli.client import client_options
 from ropewalk.cli.online_split import split_online
 from ropewalk.cli.repartition import next_step, to_divide
-from ropewalk.cli.terminal import error_console, open_console, say
+from ropewalk.cli_toolkit.client import client_options
+from ropewalk.cli_toolkit.terminal import error_console, open_console, say
 from ropewalk.core.mailbox import EVENTS
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import RopewalkError, reason_of, sentence

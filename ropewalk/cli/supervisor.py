@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.errors import NotAccepted
 from ropewalk.host.system import end_with_parent
 

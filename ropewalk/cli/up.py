@@ -9,9 +9,9 @@ from collections.abc import Callable
 import click
 
 from ropewalk.cli.foreground import ServeOptions, run_services
-from ropewalk.cli.groups import Group
-from ropewalk.cli.registry import load_part, parts
 from ropewalk.cli.serve import serve_options
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.registry import load_part, parts
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.plugins import System
 from ropewalk.runtime.service import Service

@@ -30,7 +30,7 @@ from urllib.parse import parse_qs
 import click
 import msgspec
 
-from ropewalk.cli.terminal import reporting, say
+from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.core.placement import ServiceSize
 from ropewalk.errors import Rejected, reason_of

@@ -11,9 +11,9 @@ from urllib.parse import quote
 
 import msgspec
 
-from ropewalk.cli.client import CommandClient, Denied, Json, Refusal, json_of, json_with
-from ropewalk.cli.tables import moment
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.client import CommandClient, Denied, Json, Refusal, json_of, json_with
+from ropewalk.cli_toolkit.tables import moment
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.workflows.messages import View
 from ropewalk.coordination.workflows.state import State

@@ -14,7 +14,7 @@ from urllib.parse import quote, urlsplit
 
 import click
 
-from ropewalk.cli.client import (
+from ropewalk.cli_toolkit.client import (
     CommandClient,
     client_options,
     json_with,
@@ -22,10 +22,10 @@ from ropewalk.cli.client import (
     print_json,
     print_result,
 )
-from ropewalk.cli.groups import Group
-from ropewalk.cli.options import signed
-from ropewalk.cli.tables import moment, print_rows
-from ropewalk.cli.terminal import reporting, say
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.options import signed
+from ropewalk.cli_toolkit.tables import moment, print_rows
+from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.console.limits import INVITATION_S
 from ropewalk.console.local_key import NodeKey, key_at
 from ropewalk.console.messages import Role

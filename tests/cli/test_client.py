@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli import client as asking
-from ropewalk.cli import terminal
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit import client as asking
+from ropewalk.cli_toolkit import terminal
 from ropewalk.systems.payments.ach import samples
 from tests.cli.answering import BEHIND_A_PROXY, serving
 

@@ -8,8 +8,8 @@ import pytest
 from click.shell_completion import ShellComplete
 from click.testing import CliRunner
 
-from ropewalk.cli.groups import Group, LazyGroup
 from ropewalk.cli.main import COMMANDS, OLD, SYSTEMS, main
+from ropewalk.cli_toolkit.groups import Group, LazyGroup
 from tests.cli.walking import every_command
 
 pytestmark = pytest.mark.slow

@@ -7,8 +7,8 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli import cluster
-from ropewalk.cli.client import NotDone
 from ropewalk.cli.home_regions import wait_home
+from ropewalk.cli_toolkit.client import NotDone
 from tests.cli.test_status_regions import SERVERS, member
 
 

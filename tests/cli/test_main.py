@@ -12,8 +12,8 @@ from click.testing import CliRunner
 
 import ropewalk
 from ropewalk.__main__ import main as begin
-from ropewalk.cli.client import NO_SERVICE, TRY_AGAIN, Refusal
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN, Refusal
 from tests import preloaded
 from tests.cli.running import ROOT
 from tests.cli.running import ropewalk as forked

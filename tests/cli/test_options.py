@@ -7,7 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
-from ropewalk.cli.options import as_cents
+from ropewalk.cli_toolkit.options import as_cents
 from tests.cli.walking import every_command
 
 TIMED = [

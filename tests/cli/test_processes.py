@@ -13,7 +13,8 @@ from click.testing import CliRunner
 
 from ropewalk.cli import processes
 from ropewalk.cli.main import main
-from ropewalk.cli.processes import check_room, demo_folder, start_process, without_access
+from ropewalk.cli.processes import check_room, demo_folder, start_process
+from ropewalk.cli_toolkit.environment import without_access
 from ropewalk.errors import NotAccepted
 from tests.cli.test_namespaces import folder as folder_of_a_run
 

@@ -9,8 +9,8 @@ from typing import ClassVar
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.client import NO_SERVICE
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.client import NO_SERVICE
 from tests.cli.answering import serving
 from tests.cli.walking import every_command
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ropewalk.cli.tables import layout
+from ropewalk.cli_toolkit.tables import layout
 from ropewalk.coordination.sagas.cli import _SAGA_TITLES
 from ropewalk.systems.payments.cli.ach_service import _FILE_TITLES, _POSITION_TITLES
 from ropewalk.systems.payments.cli.instant import _PAYMENT_TITLES

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from ropewalk.cli.main import main
-from ropewalk.cli.terminal import open_console, say, visible
+from ropewalk.cli_toolkit.terminal import open_console, say, visible
 from tests.cli.answering import serving
 from tests.cli.test_strangers import COMMANDS
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import click
 
-from ropewalk.cli.groups import Group
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.groups import Group
 
 
 def every_command(group: Group = main, *, within: str = "") -> Iterator[tuple[str, click.Command]]:

@@ -11,8 +11,8 @@ from tempfile import TemporaryDirectory
 
 from click.testing import CliRunner
 
-from ropewalk.cli.client import NO_SERVICE, TRY_AGAIN
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.app.sql.conftest import Target
 from tests.cli.running import ROOT
 

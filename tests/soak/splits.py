@@ -4,7 +4,7 @@ import os
 import subprocess
 import sys
 
-from ropewalk.cli.client import NO_SERVICE, TRY_AGAIN
+from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.cli.running import ROOT
 from tests.waiting import pause_thread
 

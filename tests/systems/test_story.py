@@ -23,7 +23,7 @@ from rich.text import Text
 
 from ropewalk.cli import demo
 from ropewalk.cli.main import main
-from ropewalk.cli.terminal import open_console
+from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.host.tasks import background_tasks
 from ropewalk.systems import story as demo_story
 from tests.systems.payments.cli.test_held_files import heed_signals

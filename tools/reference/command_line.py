@@ -11,9 +11,9 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.groups import Group
 from ropewalk.cli.main import OLD, SYSTEMS
 from ropewalk.cli.main import main as ropewalk
+from ropewalk.cli_toolkit.groups import Group
 
 _COMMON_MIN: Final = 3
 """An option that this many commands have in the same words is explained once, at the top."""

@@ -27,8 +27,8 @@ from ropewalk.advice.profile import Profile
 from ropewalk.advice.profile_store import NoProfile, find
 from ropewalk.advice.workload import NUMBERS, Workload
 from ropewalk.advice.workload_file import BadWorkload, WrongAnswer, checked, read_workload, workload_of
-from ropewalk.cli.tables import print_table
-from ropewalk.cli.terminal import open_console, say
+from ropewalk.cli_toolkit.tables import print_table
+from ropewalk.cli_toolkit.terminal import open_console, say
 
 
 class BadInput(click.ClickException):

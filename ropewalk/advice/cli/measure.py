@@ -20,9 +20,9 @@ from ropewalk.advice.measurement.postgresql import parameters_of
 from ropewalk.advice.profile import TYPICAL_NAME, Profile
 from ropewalk.advice.profile_store import keep
 from ropewalk.advice.sizing import partition_writes_per_s
-from ropewalk.cli.processes import without_access
-from ropewalk.cli.tables import print_table
-from ropewalk.cli.terminal import error_console, say
+from ropewalk.cli_toolkit.environment import without_access
+from ropewalk.cli_toolkit.tables import print_table
+from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.errors import Rejected, RopewalkError, reason_of
 
 _NAME: Final = re.compile(r"\w[\w.-]{0,99}", re.ASCII)

@@ -15,7 +15,7 @@ from ropewalk.advice.quantities import quantity_text
 from ropewalk.advice.rules import CONTRADICTIONS, HOSTING, Case, first
 from ropewalk.advice.workload import HARMS, NEEDS, NUMBERS, Number
 from ropewalk.advice.workload_file import WrongAnswer, checked, to_toml, workload_of
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.terminal import say
 
 NAME: Final = "Your workload"
 

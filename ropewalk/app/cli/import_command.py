@@ -25,7 +25,7 @@ from rich.progress import Progress
 
 from ropewalk.app.imports.cells import Dialect, Notation
 from ropewalk.app.imports.row_files import Row, RowReader
-from ropewalk.cli.client import (
+from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
     NoService,
@@ -37,8 +37,8 @@ from ropewalk.cli.client import (
     print_json,
     print_result,
 )
-from ropewalk.cli.input_files import INPUT_FILE, READ_ERRORS, read_error, source_of, unpacked
-from ropewalk.cli.terminal import error_console, reporting, say
+from ropewalk.cli_toolkit.input_files import INPUT_FILE, READ_ERRORS, read_error, source_of, unpacked
+from ropewalk.cli_toolkit.terminal import error_console, reporting, say
 from ropewalk.core.codec import checksum
 from ropewalk.core.text_files import encoding_of, repaired_line
 from ropewalk.runtime.operations import PRIORITY

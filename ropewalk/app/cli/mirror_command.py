@@ -20,10 +20,10 @@ from ropewalk.app.sql.changes import ChangeReader
 from ropewalk.app.sql.mirror import MirrorStalled, SqlMirror
 from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.app.sql.target import SqlTarget
-from ropewalk.cli.client import NotDone, client_options, open_command_client, print_result
-from ropewalk.cli.options import stacked
-from ropewalk.cli.tables import moment
-from ropewalk.cli.terminal import command_error, error_console, say
+from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.tables import moment
+from ropewalk.cli_toolkit.terminal import command_error, error_console, say
 from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, reason_of, sentence
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import BYTES

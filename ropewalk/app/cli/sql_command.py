@@ -25,8 +25,8 @@ from ropewalk.app.imports.csv_records import export_cell
 from ropewalk.app.sql.mirror import OtherApp
 from ropewalk.app.sql.queries import SqlAnswer, open_answer, split_statements
 from ropewalk.app.sql.sqlite import open_sqlite
-from ropewalk.cli.tables import layout
-from ropewalk.cli.terminal import open_console, reporting, say, say_document
+from ropewalk.cli_toolkit.tables import layout
+from ropewalk.cli_toolkit.terminal import open_console, reporting, say, say_document
 from ropewalk.core.codec import checksum
 from ropewalk.core.spreadsheet_cells import marked
 

@@ -29,7 +29,7 @@ from ropewalk.cli.chaos.regions import callers_in
 from ropewalk.cli.chaos.systems import ChaosTarget
 from ropewalk.cli.namespaces import run_apart, run_folder, runs_apart
 from ropewalk.cli.processes import stop_signal
-from ropewalk.cli.terminal import error_console
+from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.nats.engine import NatsEngine

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from math import ceil
 from typing import Final
 
-from ropewalk.cli.tables import print_table
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.tables import print_table
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.console.markup import Markup, el, html_page
 from ropewalk.testing.cluster.fault_run import Ran
 from ropewalk.testing.cluster.timeline import KINDS, Harm

@@ -20,8 +20,8 @@ import httpx
 from ropewalk.cli.launcher import launch_for_faults
 from ropewalk.cli.local_cluster import soon
 from ropewalk.cli.processes import stop_signal
-from ropewalk.cli.registry import INSTALLED, LazyTable, load_part
 from ropewalk.cli.supervisor import Running
+from ropewalk.cli_toolkit.registry import INSTALLED, LazyTable, load_part
 from ropewalk.host.system import free_ports
 from ropewalk.http.httpx_clients import async_http_client
 from ropewalk.testing.cluster.delay_proxy import slow_link

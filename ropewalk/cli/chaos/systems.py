@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from ropewalk.app.application import App
 from ropewalk.app.registry import Registry
 from ropewalk.cli.chaos.access import PROVER
-from ropewalk.cli.registry import load_part, parts
+from ropewalk.cli_toolkit.registry import load_part, parts
 from ropewalk.core.machine import Request
 from ropewalk.errors import Rejected
 from ropewalk.runtime.service import Service

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.client import (
+from ropewalk.cli_toolkit.client import (
     CommandClient,
     client_options,
     json_of,
@@ -15,11 +15,11 @@ from ropewalk.cli.client import (
     print_json,
     with_client,
 )
-from ropewalk.cli.groups import Group
-from ropewalk.cli.options import actor_options, signed
-from ropewalk.cli.run_commands import Runs, text_of, value_of
-from ropewalk.cli.tables import moment, print_rows, print_table
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.options import actor_options, signed
+from ropewalk.cli_toolkit.run_commands import Runs, text_of, value_of
+from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.sagas.messages import TaskView, View
 from ropewalk.coordination.sagas.state import State
 

@@ -11,10 +11,10 @@ from typing import Final, TypeVar
 import click
 from rich.text import Text
 
-from ropewalk.cli.client import CommandClient, Json, json_with, print_json, print_result, with_client
-from ropewalk.cli.groups import Group
-from ropewalk.cli.tables import print_rows
-from ropewalk.cli.terminal import open_console
+from ropewalk.cli_toolkit.client import CommandClient, Json, json_with, print_json, print_result, with_client
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.tables import print_rows
+from ropewalk.cli_toolkit.terminal import open_console
 
 F = TypeVar("F", bound=Callable[..., object])
 

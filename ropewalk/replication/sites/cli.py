@@ -13,7 +13,7 @@ from urllib.parse import quote
 import click
 from click.core import ParameterSource
 
-from ropewalk.cli.client import (
+from ropewalk.cli_toolkit.client import (
     CommandClient,
     client_options,
     open_command_client,
@@ -21,9 +21,9 @@ from ropewalk.cli.client import (
     print_result,
     with_client,
 )
-from ropewalk.cli.groups import Group
-from ropewalk.cli.tables import print_table
-from ropewalk.cli.terminal import reporting, say
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.tables import print_table
+from ropewalk.cli_toolkit.terminal import reporting, say
 from ropewalk.net.security.certificates import create_certificates, revoke_certificates
 from ropewalk.net.security.keys import create_keys
 from ropewalk.replication.sites.names import KNOWN_SITES, PRIVATE_KEY, check_site_name

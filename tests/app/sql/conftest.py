@@ -14,7 +14,7 @@ from ropewalk.app.sql.decimals import compare
 from ropewalk.app.sql.mirror import SqlMirror
 from ropewalk.app.sql.postgresql import open_postgresql
 from ropewalk.app.sql.sqlite import open_sqlite
-from ropewalk.cli.client import open_command_client
+from ropewalk.cli_toolkit.client import open_command_client
 from ropewalk.runtime.operations import BYTES
 from tests import patient_httpx as httpx
 from tests.app.test_export import run

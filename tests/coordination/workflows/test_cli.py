@@ -6,9 +6,9 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.client import CommandClient
 from ropewalk.cli.main import main
-from ropewalk.coordination.workflows.cli import unended
+from ropewalk.cli.workflows import unended
+from ropewalk.cli_toolkit.client import CommandClient
 from tests import patient_httpx as httpx
 from tests.cli.running import running
 

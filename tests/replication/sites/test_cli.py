@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.client import NO_SERVICE
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.client import NO_SERVICE
 from ropewalk.replication.sites.service import CERTIFICATE_FILE
 from tests import patient_httpx as httpx
 from tests.cli.running import running

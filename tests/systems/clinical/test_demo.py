@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ropewalk.cli.terminal import open_console
+from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.clinical.demo import show_clinical
 
 pytestmark = pytest.mark.slow

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ropewalk.cli.terminal import open_console
+from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.media.demo import show_media
 
 pytestmark = pytest.mark.slow

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from ropewalk.cli.groups import CommandTable, LazyGroup
+from ropewalk.cli_toolkit.groups import CommandTable, LazyGroup
 
 COMMANDS: Final[CommandTable] = {
     "claims": ("ropewalk.coordination.locks.cli.holders:claims", "Show who holds a lock, permits or leadership."),

@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.host.signals import SIGNALLED, ending
 
 _END_S: Final = 10.0

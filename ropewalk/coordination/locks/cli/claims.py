@@ -17,10 +17,10 @@ from typing import Any, Final
 import click
 import msgspec
 
-from ropewalk.cli.client import NO_SERVICE, TRY_AGAIN, client_options, print_result
-from ropewalk.cli.groups import Group
-from ropewalk.cli.options import Seconds, stacked
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN, client_options, print_result
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.options import Seconds, stacked
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.locks.cli.child_process import run_command
 from ropewalk.coordination.locks.cli.connection import coordinated, naming, tell_changes, watching, with_coordination
 from ropewalk.coordination.locks.client import Coordination

@@ -11,9 +11,9 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.client import NoService, NotDone, WrongService, another_at, client_options, print_result
-from ropewalk.cli.options import stacked
-from ropewalk.cli.terminal import command_error
+from ropewalk.cli_toolkit.client import NoService, NotDone, WrongService, another_at, client_options, print_result
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.terminal import command_error
 from ropewalk.coordination.locks.client import Coordination, SessionLost, connected
 from ropewalk.coordination.locks.requests import Change
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError

@@ -5,8 +5,8 @@ Checked by: tests/coordination/locks/test_cli.py
 
 import click
 
-from ropewalk.cli.client import client_options, print_result
-from ropewalk.cli.groups import Group
+from ropewalk.cli_toolkit.client import client_options, print_result
+from ropewalk.cli_toolkit.groups import Group
 from ropewalk.coordination.locks.cli.connection import named, naming, tell_changes, watching, with_coordination
 from ropewalk.coordination.locks.client import Coordination
 from ropewalk.coordination.locks.messages import NamedCounter

@@ -8,8 +8,8 @@ from typing import Final, get_args
 
 import click
 
-from ropewalk.cli.client import client_options, print_result
-from ropewalk.cli.groups import Group
+from ropewalk.cli_toolkit.client import client_options, print_result
+from ropewalk.cli_toolkit.groups import Group
 from ropewalk.coordination.locks.cli.connection import named, naming, tell_changes, watching, with_coordination
 from ropewalk.coordination.locks.client import Coordination
 from ropewalk.coordination.locks.messages import Claims, Kind

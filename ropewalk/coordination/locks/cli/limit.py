@@ -6,8 +6,8 @@ Checked by: tests/coordination/locks/test_cli.py
 import click
 import msgspec
 
-from ropewalk.cli.client import client_options, print_result
-from ropewalk.cli.options import actor_options
+from ropewalk.cli_toolkit.client import client_options, print_result
+from ropewalk.cli_toolkit.options import actor_options
 from ropewalk.coordination.locks.cli.connection import coordinated, naming
 from ropewalk.coordination.locks.client import Coordination
 from ropewalk.coordination.locks.limits import PERMITS_MAX

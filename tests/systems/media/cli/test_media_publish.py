@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.client import CommandClient, NoService
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.client import CommandClient, NoService
 from ropewalk.storage.files import FolderLock
 from ropewalk.systems.media.limits import PART_BYTES
 from tests import patient_httpx as httpx

@@ -11,9 +11,9 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from ropewalk.cli.client import Json, client_options, default_limit_option, open_command_client
-from ropewalk.cli.options import actor_options
-from ropewalk.cli.tables import moment, print_rows
+from ropewalk.cli_toolkit.client import Json, client_options, default_limit_option, open_command_client
+from ropewalk.cli_toolkit.options import actor_options
+from ropewalk.cli_toolkit.tables import moment, print_rows
 
 
 class Summary(TypedDict):

@@ -20,12 +20,12 @@ from ropewalk.app.application import App
 from ropewalk.app.exports.copies import AppCopy, on_copy
 from ropewalk.app.exports.export import tables_of, write_csv, write_json_lines, write_sqlite
 from ropewalk.app.exports.rehearsal import rehearse
-from ropewalk.cli.client import client_options, open_command_client, print_result
-from ropewalk.cli.groups import Group
-from ropewalk.cli.options import stacked
 from ropewalk.cli.serve import found_app
-from ropewalk.cli.tables import moment
-from ropewalk.cli.terminal import error_console, reporting
+from ropewalk.cli_toolkit.client import client_options, open_command_client, print_result
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.tables import moment
+from ropewalk.cli_toolkit.terminal import error_console, reporting
 from ropewalk.errors import reason_of, sentence
 from ropewalk.runtime.operations import BYTES
 from ropewalk.storage.backup_format import PIECE_BYTES, read_frames

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from ropewalk.cli.registry import load_part
+from ropewalk.cli_toolkit.registry import load_part
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem

@@ -9,7 +9,8 @@ from typing import Final
 import click
 import msgspec
 
-from ropewalk.cli.client import (
+from ropewalk.cli.serve import found_service
+from ropewalk.cli_toolkit.client import (
     URL,
     CommandClient,
     Json,
@@ -21,12 +22,11 @@ from ropewalk.cli.client import (
     print_json,
     with_client,
 )
-from ropewalk.cli.groups import Group
-from ropewalk.cli.options import signed
-from ropewalk.cli.run_commands import Runs, text_of, value_of
-from ropewalk.cli.serve import found_service
-from ropewalk.cli.tables import moment, print_rows, print_table
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.options import signed
+from ropewalk.cli_toolkit.run_commands import Runs, text_of, value_of
+from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.workflows.messages import JournalPage, View
 from ropewalk.coordination.workflows.replay import missing, replayed, workflow_of
 from ropewalk.coordination.workflows.service import WORKFLOWS

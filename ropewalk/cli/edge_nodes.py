@@ -11,10 +11,10 @@ import msgspec
 from rich.text import Text
 
 from ropewalk.cli.foreground import ServeOptions, left_open, run_in_foreground
-from ropewalk.cli.options import stacked
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.serve import access_option, listening
-from ropewalk.cli.terminal import open_console, say
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.terminal import open_console, say
 from ropewalk.host.open_files import raise_open_files
 from ropewalk.http.connections import ConnectionBounds
 from ropewalk.net.security.access_folder import AccessFolder

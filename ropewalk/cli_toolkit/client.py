@@ -23,9 +23,9 @@ import click
 import httpx
 import msgspec
 
-from ropewalk.cli.groups import system_of
-from ropewalk.cli.options import stacked
-from ropewalk.cli.terminal import NO_PERMISSION, say, spinner
+from ropewalk.cli_toolkit.groups import system_of
+from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.terminal import NO_PERMISSION, say, spinner
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import Rejected, reason_of
 from ropewalk.http.httpx_clients import (

@@ -9,10 +9,10 @@ from collections.abc import Sequence
 import click
 
 from ropewalk.app.background.job_service import kinds_of
-from ropewalk.cli.client import URL, NotDone, WrongService, as_url, open_command_client, print_result
 from ropewalk.cli.foreground import run_in_foreground
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.serve import app_named, found_service
+from ropewalk.cli_toolkit.client import URL, NotDone, WrongService, as_url, open_command_client, print_result
 from ropewalk.coordination.jobs.client import AWAIT_JOBS
 from ropewalk.coordination.jobs.limits import RUNNING_MAX
 from ropewalk.coordination.jobs.worker import CONCURRENCY, running_jobs

@@ -19,7 +19,7 @@ import click
 import msgspec
 
 from ropewalk.cli import workflow_runs as runs
-from ropewalk.cli.client import (
+from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
     Json,
@@ -29,10 +29,10 @@ from ropewalk.cli.client import (
     print_result,
     with_client,
 )
-from ropewalk.cli.groups import Group
-from ropewalk.cli.options import actor_options
-from ropewalk.cli.tables import moment, print_rows
-from ropewalk.cli.terminal import say
+from ropewalk.cli_toolkit.groups import Group
+from ropewalk.cli_toolkit.options import actor_options
+from ropewalk.cli_toolkit.tables import moment, print_rows
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.jobs.messages import JobState
 from ropewalk.coordination.jobs.owners import START_QUEUE, WORKFLOW_QUEUES, is_unserved
 from ropewalk.host.system import now_ns

@@ -15,7 +15,7 @@ import msgspec
 from rich.cells import cell_len
 from rich.text import Text
 
-from ropewalk.cli.terminal import open_console, say, visible
+from ropewalk.cli_toolkit.terminal import open_console, say, visible
 from ropewalk.core.timestamps import utc
 
 R = TypeVar("R")

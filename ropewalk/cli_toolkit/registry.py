@@ -111,6 +111,6 @@ def load_part(system: str, reference: str, kind: type | None = None) -> Any:
 @cache
 def warn(message: str) -> None:
     """Print a warning about a plug-in, once."""
-    from ropewalk.cli.terminal import say
+    from ropewalk.cli_toolkit.terminal import say
 
     say(f"Warning: {message}", err=True)
