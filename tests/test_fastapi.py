@@ -13,7 +13,7 @@ from tests import patient_httpx as httpx
 
 pytestmark = pytest.mark.slow
 
-GUIDE = Path(__file__).parents[1] / "docs" / "guides" / "deployment.md"
+GUIDE = Path(__file__).parents[1] / "docs" / "guides" / "service-deployment.md"
 
 
 def test_a_service_runs_inside_fastapi(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
