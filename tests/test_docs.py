@@ -258,6 +258,7 @@ def test_the_path_of_an_apps_author_is_short_and_never_names_the_service_class()
     texts = {link: (ROOT / "docs" / link).read_text() for link, _ in LINK.findall(part)}
     first, *_, last = texts
     assert (first, last) == ("tutorials/first-app.md", "tutorials/from-a-laptop-to-three-machines.md")
+    assert {"guides/app-permissions.md", "guides/webhooks.md", "guides/app-clusters.md"} <= texts.keys()
     service = re.compile(r"\bService\b(?!\]\n)")  # A systemd unit has a section [Service].
     assert [link for link, text in texts.items() if service.search(text)] == []
     assert sum(len(text.split()) for text in texts.values()) < 23_000

@@ -1,7 +1,7 @@
 """A Sphinx extension that adds what the Markdown pages leave out, so that they stay readable without the site.
 
 navigation       from the headings and links of docs/index.md
-Python API       a page for each public package, from its `__all__`
+Python API       a page for each public package, from its `__all__`, in three parts by audience
 links to code    a file is offered for download; a folder's name stays as text
 """
 
@@ -9,7 +9,7 @@ import importlib
 import inspect
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -23,6 +23,15 @@ _INDEX: Final = Path("docs/index.md")
 _API: Final = Path("build/api")
 _LINK: Final = re.compile(r"\[([^\]]+)\]\(([^)\s#]+)(?:#[^)]*)?\)")
 _REDIRECT: Final = '<!doctype html><meta http-equiv="refresh" content="0; url=README.html"><title>Ropewalk</title>\n'
+
+_TOP: Final = "ropewalk"
+_TOP_FOR_APPS: Final = frozenset({"App", "AtLeast", "Flow", "Page", "Refuse", "Stale", "Strong", "this_step"})
+_TOP_FOR_SERVICES: Final = "ropewalk-services"
+"""The page of the top package's other names."""
+_APP_PAGES: Final = (_TOP, "ropewalk.app", "ropewalk.errors", "ropewalk.access", "ropewalk.events.webhooks")
+_SERVICE_PACKAGES: Final = frozenset(
+    {"coordination", "core", "events", "replication", "runtime", "storage", "testing"}
+)
 
 
 def setup(app: Sphinx) -> dict[str, bool]:
@@ -54,7 +63,19 @@ def _navigation(root: Path) -> Iterator[str]:
         yield _toctree(caption, pages)
     rest = sorted(path.relative_to(root).as_posix() for path in (root / "docs/decisions").glob("*.md"))
     yield _toctree("Design decisions", [page for page in rest if page not in listed])
-    yield _toctree("Python API", [f"{_API}/{name}" for name in [*public_packages(), *PUBLIC_MODULES]])
+    for part, names in _api_parts().items():
+        yield _toctree(f"Python API: {part}", [f"{_API}/{name}" for name in names])
+
+
+def _api_parts() -> dict[str, list[str]]:
+    """Return the names of the API's pages by audience."""
+    others = [name for name in [*public_packages(), *PUBLIC_MODULES] if name not in _APP_PAGES]
+    services = [name for name in others if name.split(".")[1] in _SERVICE_PACKAGES]
+    return {
+        "apps": [*_APP_PAGES],
+        "services": [_TOP_FOR_SERVICES, *services],
+        "toolkit for systems": [name for name in others if name not in services],
+    }
 
 
 def _toctree(caption: str, pages: list[str]) -> str:
@@ -66,7 +87,14 @@ def _write_api_pages(app: Sphinx) -> None:
     folder = Path(app.srcdir) / _API
     folder.mkdir(parents=True, exist_ok=True)
     described: dict[int, str] = {}
-    pages = {f"{name}.rst": _package_page(name, init, described) for name, init in public_packages().items()}
+    pages: dict[str, str] = {}
+    for name, init in public_packages().items():
+        exports = set(importlib.import_module(name).__all__)
+        if name == _TOP:
+            heading = f"{_title('ropewalk (services)')}.. currentmodule:: {name}\n"
+            pages[f"{_TOP_FOR_SERVICES}.rst"] = heading + _entries(name, init, exports - _TOP_FOR_APPS, described)
+            exports &= _TOP_FOR_APPS
+        pages[f"{name}.rst"] = _heading(name) + _entries(name, init, exports, described)
     pages |= {f"{name}.rst": _module_page(name) for name in PUBLIC_MODULES}
     for stale in [path for path in folder.iterdir() if path.name not in pages]:
         stale.unlink()
@@ -75,15 +103,19 @@ def _write_api_pages(app: Sphinx) -> None:
             (folder / name).write_text(text)
 
 
+def _title(text: str) -> str:
+    return f"{text}\n{'=' * len(text)}\n\n"
+
+
 def _heading(module: str) -> str:
-    return f"{module}\n{'=' * len(module)}\n\n.. automodule:: {module}\n"
+    return f"{_title(module)}.. automodule:: {module}\n"
 
 
-def _package_page(name: str, init: Path, described: dict[int, str]) -> str:
-    """Return a package's page. `described` has the classes and functions of earlier pages, by identity."""
+def _entries(name: str, init: Path, exports: Iterable[str], described: dict[int, str]) -> str:
+    """Describe exports of a package. `described` has the classes and functions of earlier pages, by identity."""
     package, sources = importlib.import_module(name), export_sources(str(init))
-    parts = [_heading(name)]
-    for export in sorted(package.__all__, key=str.casefold):
+    parts = [""]
+    for export in sorted(exports, key=lambda each: (each.casefold(), each)):
         value, full_name = getattr(package, export), f"{name}.{export}"
         is_own = str(getattr(value, "__module__", "")).startswith("ropewalk.")
         if id(value) in described:
