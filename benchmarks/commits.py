@@ -32,9 +32,14 @@ def current() -> str:
     return f"{commit}-dirty" if changes else commit
 
 
+def tree_of(commit: str) -> Path:
+    """Return a folder with the source of a commit."""
+    return _exported(commit, EXPORTS / commit)
+
+
 def tree_for(commit: str, module: str) -> tuple[Path, str]:
     """Return a tree in which a row's module runs on a commit, and a note if the module isn't today's."""
-    tree = _exported(commit, EXPORTS / commit)
+    tree = tree_of(commit)
     unwanted = shutil.ignore_patterns("__pycache__")
     shutil.copytree(ROOT / "benchmarks", tree / "benchmarks", ignore=unwanted, dirs_exist_ok=True)
     probe = [sys.executable, "-c", f"import benchmarks.rows.{module}"]
