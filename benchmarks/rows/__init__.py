@@ -36,6 +36,7 @@ ROWS: Final = {
     "app-served": Row("app_paths", 180, function="run_served", can_pause=True),
     "app-connect": Row("app_paths", 180, function="run_connected", can_pause=True),
     "app-cluster": Row("app_paths", 400, function="run_cluster"),
+    "app-costs": Row("app_paths", 400, function="run_costs"),
     "app-calls": Row("app_paths", 180, function="run_calls"),
     "app-live": Row("live_queries", 240),
     "app-pages": Row("apps", 1_800, function="run_pages"),

@@ -76,6 +76,35 @@ def run_cluster(setting: Setting) -> Result:
     return asyncio.run(measure())
 
 
+def run_costs(setting: Setting) -> Result:
+    """Divide a replicated command's processor time among the leader, the followers, NATS and forwarding."""
+
+    def used_us(server: Served, pids: Sequence[int]) -> list[float]:
+        before_s = [processor_s(pid) for pid in pids]
+        done = _wrk([server])(setting.scale.seconds, CONNECTIONS)
+        return [(processor_s(pid) - was_s) / done.requests * 1e6 for pid, was_s in zip(pids, before_s, strict=True)]
+
+    async def measure() -> Result:
+        async with running_cluster(setting, 3, _APP, credits.app.name) as cluster:
+            [url] = [each.url for each in await cluster.settled() if f"{credits.app.name}/0" in each.leading]
+            leader, follower, _ = nodes = sorted(cluster.nodes, key=lambda node: node.url != url)
+            pids = [*(node.process.pid for node in nodes), *cluster.pids[3:]]
+            _register(leader)
+            _warm_up(setting, leader)
+            rounds = [(used_us(leader, pids), used_us(follower, pids)) for _ in range(setting.scale.rounds)]
+        parts = {
+            "on the leader": [direct[0] for direct, _ in rounds],
+            "on each follower": [sum(direct[1:3]) / 2 for direct, _ in rounds],
+            "in all NATS servers": [sum(direct[3:]) for direct, _ in rounds],
+            "more if it is forwarded": [sum(forwarded) - sum(direct) for direct, forwarded in rounds],
+            "on the leader if it is forwarded": [forwarded[0] for _, forwarded in rounds],
+        }
+        name = "app on three nodes: a command's processor time"
+        return Result([Measure(f"{name}, {part}", "µs", median(each), False) for part, each in parts.items()])
+
+    return asyncio.run(measure())
+
+
 def run_calls(setting: Setting) -> Result:
     """Count the Python calls of `ropewalk serve` for each command."""
     counter = setting.folder / "calls"

@@ -72,7 +72,8 @@ SUBJECTS: Final = (
     ),
     Subject(
         "Clusters",
-        "cluster-postgresql cluster-etcd cluster machines streams app-cluster scaling idle-cluster resizing",
+        "cluster-postgresql cluster-etcd cluster machines streams app-cluster app-costs "
+        "scaling idle-cluster resizing",
         "All nodes and NATS servers run on this one machine, and share its cores and disk. The peers also sync each "
         "write on a second server. When a node or a machine (a node with its NATS server) is killed or stopped with "
         "SIGSTOP, clients ask the next node with the same ids.",
