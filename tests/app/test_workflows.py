@@ -141,7 +141,28 @@ def test_a_schedule_skips_its_times_while_the_run_goes_on(overlap, hours):
     assert began == hours
 
 
-def test_a_mistake_in_a_workflow_reaches_the_test_and_leaves_the_run_stuck():
+def test_a_workflow_waits_for_a_timedelta():
+    app = App("reminders")
+
+    @app.workflow
+    async def remind(flow: Flow) -> None:
+        await flow.sleep(timedelta(days=2))
+        await flow.wait("paid", timeout_s=timedelta(days=1))
+        await flow.do(note)
+
+    @app.command
+    def note() -> None:
+        times.append(app.now())
+
+    times = []
+    with app.test() as test:
+        note.call_sync()
+        remind.start_sync()
+        test.advance(timedelta(days=4))
+    assert round((times[-1] - times[0]) / timedelta(hours=1)) == 72
+
+
+def test_a_mistake_in_a_workflow_reaches_the_test_and_leaves_the_run_stuck(caplog):
     o = onboarding()
 
     @o.app.workflow
@@ -164,6 +185,7 @@ def test_a_mistake_in_a_workflow_reaches_the_test_and_leaves_the_run_stuck():
                 wrong.using(key=how).call_sync(how)
             with pytest.raises(Failed, match="is stuck"):
                 wrong.run_with_id(f"wrong:{how}").result_sync()
+            assert f"run wrong:{how} is stuck" in caplog.text
         with pytest.raises(AppUsageError, match="whole number of 32 bits"):
             wrong.using(priority=2**31)
         with pytest.raises(Rejected, match="callers may send"):

@@ -1,7 +1,7 @@
 """Upgrade three nodes in turn under load: python -m tests.rolling_upgrade COMMIT.
 
-Every call must take effect exactly once, with its timer, job and workflow, and the replicas must agree. Afterwards a node
-of the old commit is started again. It must refuse the new data or answer correctly, and must not harm the cluster.
+Every call must take effect exactly once, with its timer, job and workflow, and the replicas must agree.
+Then an old node is started again. It must refuse the new data or answer correctly, and must not harm the cluster.
 """
 
 import asyncio

@@ -14,6 +14,7 @@ Checked by: tests/coordination/workflows/
 """
 
 import asyncio
+import logging
 import math
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext
@@ -57,6 +58,8 @@ from ropewalk.errors import Rejected, described
 from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
 from ropewalk.observability.traces import continued
 from ropewalk.runtime.handles import ServiceHandle
+
+LOG = logging.getLogger("ropewalk")
 
 Workflows = Mapping[str, Workflow]
 
@@ -547,7 +550,9 @@ class _Run:
         return None if ask.is_undone else failures[key].why
 
     async def _be_stuck(self, why: str) -> None:
-        await self._noted(What.STUCK, why=readable(why)[:WORDS_CHARS_MAX])
+        why = readable(why)[:WORDS_CHARS_MAX]
+        LOG.warning("The workflow run %s is stuck: %s", self._id, why)
+        await self._noted(What.STUCK, why=why)
 
     def _is_idle(self) -> bool:
         """Return True if all steps have ended and the function has received their results."""

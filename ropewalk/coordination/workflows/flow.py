@@ -17,6 +17,7 @@ Checked by: tests/coordination/workflows/
 import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
+from datetime import timedelta
 from typing import Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
@@ -136,11 +137,11 @@ class Flow:
         result: R = await self._asks.ask(_name_of(step, key), Do(step, args, undoing, tries, pause_s, kwargs))
         return result
 
-    async def sleep(self, seconds: float, *, key: str = "") -> None:
+    async def sleep(self, seconds: float | timedelta, *, key: str = "") -> None:
         """Sleep for `seconds`. The timer survives restarts, and downtime counts."""
         await self._asks.ask(_with("sleep", key), Wait(_ns(seconds), is_sleep=True))
 
-    async def wait(self, name: str, *, timeout_s: float) -> Any:
+    async def wait(self, name: str, *, timeout_s: float | timedelta) -> Any:
         """Return the first answer given to `name`, or None after `timeout_s`."""
         return await self._asks.ask(name, Wait(_ns(timeout_s)))
 
@@ -191,7 +192,8 @@ def _with(name: str, key: str) -> str:
     return f"{name}/{key}" if key else name
 
 
-def _ns(seconds: float) -> int:
+def _ns(duration: float | timedelta) -> int:
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if not 0 <= seconds <= WAIT_MAX_S:
         raise WorkflowUsageError(f"Can't wait for {seconds} s. Use 0 to {WAIT_MAX_S}.")
     return max(1, int(seconds * _S))
