@@ -41,7 +41,7 @@ from ropewalk.advice.rules import (
     first,
 )
 from ropewalk.advice.sensitivity import boundaries, changed, distance, relaxation
-from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, NODES_MAX, request_ms, usual_cores, utilisation
+from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, NODES_MAX, usual_cores, utilisation
 from ropewalk.advice.workload import NUMBERS, Workload
 
 Placement = Literal["centralised", "distributed"]
@@ -221,7 +221,7 @@ def advise(workload: Workload, profile: Profile) -> Advice:
         predicted=predicted(
             msgspec.structs.replace(profile, apart_ms=case.region_ms) if case.is_stretched else profile,
             copies=design.copies,
-            request_ms=request_ms(profile),
+            request_ms=case.call_ms,
         ),
         failures=[
             Failing(DESIGNS[kind], _failures(kind, design), NOT_YET.get(kind, ""))
@@ -281,6 +281,7 @@ def design_of(case: Case) -> Design:
     use = utilisation(load, size, case.profile)
     percent = f"about {use:.0%}" if use >= 0.01 else "under 1%"
     costs = "measured and assumed" if case.profile.is_measured else "assumed"
+    commands = f"commands of {amount(workload.code_ms)} ms" if workload.code_ms else "small commands"
     return Design(
         kind,
         DESIGNS[kind],
@@ -297,7 +298,7 @@ def design_of(case: Case) -> Design:
         setup=_setup(case),
         capacity=f"{counted(load.writes_per_s, 'write')} and {counted(load.reads_per_s, 'read')} a second"
         f"{f' for {_part(case)}' if sites > 1 else ''} use {percent} of the processor time"
-        f"{' with a node down' if size.nodes > 1 else ''}, at {costs} costs for small commands.",
+        f"{' with a node down' if size.nodes > 1 else ''}, at {costs} costs for {commands}.",
         write_ms=round(case.write_ms, 1),
         region_loss=_region_loss(case),
         disk=case.profile.disk_text,
@@ -341,8 +342,10 @@ def _setup(case: Case) -> str:
         steps.append("Keep backups in another region.")
     if case.has_sites:
         steps.append("Repeat --peer for each other site.")
-    if size.partitions > 1:
+    if size.partitions > 1 and case.has_sites:
         steps.append(f"Declare the service with partitions={size.partitions}.")
+    elif size.partitions > 1:
+        steps.append(f"Start an app with --partitions {size.partitions}; a service declares them.")
     if size.workers > size.partitions:
         steps.append("The extra workers are for HTTP, although `serve` warns of them.")
     return " ".join(steps)
@@ -562,6 +565,8 @@ def assumptions(workload: Workload) -> Iterator[tuple[str, str]]:
     for key in workload.assumed:
         if key == "region_ms":
             yield key, "that of the profile"
+        elif key == "code_ms":
+            yield key, "that of a small command"
         elif key in NUMBERS:
             yield key, quantity_text(getattr(workload, key), NUMBERS[key].unit)
         else:

@@ -18,6 +18,7 @@ from ropewalk.advice.sizing import DATA_GB_MAX as DATA_GB_MAX
 from ropewalk.advice.sizing import (
     Load,
     Size,
+    app_code_ms,
     fits,
     partition_demand,
     partition_writes_per_s,
@@ -141,9 +142,19 @@ class Case(NamedTuple):
         return self.workload.region_ms or self.profile.region_ms
 
     @property
+    def code_ms(self) -> float:
+        """Return the processor time of a write's own code: by default a small app's. Sites can't run an app."""
+        return self.workload.code_ms or (0 if self.has_sites else app_code_ms(self.profile))
+
+    @property
+    def call_ms(self) -> float:
+        """Return the processor time of a write's HTTP request and own code."""
+        return request_ms(self.profile) + self.code_ms
+
+    @property
     def write_ms(self) -> float:
         """Return the 99th percentile of a write that doesn't queue."""
-        local_ms = predicted(self.profile, copies=self.size.copies, request_ms=request_ms(self.profile))[0].p99_ms
+        local_ms = predicted(self.profile, copies=self.size.copies, request_ms=self.call_ms)[0].p99_ms
         # A second region must have the write, and a caller in another region must first reach the leader.
         return local_ms + self.region_ms * (min(self.workload.write_regions, 2) if self.is_stretched else 0)
 
@@ -193,8 +204,17 @@ class Case(NamedTuple):
             # A cache is worth its trouble only for many reads, and more reads than writes.
             reads = max(min(reads, max(CACHED_READS_PER_S, writes)), reads * (1 - workload.cache_hit))
         if self.has_sites:
-            return Load(writes, reads, workload.data_gb, merged_per_s=workload.writes_per_s - writes, is_site=True)
-        return Load(writes, reads, workload.data_gb / self.deployments, reads_need_leader=is_all_strong)
+            return Load(
+                writes,
+                reads,
+                workload.data_gb,
+                merged_per_s=workload.writes_per_s - writes,
+                is_site=True,
+                code_ms=self.code_ms,
+            )
+        return Load(
+            writes, reads, workload.data_gb / self.deployments, reads_need_leader=is_all_strong, code_ms=self.code_ms
+        )
 
     @property
     def size(self) -> Size:
@@ -221,7 +241,7 @@ class Case(NamedTuple):
     @property
     def partition_per_s(self) -> float:
         """Return the writes a second to plan for one partition."""
-        return partition_writes_per_s(self.profile, self.size.copies)
+        return partition_writes_per_s(self.profile, self.size.copies, self.code_ms)
 
 
 class Rule(NamedTuple):

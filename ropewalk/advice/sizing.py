@@ -4,7 +4,8 @@ The model adds up processor time. Any worker may receive a call, and forwards it
 is applied on each of its partition's replicas, so it costs the same on nine nodes as on three, apart from forwarding.
 A size fits if the average process and the busiest one have room, with one node of a cluster down.
 
-The cost of a command comes from the profile. The other costs are assumptions, which `ASSUMPTIONS` lists for the user.
+The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
+are rounded benchmark results, which `ASSUMPTIONS` lists for the user.
 
 Checked by: tests/advice/test_sizing.py
 """
@@ -18,13 +19,19 @@ from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.core.placement import REPLICAS
 
 REQUEST_MS: Final = 0.1
-"""Processor time for one HTTP request. In `make bench`, one process serves 8,652 single transfers a second."""
+"""Processor time for one HTTP request: that of the benchmark row `counters`, less its command."""
 
-FORWARD_MS: Final = 0.06
-"""Processor time to forward a call, half of it in each process. Measured: 0.02 in large batches, 0.125 alone."""
+FORWARD_MS: Final = 0.14
+"""Processor time to forward a call, half of it in each process. From the row `app-costs`."""
 
-LOG_MS: Final = 0.1
-"""Processor time of three NATS servers for one write. With it, the model meets the benchmark of three replicas."""
+LOG_MS: Final = 0.07
+"""Processor time of three NATS servers for one write. From the row `app-costs`."""
+
+APP_CODE_MS: Final = 0.15
+"""Processor time of an app's command that changes two Pydantic rows, beyond a counter's. From the row `app-costs`."""
+
+STORE_MS: Final = 0.02
+"""The part of that which followers repeat: they store the rows, and run none of the app's code."""
 
 PLANNED_USE: Final = 0.7
 """The share of all cores to plan for. Above it, callers queue."""
@@ -50,7 +57,8 @@ DATA_GB_MAX: Final = 60_000
 ASSUMPTIONS: Final = (
     f"An HTTP request takes {REQUEST_MS} ms of processor time, a forwarded call {FORWARD_MS} ms more, and NATS "
     f"{LOG_MS} ms for a write. A slower measured machine raises these in proportion.",
-    "Each call is one request and one small command. Batches cost far less, and your own code may cost far more.",
+    "Each call is one request to one partition. A write's own code takes code_ms, and a read fetches one row. "
+    "Batches cost far less.",
     f"Capacity grows with workers up to {LARGE_CORES} cores, and with nodes up to {NODES_MAX}. This is extrapolated "
     "from two cores.",
     f"Cores are at most {PLANNED_USE:.0%} busy at the peak, with one node of a cluster down.",
@@ -62,7 +70,7 @@ class Load(NamedTuple):
     """The load on one machine or cluster.
 
     `merged_per_s` counts the writes that arrive from other sites. A site can't grow beyond three processes: it has no
-    workers, and each of its nodes has every partition.
+    workers, and each of its nodes has every partition. `code_ms` is the processor time of a write's own code.
     """
 
     writes_per_s: float
@@ -71,6 +79,7 @@ class Load(NamedTuple):
     merged_per_s: float = 0
     reads_need_leader: bool = False
     is_site: bool = False
+    code_ms: float = 0
 
 
 class Size(NamedTuple):
@@ -85,6 +94,8 @@ class Size(NamedTuple):
         """Return the number of nodes that have each partition."""
         return min(self.nodes, REPLICAS)
 
+
+_ONE_PROCESS: Final = Size(1, 1, 1)
 
 _STEPS: Final = (
     *((nodes, workers) for nodes in (1, REPLICAS) for workers in range(1, LARGE_CORES + 1)),
@@ -103,9 +114,9 @@ def smallest_size(load: Load, profile: Profile, *, is_replicated: bool) -> Size:
         least = nodes if nodes > REPLICAS else 1
         return Size(nodes, workers, min(max(math.ceil(needed), least), PARTITIONS_MAX))
 
+    if not is_replicated and fits(load, _ONE_PROCESS, profile):
+        return _ONE_PROCESS
     if load.is_site:
-        if not is_replicated and fits(load, Size(1, 1, 1), profile):
-            return Size(1, 1, 1)
         return Size(REPLICAS, 1, min(size_at((REPLICAS, 1)).partitions, REPLICAS))
     is_alone = not is_replicated and fits(load, size_at((1, LARGE_CORES)), profile)
     steps = _STEPS[:LARGE_CORES] if is_alone else _STEPS[LARGE_CORES:]
@@ -116,6 +127,9 @@ def smallest_size(load: Load, profile: Profile, *, is_replicated: bool) -> Size:
 def fits(load: Load, size: Size, profile: Profile) -> bool:
     """Return whether a size carries a load."""
     demand = sum(partition_demand(load, profile, size.copies))
+    if size == _ONE_PROCESS:
+        # It gets no forwarded calls, and a second partition would run on the same core.
+        demand = (load.writes_per_s + load.merged_per_s) / profile.writes_per_s_max
     if demand > size.partitions or load.data_gb * size.copies > DATA_GB_MAX * size.nodes:
         return False
     use = utilisation(load, size, profile)
@@ -128,9 +142,10 @@ def utilisation(load: Load, size: Size, profile: Profile) -> float:
     """Return the busy share of all cores, with one node of a cluster down."""
     processes, slowdown = _processes(size), _slowdown(profile)
     apply_ms = profile.command_ms[1]
-    replicated_ms = _command_ms(profile, size.copies)
+    replicated_ms = _command_ms(profile, size.copies) + load.code_ms
     if size.copies > 1:
-        replicated_ms += (size.copies - 1) * apply_ms + LOG_MS * slowdown
+        repeated_ms = load.code_ms if load.is_site else min(load.code_ms, STORE_MS * slowdown)
+        replicated_ms += (size.copies - 1) * (apply_ms + repeated_ms) + LOG_MS * slowdown
     readers = 1 if load.reads_need_leader else min(size.copies, max(size.nodes - 1, 1))
     write_ms = (REQUEST_MS + FORWARD_MS * (1 - 1 / processes)) * slowdown + replicated_ms
     read_ms = (REQUEST_MS + FORWARD_MS * (1 - readers / processes)) * slowdown + apply_ms / 2
@@ -143,20 +158,25 @@ def partition_demand(load: Load, profile: Profile, copies: int) -> tuple[float, 
     readers = 1 if load.reads_need_leader else max(copies - 1, 1)
     read_ms = FORWARD_MS / 2 * _slowdown(profile) + profile.command_ms[1] / 2
     return (
-        (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies),
+        (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies, load.code_ms),
         load.reads_per_s / readers * read_ms / 1e3 / LEADER_USE,
     )
 
 
-def partition_writes_per_s(profile: Profile, copies: int) -> float:
+def partition_writes_per_s(profile: Profile, copies: int, code_ms: float = 0) -> float:
     """Return the writes a second to plan for one partition, if other workers share the HTTP requests."""
-    leader_ms = _command_ms(profile, copies) + FORWARD_MS / 2 * _slowdown(profile)
+    leader_ms = _command_ms(profile, copies) + code_ms + FORWARD_MS / 2 * _slowdown(profile)
     return min(profile.writes_per_s_max, round(LEADER_USE * 1e3 / leader_ms, 3))
 
 
 def request_ms(profile: Profile) -> float:
     """Return the processor time of an HTTP request on the profile's machine."""
     return REQUEST_MS * _slowdown(profile)
+
+
+def app_code_ms(profile: Profile) -> float:
+    """Return the processor time of a small command of an app, beyond a counter's, on the profile's machine."""
+    return APP_CODE_MS * _slowdown(profile)
 
 
 def usual_cores(profile: Profile) -> int:

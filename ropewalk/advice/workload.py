@@ -61,6 +61,8 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     """The bound on the 99th percentile of a write, or 0 for none."""
     region_ms: float = 0
     """The round trip between regions, or 0 for that of the profile."""
+    code_ms: float = 0
+    """The processor time of a write's own code, or 0 for that of a small command."""
     assumed: tuple[str, ...] = ()
 
 
@@ -146,6 +148,7 @@ NUMBERS: Final = {
             _LARGE,
             unit="milliseconds",
         ),
+        Number("code_ms", "How many milliseconds does the code of a write run?", 0.001, 10_000, unit="milliseconds"),
     )
 }
 """The numeric questions by key, in the order in which they are asked."""

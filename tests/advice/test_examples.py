@@ -13,7 +13,7 @@ EXAMPLES = Path(__file__).parents[2] / "examples" / "advice"
 KINDS = {
     "payments": "partitions",
     "clinical": "sites",
-    "commerce": "majority",
+    "commerce": "partitions",
     "logistics": "partitions",
     "media": "majority",
     "club": "backups",
@@ -25,7 +25,7 @@ def test_an_example_comes_to_its_design(name: str) -> None:
     advice = advise(read_workload((EXAMPLES / f"{name}.toml").read_bytes(), name=name), TYPICAL)
     assert advice.design.kind == KINDS[name]
     assert advice.contradictions == []
-    assert (advice.placement == "distributed") is (KINDS[name] in ("partitions", "sites"))
+    assert (advice.placement == "distributed") is (name in ("payments", "clinical", "logistics"))
 
 
 def test_every_example_is_here() -> None:

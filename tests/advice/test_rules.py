@@ -161,8 +161,8 @@ def test_a_measured_boundary_has_the_profile_as_its_source() -> None:
 
 def test_a_slow_profile_changes_the_design_but_not_whether_to_distribute() -> None:
     stated = workload(STRONG, writes_per_s=9_000, reads_per_s=0)
-    advice = advise(stated, msgspec.structs.replace(TYPICAL, writes_per_s_max=8_432.6))
-    assert (advice.placement, advice.design.partitions) == ("centralised", 2)
+    advice = advise(stated, msgspec.structs.replace(TYPICAL, writes_per_s_max=843.26))
+    assert (advice.placement, advice.design.partitions) == ("centralised", 11)
     assert "more than 10,000" in turning(stated, advice.turns)
 
 
@@ -202,7 +202,7 @@ def test_advice_says_what_ropewalk_does_not_do_yet(answers: dict[str, Any], lack
         ({"write_pause_s": 3_600}, "sqlite:, which"),
         ({"write_pause_s": 60}, "nats://, with 3 copies on NATS servers."),
         (
-            {"writes_per_s": 45_000, "reads_per_s": 0, "write_pause_s": 60},
+            {"writes_per_s": 9_000, "reads_per_s": 0, "write_pause_s": 60},
             "nats://, with 3 copies and 5 partitions on",
         ),
         ({"write_regions": 3, "write_pause_s": 60}, "nats://, with 3 copies on NATS servers at each of 3 sites."),

@@ -31,8 +31,8 @@ cases = st.builds(
 LADDER: list[tuple[dict[str, Any], dict[str, Any]]] = [
     (COUNT, {"writes_per_s": 40, "server_used": 0.9, "growth": 5}),
     (COUNT, {"writes_per_s": 8_000}),
-    (COUNT, {"writes_per_s": 40_000}),
-    (PAY, {"writes_per_s": 3_000, "write_pause_s": 0}),
+    (COUNT, {"writes_per_s": 25_000}),
+    (PAY, {"writes_per_s": 1_000, "write_pause_s": 0}),
     (PAY, {"writes_per_s": 20_000}),
     (PAY, {"writes_per_s": 200_000}),
     (PAY, {"write_regions": 2, "write_pause_s": 0, "survive_region_loss": False}),
@@ -121,6 +121,16 @@ def test_a_bank_gets_no_cache() -> None:
 def test_no_speed_in_the_table_exceeds_the_limit_in_the_reason() -> None:
     advice = advise(workload(PAY, writes_per_s=30_000), TYPICAL)
     assert max(each.writes_per_s for each in advice.predicted) <= (advice.reasons[0].limit or 0)
+
+
+def test_a_single_process_gets_a_single_partition() -> None:
+    assert Case(workload(COUNT, writes_per_s=115, code_ms=5), TYPICAL).size == Size(1, 1, 1)
+
+
+def test_slow_code_needs_more_partitions_and_limits_one_key() -> None:
+    advice = advise(workload(PAY, writes_per_s=900, reads_per_s=0, hottest_key=0.5, code_ms="5 ms"), TYPICAL)
+    assert (advice.design.partitions, [each.rule for each in advice.contradictions]) == (10, ["X2"])
+    assert max(each.writes_per_s for each in advice.predicted) < 200
 
 
 def test_a_slower_machine_needs_more_workers() -> None:

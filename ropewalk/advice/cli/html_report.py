@@ -23,7 +23,7 @@ from ropewalk.advice.advisor import (
 )
 from ropewalk.advice.profile import Profile
 from ropewalk.advice.quantities import counted
-from ropewalk.advice.sizing import partition_writes_per_s
+from ropewalk.advice.sizing import app_code_ms, partition_writes_per_s
 from ropewalk.advice.workload import Workload
 from ropewalk.console.markup import Markup, el, html_page
 
@@ -220,7 +220,7 @@ def _bars(profile: Profile) -> Iterator[tuple[str, float]]:
     engines = dict.fromkeys(each.engine for each in profile.ceilings)
     for engine in engines:
         yield f"{engine}, measured", max(each.writes_per_s for each in profile.ceilings if each.engine == engine)
-    yield "planned for one partition", partition_writes_per_s(profile, 1)
+    yield "planned for an app's partition", partition_writes_per_s(profile, 1, app_code_ms(profile))
 
 
 def _text(words: str, x: float, y: float, *, anchor: str = "middle") -> Markup:

@@ -19,7 +19,7 @@ from ropewalk.advice.measurement.measure import STEPS, Wanted, measure
 from ropewalk.advice.measurement.postgresql import parameters_of
 from ropewalk.advice.profile import TYPICAL_NAME, Profile
 from ropewalk.advice.profile_store import keep
-from ropewalk.advice.sizing import partition_writes_per_s
+from ropewalk.advice.sizing import app_code_ms, partition_writes_per_s
 from ropewalk.cli_toolkit.environment import without_access
 from ropewalk.cli_toolkit.tables import print_table
 from ropewalk.cli_toolkit.terminal import error_console, say
@@ -117,7 +117,8 @@ def _show(profile: Profile, kept: Path) -> None:
     print_table(titles, [_rounded(each) for each in profile.ceilings])
     for what, why in profile.left_out.items():
         say(f"Not measured: {what}. {why}")
-    say(f"\nPlan with at most {partition_writes_per_s(profile, 1):,.0f} writes/s for each partition.")
+    planned = partition_writes_per_s(profile, 1, app_code_ms(profile))
+    say(f"\nPlan with at most {planned:,.0f} writes/s for each partition of an app.")
     for name, took in profile.round_trips_ms.items():
         say(f"Round trip to {name}: {took:.3g} ms")
     say(f"\nKept as profile {profile.name} in {kept}. `ropewalk advise` uses it from now on.")

@@ -21,7 +21,7 @@ NAME: Final = "Your workload"
 
 _ALWAYS: Final = ("write_pause_s", "writes_per_s", "write_regions")
 
-_NEVER: Final = ("cache_hit", "peak_over_mean", "region_ms")
+_NEVER: Final = ("cache_hit", "peak_over_mean", "region_ms", "code_ms")
 """Keys that only a file or --set gives, which keeps the questions to fourteen."""
 
 _FLAGS: Final = {
