@@ -21,6 +21,7 @@ from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.schema_history import earlier_version, order_problems, way_back
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.execution.evaluation import STOPPING, AppEvaluation, OwnResults, Tables, run_in, tables_under
+from ropewalk.app.execution.inbox_order import PostponedEntries
 from ropewalk.app.execution.repairs import BUILT_IN
 from ropewalk.app.limits import ANSWER_BYTES_MAX, COMMAND_TIMEOUT_S
 from ropewalk.app.locking.lock_messages import Commit
@@ -131,6 +132,7 @@ class AppMachine(StoreMachine):
         self._timers = WaitingTimers()
         self._placement: tuple[Tables, Placement] | None = None
         self._queue_start = self._resume_at = b""
+        self._postponed = PostponedEntries()
         self._needed: tuple[Schema, Tables] | None = None
         self._accepted: Schema | None = None
         """The stored schema that this code was last checked against."""
@@ -219,7 +221,8 @@ class AppMachine(StoreMachine):
         if self.resharder.sender_of(message) is not None:
             return None
         try:
-            is_entry = message.command.startswith(INBOX_TAG)
+            # A leader of version 1 has made it a dead letter, and all replicas must agree.
+            is_entry = batch.version > 1 and message.command.startswith(INBOX_TAG)
             transfer = inbox_row(batch, index) if is_entry else queue.TRANSFERS.decode(message.command)
         except (msgspec.DecodeError, RecursionError):
             return Failure(
@@ -305,6 +308,9 @@ class AppMachine(StoreMachine):
             on_encoded=self._own.append,
         )
         queue_start, evaluation.resharder = self._queue_start, resharder
+        evaluation.postponed = self._postponed
+        if self._postponed.keys and not 0 < queue.due_ns_of(self.queue_head) <= time_ns:
+            self._postponed.keys.clear()
         if resharder.is_active:
             evaluation.take_split_step(resharder.plan(self.mailbox, self._locality), resharder.state.outgoing)
             evaluation.pause_ns = resharder.pause_ns

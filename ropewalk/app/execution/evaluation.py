@@ -22,6 +22,7 @@ from ropewalk.app.calls.load import LoadMeter
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.execution.crash_loops import Isolation, IsolationStep, next_step
+from ropewalk.app.execution.inbox_order import PostponedEntries
 from ropewalk.app.execution.repairs import BUILT_IN
 from ropewalk.app.limits import (
     CRASHES_MAX,
@@ -41,6 +42,7 @@ from ropewalk.app.store.overlay import CommandOverlay, Overlay
 from ropewalk.app.store.schema import ISOLATION, ORIGIN, QUEUE, QUEUE_END, SCHEMA, SPLIT_PLAN, Schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
+from ropewalk.app.transactions.inbox import ORDERED
 from ropewalk.app.transactions.transaction import CURRENT, IndexNotReady, Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
@@ -63,6 +65,9 @@ STOPPING: Final = (Bug, DamagedFile, KeyboardInterrupt)
 """Errors that are not a command's own, and stop the partition."""
 
 _ERROR_CHARS_MAX: Final = 1_000
+
+_SKIPPED_MAX: Final = 16 * ENQUEUED_AT_ONCE
+"""How many waiting commands a record reads to keep the inbox's order. Entries behind more of them wait too."""
 
 _SHARED_STATE: Final = (
     "ropewalk.core.",
@@ -138,6 +143,9 @@ class AppEvaluation:
     reroutes: Callable[[Call, int], bool] | None = None
     """Whether a split keeps a call from beginning here at a time."""
     resharder: Resharder | None = None
+    postponed: PostponedEntries
+    """Set by the machine before `run_due`."""
+    _holds_entries = False
 
     def __init__(
         self,
@@ -192,6 +200,7 @@ class AppEvaluation:
         )
         following._store.below, following._queue_start, following.is_routine = self._store, self._queue_start, True
         following.reroutes, following.resharder = self.reroutes, self.resharder
+        following.postponed = self.postponed
         return following
 
     def advance(self, time_ns: int) -> bool:
@@ -249,6 +258,8 @@ class AppEvaluation:
             self._isolate(state, queue_start, is_new_term=new_terms > 0)
             return b""
         page = self._store.page(max(queue_start, resume_at), QUEUE_END, limit=ENQUEUED_AT_ONCE + 1)
+        if resume_at > queue_start:
+            self._note_skipped(queue_start, page)
         for index, (key, value) in enumerate(page):
             is_due = queue.due_ns_of(key) <= self.time_ns
             if index == ENQUEUED_AT_ONCE or self.is_full or not is_due:
@@ -273,6 +284,7 @@ class AppEvaluation:
             after, step = next_step(state, key, is_new_term=is_new_term, time_ns=self.time_ns)
             if step is not IsolationStep.WAIT:
                 self.is_exclusive = True
+                self._note_skipped(queue_start, page)
                 self._run_enqueued(0, key, value, is_fatal=step is IsolationStep.GIVE_UP)
                 if self._waits_for_index:
                     # It stays in the queue, so it doesn't bring the culprit nearer to the front.
@@ -286,17 +298,39 @@ class AppEvaluation:
                     LOG.warning("%s: the last leader ended while it ran the command %s.", self._place.log_name, name)
         self._store.writes[ISOLATION] = b"" if after is None else msgspec.msgpack.encode(after)
 
+    def _note_skipped(self, queue_start: bytes, page: Sequence[tuple[bytes, bytes]]) -> None:
+        """Find the inbox entries before a page that begins in the middle of the queue."""
+        if page and queue_start < page[0][0] and any(key.endswith(ORDERED) for key, _ in page):
+            skipped = self._store.page(queue_start, page[0][0], limit=_SKIPPED_MAX)
+            self._holds_entries = len(skipped) == _SKIPPED_MAX
+            for key, value in skipped:
+                if key.endswith(ORDERED) and not self._is_under_way(key):
+                    self.postponed.add(queue.ENQUEUED.decode(value).call.partition_key, key)
+
+    def _is_under_way(self, key: bytes) -> bool:
+        del key
+        return False
+
+    def _check_turn(self, key: bytes, call: Call) -> None:
+        """Raise IndexNotReady if an inbox entry would overtake another."""
+        if self._holds_entries or not self.postponed.admit(call.partition_key, key, self._store):
+            raise IndexNotReady("An earlier event or command of another app is waiting.")
+
     def _run_enqueued(self, index: int, key: bytes, value: bytes, *, is_fatal: bool = False) -> None:
         enqueued, writes = queue.ENQUEUED.decode(value), self._store.writes
         before = {each: self._store.get(each) or b"" for each in (key, enqueued.marker) if each}
         writes.update(dict.fromkeys(before, b""))
         try:
+            if key.endswith(ORDERED):
+                self._check_turn(key, enqueued.call)
             if self._may_run(enqueued.call, is_fatal):
                 self._run(enqueued.call, cause=0)
             self.is_full |= self._size >= RECORD_RESULT_BYTES
         except IndexNotReady:
             # It stays in the queue, and is tried again with the next step of the backfill.
             writes.update(before)
+            if key.endswith(ORDERED):
+                self.postponed.add(enqueued.call.partition_key, key)
             self._note_enqueued(key)
             self._waits_for_index = True
         except STOPPING:

@@ -49,6 +49,7 @@ from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.schema import QUEUE, SCHEMA, WAITING, Schema, SchemaReport, decode_schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import change_of, history_too_large
+from ropewalk.app.transactions.inbox import ORDERED
 from ropewalk.app.transactions.transaction import IndexNotReady, Transaction
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID, Message, Received
@@ -286,11 +287,13 @@ class PartitionedEvaluation(AppEvaluation):
     ) -> None:
         """Run or resume an enqueued command. Those with the same partition key commit in order."""
         timers, call = self._timers, queue.ENQUEUED.decode(value).call
-        if command is None and (last := timers.last_by_partition_key.get(call.partition_key)) is not None:
-            command = self._coordinator.leases.begin(last)
         if is_fatal:
             timers.fatal.add(key)
         try:
+            if command is None and key.endswith(ORDERED):
+                self._check_turn(key, call)
+            if command is None and (last := timers.last_by_partition_key.get(call.partition_key)) is not None:
+                command = self._coordinator.leases.begin(last)
             self._run(call, 0, None, command, NO_ID, key)
         except MustWait as waiting:
             if (command := cast(WaitingCommand, waiting.waiter)) not in timers.keys:
@@ -298,11 +301,12 @@ class PartitionedEvaluation(AppEvaluation):
                 timers.last_by_partition_key[call.partition_key] = command
             return
         except IndexNotReady:
-            if command is None:
+            retry_ns = self._postpone_entry(key, call, command) if key.endswith(ORDERED) else None
+            if command is None and retry_ns is None:
                 self._note_enqueued(key)
                 self._waits_for_index = True
             else:
-                timers.retry_ns[key], timers.calls[key] = self.time_ns + _RETRY_NS, value
+                timers.retry_ns[key], timers.calls[key] = retry_ns or self.time_ns + _RETRY_NS, value
         except STOPPING:
             raise
         except BaseException as error:  # noqa: BLE001 - nobody waits for it, so a refusal is a dead letter too
@@ -315,6 +319,19 @@ class PartitionedEvaluation(AppEvaluation):
                 timers.calls.pop(key, None)
             if not command.lane:
                 timers.last_by_partition_key.pop(call.partition_key, None)
+
+    def _postpone_entry(self, key: bytes, call: Call, command: WaitingCommand | None) -> int | None:
+        """Make an inbox entry wait, with those that have begun behind it. Return the first one's retry time."""
+        timers, postponed = self._timers, self.postponed
+        if postponed.add(call.partition_key, key) and command is not None:
+            for follower in command.lane:
+                if (later := timers.keys.get(follower, b"")) > key and later.endswith(ORDERED):
+                    follower.denial = f"{call.name} must run first."
+                    postponed.add(call.partition_key, later)
+        return timers.retry_ns.get(postponed.keys[call.partition_key][0])
+
+    def _is_under_way(self, key: bytes) -> bool:
+        return key in self._timers.calls
 
     # One command.
 

@@ -33,6 +33,9 @@ _ARRIVED: Final = b"\0\0\0\0\xff\xff"
 _DISPATCHED: Final = b"\0\0\0\1\xff\xff"
 """The ends of an entry's two queue keys. No partition has this number."""
 
+ORDERED: Final = (_ARRIVED, _DISPATCHED)
+"""The ends of the queue keys that keep their order: see `execution.inbox_order`."""
+
 
 class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """A command to enqueue, or to cancel by its idempotency `key`. The receiver sets `arrival`."""
