@@ -92,7 +92,7 @@ class Archive:
             return [json.loads(line) for file in output.glob(f"{table}.*") for line in file.read_text().splitlines()]
 
         time_ns = asyncio.run(write())
-        words = ["export", "--backup", str(backup), "--format", "jsonl", "--output", str(output)]
+        words = ["export", "--app", "untidy", "--backup", str(backup), "--format", "jsonl", "--output", str(output)]
         assert (exported := CliRunner().invoke(main, words)).exit_code == 0, exported.output
         postings = {each["id"]: (each["times"], len(each["note"])) for each in rows("Posting")}
         return time_ns, postings, Counter({each["id"]: each["cents"] for each in rows("Account")})

@@ -22,7 +22,8 @@ TOGETHER = 4
 """Operations that a caller sends in one turn of an event loop, so that `app.connect` batches them."""
 COUNTED_EVERY = 30
 PATIENCE_S = 240
-PAGES = "/console/", "/console/traces", "/metrics", "/jobs", "/workflows"
+STAGES = "notified", "reviewed", "filed", "confirmed", "closed"
+PAGES = "/../console/", "/../console/traces", "/../metrics", "/jobs", "/workflows"
 
 
 def soak(
@@ -49,6 +50,9 @@ def soak(
     with (
         deployed(folder, nodes, s3=s3, regions=regions, partitions=partitions, workers=workers) as deployment,
         untidy.app.connect(*(node.url for node in deployment.nodes), api_key=deployment.key, ca=deployment.ca),
+        untidy.audit.connect(
+            *(node.audit_url for node in deployment.nodes), api_key=deployment.key, ca=deployment.ca
+        ),
         watching_balances() as live_balances,
         ThreadPoolExecutor(CALLERS) as callers,
         ExitStack() as stack,
@@ -124,6 +128,27 @@ def check_books(deployment, done):
     for name, stored in vars(wait_for(deployment, untidy.books.call_sync)).items():
         assert not (differences := stored.items() ^ getattr(expected, name).items()), (name, sorted(differences)[:20])
     assert wait_for(deployment, dead_letters, deployment) == model.dead_letters_of(done)
+    check_trails(partial(wait_for, deployment), model.posted_of(done))
+    held = model.held_of(done)
+    wait_for(deployment, lambda: len(untidy.held.call_sync()[0]) <= len(held[0]))
+    assert (stored := wait_for(deployment, untidy.held.call_sync)) == held, (stored, held)
+
+
+def check_trails(wait, posted):
+    """Each posting has passed each stage between the two apps once, and events have kept their order."""
+
+    def read():
+        rows = [*untidy.own_trails.call_sync(), *untidy.audited_trails.call_sync()]
+        return {(each.account, each.stage): each.postings for each in rows}
+
+    wait(lambda: sum(map(len, read().values())) >= len(STAGES) * len(posted))
+    trails = wait(read)
+    for account in {each.account for each in posted}:
+        expected = [each.id for each in posted if each.account == account]
+        for stage in STAGES:
+            assert sorted(trails[account, stage]) == expected, (account, stage, trails[account, stage], expected)
+        orders = [trails[account, stage] for stage in ("reviewed", "confirmed", "closed")]
+        assert orders[0] == orders[1] == orders[2], (account, orders)
 
 
 def is_unlocked(partitions, sampled):

@@ -5,6 +5,7 @@ import os
 import resource
 import subprocess
 import sys
+from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,15 +17,23 @@ from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.app.sql.conftest import Target
 from tests.cli.running import ROOT
 
+PARSERS = {
+    "amount": lambda value: Decimal(str(value)),
+    "until": lambda value: datetime.fromisoformat(value).replace(tzinfo=None),
+    **dict.fromkeys(["digits", "postings"], lambda value: json.loads(value) if isinstance(value, str) else value),
+}
+"""For the columns that a mirror and an export spell differently."""
+
 
 class Mirror:
-    def __init__(self, folder, url, target, **environment):
-        self.url, self.target, self.output = url, target, b""
+    def __init__(self, folder, url, target, *options, **environment):
+        self.options = ["--url", url, *options]
+        self.target, self.output = target, b""
         self.environment = {"TMPDIR": str(folder), **environment}
         self.start()
 
     def start(self):
-        command = [sys.executable, "-B", "-m", "ropewalk", "mirror", "--private", "--url", self.url]
+        command = [sys.executable, "-B", "-m", "ropewalk", "mirror", "--private", *self.options]
         self.process = subprocess.Popen(
             [*command, "--to", self.target.url],
             cwd=ROOT,
@@ -63,7 +72,7 @@ class Mirror:
         if not self.has_said("Following"):
             return False
         with TemporaryDirectory() as folder:
-            words = ["export", "--format", "jsonl", "--output", f"{folder}/out", "--url", self.url]
+            words = ["export", "--format", "jsonl", "--output", f"{folder}/out", *self.options]
             is_exported = CliRunner(env=self.environment).invoke(main, words).exit_code == 0
             return is_exported and all(map(self._equals, Path(folder, "out").iterdir()))
 
@@ -75,11 +84,11 @@ class Mirror:
 
 def mirror_of(deployment, folder):
     credentials = {"ROPEWALK_API_KEY": deployment.key, "ROPEWALK_CA": str(deployment.ca)}
-    return Mirror(folder, deployment.nodes[-1].url, Target(folder / "mirror.db"), **credentials)
+    return Mirror(folder, deployment.nodes[-1].url, Target(folder / "mirror.db"), "--app", "untidy", **credentials)
 
 
 def _comparable(rows):
     return sorted(
-        sorted((name, Decimal(str(value)) if name == "amount" else value) for name, value in row.items())
+        sorted((name, PARSERS[name](value) if name in PARSERS else value) for name, value in row.items())
         for row in rows
     )

@@ -3,9 +3,10 @@
 from collections import Counter
 from itertools import count
 
-from tests.soak.untidy import LARGE, SAMPLED_EVERY, Books, Operation
+from tests.soak.untidy import KEPT_EVERY, LARGE, SAMPLED_EVERY, Books, Operation
 
 WEIGHTS = {"sound": 200, "refuse": 60, "raise": 30, "exit": 5, "large": 15, "oversized": 5, "endless": 2, "slow": 1}
+WEIGHTS["dangling"] = 5
 FATES = {
     "command": [*WEIGHTS],
     "timer": [*WEIGHTS],
@@ -15,6 +16,7 @@ FATES = {
     "workflow": ["sound", "refuse", "raise", "large", "oversized", "slow"],
 }
 ERRORS = {"refuse": "unwanted", "raise": "Failed", "exit": "Failed", "oversized": "too_large", "endless": "timeout"}
+ERRORS["dangling"] = "invalid_reference"
 FATAL_EVERY = 2_000
 
 
@@ -41,15 +43,26 @@ def dead_letters_of(done):
     return sum(each.route == "timer" and fails(each) for each in done)
 
 
+def posted_of(done):
+    return [each for each in done if each.route not in ("query", "cancelled") and not fails(each)]
+
+
+def held_of(done):
+    """Return the result of `untidy.held` once the short holds have expired."""
+    kept = [each for each in posted_of(done) if each.id % KEPT_EVERY == 0]
+    found = {digit: [each.id for each in kept if digit in str(each.cents)] for digit in "0123456789"}
+    return [each.id for each in kept], found
+
+
 def books_of(done):
     books = Books(Counter(), {}, {}, Counter())
     for each in done:
         if each.route == "workflow":
             # A run that raises is stuck, and nothing is undone.
             books.charged[each.id] = 0 if fails(each) and each.fate != "raise" else each.cents
-        if each.route not in ("query", "cancelled") and not fails(each):
-            books.balances[each.account] += each.cents
-            books.postings[each.id] = 1, 1 if each.route == "job" else outcome_of(each)
-            if each.id % SAMPLED_EVERY == 0:
-                books.sampled[each.account] += each.cents
+    for each in posted_of(done):
+        books.balances[each.account] += each.cents
+        books.postings[each.id] = 1, 1 if each.route == "job" else outcome_of(each)
+        if each.id % SAMPLED_EVERY == 0:
+            books.sampled[each.account] += each.cents
     return books

@@ -22,14 +22,16 @@ from tests.soak.archives import Archive
 
 class Node:
     def __init__(self, folder, name, engine, port, options):
-        self.url, self.log = f"https://127.0.0.1:{port}", folder / f"{name}.log"
+        self.url, self.log = f"https://127.0.0.1:{port}/untidy", folder / f"{name}.log"
+        self.audit_url = f"https://127.0.0.1:{port}/audit"
         self.words = ["--engine", engine, "--port", str(port), "--access", str(folder / "access/node")]
         self.words += options
         self.exit_codes, self.is_lost = [], False
         self.start()
 
     def start(self):
-        command = [sys.executable, "-m", "ropewalk", "serve", "tests.soak.untidy:app", *self.words]
+        apps = "tests.soak.untidy:app", "tests.soak.untidy:audit"
+        command = [sys.executable, "-m", "ropewalk", "serve", *apps, *self.words]
         # Each restart is a deploy or a rollback.
         self.release = len(self.exit_codes) % 2
         environment = {**os.environ, "UNTIDY_RELEASE": str(self.release)}

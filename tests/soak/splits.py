@@ -53,7 +53,7 @@ class Splits:
     def _finish_deploy(self):
         """Do what a split asks for if restarts have left the nodes with different releases."""
         nodes = [each for each in self.deployment.nodes if not each.is_lost]
-        status = self.deployment.get(nodes[0], "/cluster/split")
+        status = self.deployment.get(nodes[0], "/cluster/split?service=untidy")
         if status and "Finish the deploy" in status.text and any(each.release for each in nodes):
             for node in nodes:
                 if not node.release:
@@ -61,14 +61,14 @@ class Splits:
 
     def _start(self):
         credentials = {"ROPEWALK_API_KEY": self.deployment.key, "ROPEWALK_CA": str(self.deployment.ca)}
-        command = [sys.executable, "-m", "ropewalk", "split", "--url", self.node.url, *self.words]
+        command = [sys.executable, "-m", "ropewalk", "split", "untidy", "--url", self.node.url, *self.words]
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(command, cwd=ROOT, env=os.environ | credentials, stdout=log, stderr=log)
 
     def _reaches(self, phases):
         self.has_ended()
         for _ in range(200):
-            if response := self.deployment.get(self.node, "/cluster/split"):
+            if response := self.deployment.get(self.node, "/cluster/split?service=untidy"):
                 status = response.json()
                 if status["partitions"] == self.partitions and status["phase"] in phases:
                     return status["phase"]

@@ -6,7 +6,7 @@ import os
 import signal
 import time
 from dataclasses import dataclass, field
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Annotated
 from uuid import uuid4
 
@@ -16,11 +16,12 @@ from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.transactions.transaction import current
 
-app = App("untidy")
+app, audit = App("untidy"), App("audit")
 
 LARGE = 60_000
 SLOW_S = 1.5
 SAMPLED_EVERY = 5
+KEPT_EVERY = 3
 
 
 class Operation(BaseModel):
@@ -70,6 +71,30 @@ class Charge:
 
 
 @dataclass
+class Hold:
+    id: int
+    until: datetime
+
+
+@dataclass
+class Label:
+    """A row that goes when its hold expires. Its key differs, so it is often in another partition."""
+
+    id: str
+    hold: int
+    digits: list[str]
+
+
+@dataclass
+class Trail:
+    """The postings of an account that have passed a stage between the two apps, in their order."""
+
+    account: int
+    stage: str
+    postings: list[int]
+
+
+@dataclass
 class Books:
     balances: dict[int, int]
     postings: dict[int, tuple[int, int]]
@@ -78,7 +103,11 @@ class Books:
 
 
 accounts = app.table(Account, history=timedelta(days=1))
-postings, charges = app.table(Posting), app.table(Charge)
+postings, charges = app.table(Posting, references={"account": accounts}), app.table(Charge)
+holds = app.table(Hold, expires="until")
+labels = app.table(Label, references={"hold": holds}, on_delete={"hold": "cascade"})
+by_digit = labels.index(each="digits")
+trails, audit_trails = (each.table(Trail, key=("account", "stage")) for each in (app, audit))
 samples = app.table(Sample, replicated=True)
 by_account, by_receipt = postings.index("account"), postings.unique("receipt")
 if os.environ.get("UNTIDY_RELEASE") == "1":
@@ -92,6 +121,8 @@ def misbehave(fate):
         raise KeyError("untidy")
     if fate == "exit":
         raise SystemExit(3)
+    if fate == "dangling":
+        labels.add(Label("dangling", 0, ["0"]))
     if fate == "slow":
         ends_s = time.monotonic() + SLOW_S
         while time.monotonic() < ends_s:
@@ -112,7 +143,11 @@ def post(operation: Operation) -> str:
     posting.times += 1
     if operation.id % SAMPLED_EVERY == 0:
         (samples.get(account.id) or samples.add(Sample(account.id))).cents += operation.cents
-    app.publish("posted", str(operation.id))
+    app.publish("posted", str(account.id), operation.id)
+    notify.enqueue(account.id, operation.id)
+    lasts = timedelta(milliseconds=5 * operation.cents) if operation.id % KEPT_EVERY else timedelta(days=30)
+    holds.put(Hold(operation.id, app.now() + lasts))
+    labels.put(Label(f"label-{operation.id}", operation.id, list(str(operation.cents))))
     posting.note = misbehave(operation.fate)
     return posting.note
 
@@ -173,6 +208,56 @@ async def settle(flow: Flow, operation: Operation) -> str:
     if operation.fate == "raise":
         raise KeyError("untidy")
     return await flow.do(post, operation)
+
+
+def extend_trail(table, account, stage, posting):
+    (table.get((account, stage)) or table.add(Trail(account, stage, []))).postings.append(posting)
+
+
+@audit.command
+def notify(account: int, posting: int) -> None:
+    extend_trail(audit_trails, account, "notified", posting)
+
+
+@audit.subscribe(app, "posted")
+def review(account: int, posting: int) -> None:
+    """Put an account's postings, which come from all partitions, in the order that the later stages must keep."""
+    extend_trail(audit_trails, account, "reviewed", posting)
+    audit.publish("reviewed", str(account), posting)
+    file.enqueue(account, posting)
+
+
+@app.command
+def file(account: int, posting: int) -> None:
+    extend_trail(trails, account, "filed", posting)
+
+
+@app.subscribe(audit, "reviewed")
+def confirm(account: int, posting: int) -> None:
+    extend_trail(trails, account, "confirmed", posting)
+    app.publish("confirmed", str(account), posting)
+
+
+@audit.subscribe(app, "confirmed")
+def close(account: int, posting: int) -> None:
+    extend_trail(audit_trails, account, "closed", posting)
+
+
+@app.query
+def own_trails() -> list[Trail]:
+    return list(trails)
+
+
+@audit.query
+def audited_trails() -> list[Trail]:
+    return list(audit_trails)
+
+
+@app.query
+def held() -> tuple[list[int], dict[str, list[int]]]:
+    """Return the holds, and those of the labels with each digit."""
+    found = {digit: sorted(each.hold for each in by_digit.find(digit)) for digit in "0123456789"}
+    return [each.id for each in holds], found
 
 
 @app.query
