@@ -270,7 +270,9 @@ class Replay:
         Raises WorkflowUsageError for an invalid step.
         """
         if name in self.asked:
-            raise WorkflowUsageError(f"The run has two steps named {name!r}. Tell them apart with `key=`.")
+            is_wait = isinstance(what, Wait) and not what.is_sleep
+            remedy = "Give each wait its own name" if is_wait else "Tell them apart with `key=`"
+            raise WorkflowUsageError(f"The run has two steps named {name!r}. {remedy}.")
         if readable(name) != name:
             raise WorkflowUsageError(f"The name of step {readable(name)} is not valid Unicode. Use another key.")
         if not 1 <= len(name) <= STEP_CHARS_MAX:
