@@ -40,7 +40,6 @@ _PROGRESS_S: Final = 5.0
 """The time between two lines of progress, if standard error is not a terminal."""
 
 mirror_options: Final = stacked(
-    click.option("--app", metavar="NAME", help="Which app, if several run together."),
     click.option("--private", "with_private", is_flag=True, help="Include private fields and secrets."),
     client_options,
 )
@@ -65,6 +64,7 @@ class Mirrored(msgspec.Struct, frozen=True):
 )
 @click.option("--once", is_flag=True, help="Catch up, and end.")
 @click.option("--replace", is_flag=True, help="With --once: overwrite the mirror of another app of the same name.")
+@click.option("--app", metavar="NAME", help="Which app, if several run together.")
 @mirror_options
 def mirror(
     *, to: str, once: bool, replace: bool, app: str | None, with_private: bool, url: str, as_json: bool

@@ -23,7 +23,7 @@ from click.core import ParameterSource
 from ropewalk.app.cli.mirror_command import mirror_options, open_run
 from ropewalk.app.imports.csv_records import export_cell
 from ropewalk.app.sql.mirror import OtherApp
-from ropewalk.app.sql.queries import SqlAnswer, open_answer, split_statements
+from ropewalk.app.sql.queries import SqlAnswer, open_answer, split_statements, tables_query
 from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.cli_toolkit.tables import layout
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say, say_document
@@ -36,29 +36,33 @@ _UNUSED_S: Final = 30 * 86_400
 _PAGE_ROWS: Final = 1_000
 _JSON: Final = msgspec.json.Encoder(decimal_format="number")
 _HELP: Final = "End a statement with a semicolon. Also: .tables, .schema, .quit"
-_APP_TABLES: Final = "t.type = 'table' AND t.name NOT GLOB '_ropewalk_*'"
 _SHORTCUTS: Final = {
-    ".tables": f"SELECT name FROM sqlite_master t WHERE {_APP_TABLES} ORDER BY name",
-    ".schema": 'SELECT t.name AS "table", c.name AS "column", c.type '
-    f"FROM sqlite_master t, pragma_table_info(t.name) c WHERE {_APP_TABLES} ORDER BY t.name, c.cid",
+    ".tables": "SELECT label AS name FROM ({}) ORDER BY label",
+    ".schema": 'SELECT label AS "table", c.name AS "column", c.type '
+    "FROM ({}) t, pragma_table_info(t.name, t.app) c ORDER BY label, c.cid",
 }
 
 
 @click.command()
 @click.argument("statement", required=False)
-@click.option("--csv", "as_csv", is_flag=True, help="Print CSV, with a header.")
+@click.option("--csv", "as_csv", is_flag=True, help="Print CSV for a spreadsheet, with a header.")
+@click.option("--raw", is_flag=True, help="With --csv, for a program: put no apostrophe before text such as 2027-01.")
 @click.option(
     "--mirror",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Read this SQLite file of `ropewalk mirror` instead of a running app.",
+)
+@click.option(
+    "--app", "apps", metavar="NAME", multiple=True, help="Which app, if several run together. Repeat it to join them."
 )
 @mirror_options
 def sql(
     *,
     statement: str | None,
     as_csv: bool,
+    raw: bool,
     mirror: Path | None,
-    app: str | None,
+    apps: tuple[str, ...],
     with_private: bool,
     url: str,
     as_json: bool,
@@ -70,18 +74,21 @@ def sql(
     """
     if as_csv and as_json:
         raise click.UsageError("Use either --csv or --json.")
+    if raw and not as_csv:
+        raise click.UsageError("Use --raw with --csv.")
     has_url = click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE
-    if mirror and (has_url or app or with_private):
+    if mirror and (has_url or apps or with_private):
         raise click.UsageError("--mirror reads a file as it is. Leave out --url, --app and --private.")
-    show = _print_json if as_json else _print_csv if as_csv else _print_table
+    show = _print_json if as_json else partial(_print_csv, raw=raw) if as_csv else _print_table
 
-    def current_file() -> Path:
-        return mirror or _updated_copy(url, app, with_private=with_private)
+    def current_file() -> Path | dict[str, Path]:
+        copies = {app: _updated_copy(url, app, with_private=with_private) for app in apps}
+        return mirror or copies or _updated_copy(url, None, with_private=with_private)
 
     def run(statements: list[str]) -> None:
         file = current_file()
         for each in statements:
-            with reporting(), open_answer(file, _SHORTCUTS.get(each.strip(), each)) as answer:
+            with reporting(), open_answer(file, _expanded(each, sorted({*apps}))) as answer:
                 if answer.warning:
                     say(answer.warning, err=True)
                 show(answer)
@@ -91,6 +98,12 @@ def sql(
         _prompt(run)
     else:
         run(_statements_in(sys.stdin.buffer.read() if statement is None else os.fsencode(statement)))
+
+
+def _expanded(statement: str, apps: list[str]) -> str:
+    """Return the query that a shortcut stands for, or else the statement."""
+    shortcut = _SHORTCUTS.get(statement.strip())
+    return shortcut.format(tables_query(apps)) if shortcut else statement
 
 
 def _statements_in(script: bytes) -> list[str]:
@@ -179,9 +192,9 @@ def _print_json(answer: SqlAnswer) -> None:
         say(_JSON.encode_lines(dict(zip(answer.columns, row, strict=True)) for row in page), nl=False)
 
 
-def _print_csv(answer: SqlAnswer) -> None:
+def _print_csv(answer: SqlAnswer, *, raw: bool) -> None:
     def line(row: list[Any]) -> bytes:
-        cells = (marked(each) if isinstance(each, str) else _text(each) for each in row)
+        cells = (marked(each) if isinstance(each, str) and not raw else _text(each) for each in row)
         return f"{','.join(map(export_cell, cells))}\n".encode()
 
     say_document(line(answer.columns))

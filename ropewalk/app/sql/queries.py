@@ -5,7 +5,7 @@ Checked by: tests/app/sql/test_queries.py
 
 import re
 import sqlite3
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -32,8 +32,13 @@ class SqlAnswer(NamedTuple):
 
 
 @contextmanager
-def open_answer(file: Path, statement: str) -> Iterator[SqlAnswer]:
-    """Run one statement. Raises Rejected, also while its rows are read, if it is invalid or would write."""
+def open_answer(file: Path | Mapping[str, Path], statement: str) -> Iterator[SqlAnswer]:
+    """Run one statement on a mirror, or on several by their apps' names.
+
+    Raises Rejected, also while its rows are read, if it is invalid or would write.
+    """
+    files = {"main": file} if isinstance(file, Path) else file
+    urls = {app: f"{each.resolve().as_uri()}?mode=ro" for app, each in files.items()}
     # Python's sqlite3 crashes if a window function that is written in Python begins with an empty frame.
     words = _QUOTED.sub(" ", statement)
     is_unsafe = bool(re.search(r"(?i)\bover\b", words) and _FRAME_WITHOUT_ROW.search(words))
@@ -42,9 +47,10 @@ def open_answer(file: Path, statement: str) -> Iterator[SqlAnswer]:
     arithmetic = None
     try:
         with closing(
-            sqlite3.connect(f"{file.resolve().as_uri()}?mode=ro", uri=True, isolation_level=None)
+            sqlite3.connect(urls.popitem()[1] if len(urls) == 1 else ":memory:", uri=True, isolation_level=None)
         ) as database:
             arithmetic = ExactArithmetic(database, with_windows=not is_unsafe, replaces_sum=not is_unsafe)
+            _attach(database, urls)
             database.execute("PRAGMA query_only = ON")
             database.set_authorizer(_authorize)
             database.set_progress_handler(arithmetic.compact, _PROGRESS_STEPS)
@@ -62,6 +68,34 @@ def open_answer(file: Path, statement: str) -> Iterator[SqlAnswer]:
         if code in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_AUTH):
             raise Rejected("The copy is read-only. Change data with the app's commands.") from error
         raise Rejected(f"SQLite: {sentence(error)}") from error
+
+
+def tables_query(apps: Sequence[str]) -> str:
+    """Return a query for the `app`, `name` and `label` of each table. With several apps, labels are qualified."""
+    prefixes = {app: f"{app}." for app in apps} if len(apps) > 1 else {"main": ""}
+    return " UNION ALL ".join(
+        f"SELECT {_literal(app)} AS app, name, {_literal(prefix)} || name AS label "
+        f"FROM {_literal(app)}.sqlite_master WHERE type = 'table' AND name NOT GLOB '_ropewalk_*'"
+        for app, prefix in prefixes.items()
+    )
+
+
+def _attach(database: sqlite3.Connection, urls: Mapping[str, str]) -> None:
+    """Attach each app's mirror as a schema. A table name that several apps have must then be qualified."""
+    for app, url in urls.items():
+        database.execute("ATTACH ? AS ?", (url, app))
+    shared = (
+        f"SELECT name, group_concat(label, ' or ') FROM ({tables_query([*urls])}) "
+        "GROUP BY lower(name) HAVING count(*) > 1"
+    )
+    for name, labels in database.execute(shared).fetchall():
+        # SQLite would read the first app's table. It finds this view before, and quotes the hint in its error.
+        hint = _literal(f"{name} is ambiguous, use {labels}")
+        database.execute(f"CREATE TEMP VIEW {_literal(name)} AS SELECT * FROM {hint}")
+
+
+def _literal(text: str) -> str:
+    return "'{}'".format(text.replace("'", "''"))
 
 
 def split_statements(text: str) -> tuple[list[str], str]:

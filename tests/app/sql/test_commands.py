@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.cli.main import main
 from ropewalk.errors import NotAccepted
+from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.app.test_export import run
 from tests.cli.running import running
@@ -22,6 +23,7 @@ def test_sql_prints_current_rows_in_each_format(billing, file):
     assert run("sql", REPORT, "--url", billing.url).output.split() == ["memo", "total", "=1\\u001b", "-0.2"]
     billing.book("c", memo="=1\x1b")
     assert run("sql", REPORT, "--url", billing.url, "--csv").output == "memo,total\n'=1\x1b,-0.3\n"
+    assert run("sql", REPORT, "--url", billing.url, "--csv", "--raw").output == "memo,total\n=1\x1b,-0.3\n"
     billing.mirror(file)
     for encoding in "utf-8-sig", "utf-16":
         script = f"{REPORT};\r\n{REPORT}".encode(encoding)
@@ -29,6 +31,22 @@ def test_sql_prints_current_rows_in_each_format(billing, file):
         assert done.output == '{"memo":"=1\\u001b","total":-0.3}\n' * 2
     assert "iban" in run("sql", ".schema", "--url", billing.url, "--private").output
     assert "no such column" in run("sql", "select iban from Entry", "--url", billing.url).output
+
+
+def test_sql_joins_the_tables_of_several_apps(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+    with running("serve", "benchmarks.credits:app", "benchmarks.accounts:app", "--engine", "memory:") as server:
+        url = server.url.removesuffix("/credits")
+        httpx.post(f"{url}/credits/commands/register", json={"first": 0, "count": 3})
+        httpx.post(f"{url}/accounts/commands/register", json={"neighbour": "c1", "ids": ["c2", "x"], "balance": 1})
+
+        def sql(statement):
+            return run("sql", statement, "--app", "credits", "--app", "accounts", "--url", url).output
+
+        assert sql("select count(*) n from credits.Customer join accounts.Customer using (id)").split() == ["n", "2"]
+        assert "use credits.Customer or accounts.Customer" in sql("select count(*) from customer")
+        assert {"credits.Customer", "accounts.Customer"} < {*sql(".tables").split()} & {*sql(".schema").split()}
+        assert "read-only" in sql("delete from credits.Customer")
 
 
 def test_private_copies_go_when_they_are_unused_or_of_another_app(billing, file, tmp_path):
