@@ -13,7 +13,7 @@ import asyncio
 import re
 import sqlite3
 import weakref
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -25,10 +25,12 @@ from ropewalk.systems.clinical.chunks import file_in
 from ropewalk.systems.clinical.disclosure import Disclosure, patients_in
 from ropewalk.systems.clinical.events import is_record
 from ropewalk.systems.clinical.feed import PAGE_KEYS, Gap, Stored, changes_back, known_at, range_of, scan, values_at
-from ropewalk.systems.clinical.fhir.codec import write
+from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.index_entries import index
 from ropewalk.systems.clinical.fhir.outcomes import Problem
 from ropewalk.systems.clinical.fhir.search import Search
+from ropewalk.systems.clinical.groups import members_at
+from ropewalk.systems.clinical.identities import patient_names
 from ropewalk.systems.clinical.large_files import json_stream
 from ropewalk.systems.clinical.limits import EXPORT_FILE_RESOURCES_MAX
 from ropewalk.systems.clinical.machine import EMERGENCY
@@ -36,7 +38,7 @@ from ropewalk.systems.clinical.messages import Look
 from ropewalk.systems.clinical.outcomes import behind_warning
 from ropewalk.systems.clinical.requests import FhirRequest, note
 from ropewalk.systems.clinical.resources import json_of, resource_in
-from ropewalk.systems.clinical.versions import Versions, earlier_behind, in_order, unpacked
+from ropewalk.systems.clinical.versions import ResourceVersion, Versions, earlier_behind, in_order, unpacked
 
 SUPPORTING: Final = frozenset((
     BINARY, "Device", "Endpoint", "HealthcareService", "Location", "Medication", "Organization", "Practitioner",
@@ -55,7 +57,8 @@ class Selection(msgspec.Struct, frozen=True):
     """The request of an export: its `types`, in order, and changes after `since_ms` only, unless that is None.
 
     With `of_patients`, it has the records of the patients in `members`, or of all patients if that is None. A
-    resource whose type has `filters` must match one of them.
+    resource whose type has `filters` must match one of them. `since_ms` does not limit the records of patients who
+    have joined `group`, a key, since then.
     """
 
     types: Sequence[str]
@@ -63,6 +66,7 @@ class Selection(msgspec.Struct, frozen=True):
     of_patients: bool = False
     members: frozenset[str] | None = None
     filters: Mapping[str, Sequence[Search]] = {}
+    group: str = ""
 
 
 class ExportFile(NamedTuple):
@@ -108,6 +112,8 @@ class Export:
         self._cleared: set[str] = set()
         self._late_ms: dict[str, int] = {}
         self._supporting = _KeySet()
+        self._new_members = frozenset[str]()
+        self._supporting_new = _KeySet()
 
     async def prepare(self) -> None:
         """Fix the export's time, and find its files."""
@@ -118,8 +124,13 @@ class Export:
         await note(caller.service, caller.asked)
         if selection.since_ms is not None:
             await self._find_late(selection.since_ms)
+            if selection.group and selection.members:
+                before, _ = await members_at(caller, selection.group, selection.since_ms, self._group_before)
+                self._new_members = selection.members - before
         if selection.of_patients and not SUPPORTING.isdisjoint(selection.types):
-            await self._find_supporting()
+            await self._find_supporting(selection.members, self._supporting)
+            if self._new_members:
+                await self._find_supporting(self._new_members, self._supporting_new)
         for type_ in selection.types:
             await self._divide(type_)
         self._cleared.clear()
@@ -142,21 +153,21 @@ class Export:
                 return
             self._late_ms.update((each.site, each.time_ms) for _, each in change.versions if each.time_ms <= since_ms)
 
-    async def _find_supporting(self) -> None:
+    async def _find_supporting(self, members: frozenset[str] | None, supporting: "_KeySet") -> None:
         """Collect the supporting resources that the patients' records refer to, directly or through each other."""
         service, host = self.caller.service, re.escape(self.caller.base.partition("://")[2]).encode()
         link = re.compile(rb'"(?:reference|url)":"(?:https?://%b/)?((?:%b)/[A-Za-z0-9.-]{1,64})["/]' % (host, _TYPES))
 
         async def follow(page: Sequence[Stored]) -> None:
-            records = [each for each in await self._at_export_time(page) if self._is_in_scope(*each)]
+            records = [each for each in await self._at_export_time(page) if _belongs(*each, members, supporting)]
             contents = [unpacked(versions[0].content) for _, versions in await self._permitted(records)]
-            self._supporting.add({key.decode() for content in contents for key in link.findall(content)})
+            supporting.add({key.decode() for content in contents for key in link.findall(content)})
 
         async for page in scan(service, *range_of(""), wanted=is_record):
             self.scanned += len(page)
             await follow(page)
         followed = 0
-        while keys := self._supporting.added_after(followed, limit=PAGE_KEYS):
+        while keys := supporting.added_after(followed, limit=PAGE_KEYS):
             followed += len(keys)
             async for page in values_at(service, keys):
                 await follow(page)
@@ -176,7 +187,8 @@ class Export:
         unknown = {
             key: versions
             for key, versions in records
-            if key.startswith(BINARY_KEY) or not all(self._cleared.issuperset(each.patients) for each in versions)
+            if key.startswith(BINARY_KEY)
+            or any(not self._cleared.issuperset(each.patients) or patient_names(each) for each in versions)
         }
         permitted = await self._disclosure.permitted([*unknown.items()])
         if len(self._cleared) > _CLEARED_MAX:
@@ -211,7 +223,7 @@ class Export:
         return [
             each
             for each in await self._at_export_time(page)
-            if self._is_due(each[1]) and self._is_in_scope(*each) and self._passes_filters(*each)
+            if self._is_due(*each) and self._is_in_scope(*each) and self._passes_filters(*each)
         ]
 
     def _passes_filters(self, key: str, versions: Versions) -> bool:
@@ -225,35 +237,52 @@ class Export:
         records: list[Stored] = []
         for key, present in page:
             versions = tuple([each for each in present if each.time_ms <= self.time_ms])
-            if versions := versions or await self._earlier(key):
+            if versions := versions or await self._earlier(key, lambda each: each.time_ms <= self.time_ms):
                 records.append((key, versions))
         return records
 
-    async def _earlier(self, key: str) -> Versions:
-        """Return the newest versions in a resource's history that are not after the export's time."""
+    async def _group_before(self, key: str) -> Resource:
+        """Return a Group as this site had it at `_since`, or an empty one if that is unknown."""
+
+        def is_old(version: ResourceVersion) -> bool:
+            return not self._is_new(version)
+
+        versions = tuple(filter(is_old, await self.caller.versions_of(key))) or await self._earlier(key, is_old)
+        return resource_in(versions) if versions and versions[0].content else {}
+
+    async def _earlier(self, key: str, is_wanted: Callable[[ResourceVersion], bool]) -> Versions:
+        """Return the newest of the wanted versions in a resource's history."""
         newest: Versions = ()
         async for page in scan(self.caller.service, *range_of(earlier_behind(key)), wanted=lambda _: True):
-            for version in [each for _, versions in page for each in versions if each.time_ms <= self.time_ms]:
+            for version in [each for _, versions in page for each in versions if is_wanted(each)]:
                 if newest and version.number < newest[0].number:
                     return newest
                 # Versions with the same number were in conflict.
                 newest = in_order((*newest, version))
         return newest
 
-    def _is_due(self, versions: Versions) -> bool:
-        since_ms = self._selection.since_ms
-        if since_ms is None:
+    def _is_due(self, key: str, versions: Versions) -> bool:
+        if self._selection.since_ms is None:
             return bool(versions[0].content)
-        return any(each.time_ms >= self._late_ms.get(each.site, since_ms + 1) for each in versions)
+        new_members = self._new_members
+        if new_members and versions[0].content and _belongs(key, versions, new_members, self._supporting_new):
+            return True
+        return any(map(self._is_new, versions))
+
+    def _is_new(self, version: ResourceVersion) -> bool:
+        return version.time_ms >= self._late_ms.get(version.site, (self._selection.since_ms or 0) + 1)
 
     def _is_in_scope(self, key: str, versions: Versions) -> bool:
-        members, patients = self._selection.members, versions[0].patients
-        if not self._selection.of_patients:
-            return True
-        if not patients:
-            return key.partition("/")[0] in SUPPORTING and key in self._supporting
-        # A patient who is linked to a member is not a member.
-        return members is None or not members.isdisjoint((key,) if key.startswith("Patient/") else patients)
+        return not self._selection.of_patients or _belongs(key, versions, self._selection.members, self._supporting)
+
+
+def _belongs(key: str, versions: Versions, members: frozenset[str] | None, supporting: "_KeySet") -> bool:
+    """Return True if a record is about one of `members`, or any patient if that is None, or is a supporting one."""
+    patients = versions[0].patients
+    if not patients:
+        return key.partition("/")[0] in SUPPORTING and key in supporting
+    # A patient who is linked to a member is not a member.
+    return members is None or not members.isdisjoint((key,) if key.startswith("Patient/") else patients)
 
 
 def _deletion(key: str) -> bytes:

@@ -151,8 +151,9 @@ class BulkExports:
         )
         await caller.reach_token()
         if path != "$export":
-            members, unresolved = await members_of(caller, f"Group/{caller.key}") if caller.key else (None, [])
-            selection = msgspec.structs.replace(selection, of_patients=True, members=members)
+            group = f"Group/{caller.key}" if caller.key else ""
+            members, unresolved = await members_of(caller, group) if group else (None, [])
+            selection = msgspec.structs.replace(selection, of_patients=True, members=members, group=group)
             issues += unresolved
         selection = _permitted(caller, selection, names_types=any(name == "_type" for name, _ in pairs))
         id_, query = random_bytes(len(NO_ID)).hex(), caller.http.scope["query_string"].decode(errors="replace")

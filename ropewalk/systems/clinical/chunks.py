@@ -3,6 +3,7 @@
     "Binary/scan"       {"contentType": …, "_data": {"extension": [{"url": FILE_URL, "valueString": "SIZE/DIGEST"}]}}
     "#chunks/DIGEST"    the manifest: the 32-byte digests of the file's chunks, in order
     "#chunks/…"         one chunk of the file
+    "uploaded/DIGEST"   when that chunk was last sent
 
 Chunks are values of the site's state. So they lie in its segment store, are part of its backups, and reach other
 sites before the Binary that was written after them. Equal chunks are stored once, and never conflict.
@@ -37,6 +38,11 @@ class ChunkedFile(NamedTuple):
 
     size: int
     manifest: str
+
+
+def upload_key(chunk_key: str) -> str:
+    """Return the key of the entry that says when a chunk was last sent."""
+    return f"uploaded/{chunk_key.removeprefix(CHUNK_KEY)}"
 
 
 def with_file(binary: Resource, file: ChunkedFile) -> Resource:

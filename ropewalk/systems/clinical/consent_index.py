@@ -11,7 +11,7 @@ Checked by: tests/systems/clinical/test_consents.py
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 import msgspec
@@ -31,9 +31,12 @@ _WITH_ATTACHMENTS: Final = frozenset((
     "DiagnosticReport", "DocumentManifest", "DocumentReference", "ExplanationOfBenefit", "Media", "Patient", "Person",
     "QuestionnaireResponse", "RelatedPerson", "Task",
 ))  # fmt: skip
-"""The types of a patient's records that can have a file. Others are not searched for one, which keeps writes fast."""
+"""The types of a patient's records that can have a file. `identities` has the links of other records."""
 
 _FILE_LINK: Final = re.compile(rb'"(?:url|reference)":"(?:https?://[^"]+/)?(Binary/[A-Za-z0-9.-]{1,64})["/]')
+_ANY_FILE_LINK: Final = re.compile(rb"""["'/](Binary/[A-Za-z0-9.-]{1,64})""")
+"""A link to a file in any element, such as an extension's `valueUrl` or an image in the narrative."""
+
 _CONTEXTS_MAX: Final = 4
 """How many files may be each other's security context in a row. The limit also ends a cycle."""
 
@@ -62,10 +65,16 @@ def entries_of(key: str, version: ResourceVersion) -> list[tuple[str, Versions]]
             denials = tuple([each for each in version.denials if each.patient == patient])
             entry = msgspec.structs.replace(version, content=b"", start=0, patients=(), denials=denials)
             entries.append((denials_prefix(patient) + key, (entry,)))
-    if FILE.encode() in (content := unpacked(version.content)):
+    if files := files_in(version, _FILE_LINK):
         entry = msgspec.structs.replace(version, content=b"", start=0, denials=())
-        entries += [(f"{ATTACHED}{file.decode()}/{key}", (entry,)) for file in _FILE_LINK.findall(content)]
+        entries += [(f"{ATTACHED}{file}/{key}", (entry,)) for file in files]
     return entries
+
+
+def files_in(version: ResourceVersion, link: re.Pattern[bytes] = _ANY_FILE_LINK) -> list[str]:
+    """Return the keys of the files that a version links to."""
+    content = unpacked(version.content)
+    return [each.decode() for each in link.findall(content)] if b"Binary/" in content else []
 
 
 def missing_entries(state: State, keys: Iterable[str]) -> dict[str, Versions]:
@@ -115,11 +124,13 @@ def _security_context(version: ResourceVersion) -> str:
     return key_in(msgspec.json.decode(unpacked(version.content) or b"{}", type=_Binary).securityContext.reference)
 
 
-def is_denied(state: State, patient: str, access: Access) -> bool:
+def is_denied(
+    state: State, patient: str, access: Access, affiliations: Callable[[], frozenset[str]] = frozenset
+) -> bool:
     """Return True if any consent of a patient denies a request. Each version of a conflict counts."""
     prefix = denials_prefix(patient)
     return any(
-        denies(version, patient, access)
+        denies(version, patient, access, affiliations)
         for at in keys_with(state, prefix)
         for version in state.get(at.removeprefix(prefix), ())
     )

@@ -17,7 +17,7 @@ from ropewalk.systems.clinical.disclosure import audit_denial
 from ropewalk.systems.clinical.fhir.index_entries import SEPARATOR
 from ropewalk.systems.clinical.limits import SEARCH_REVIEWS_MAX
 from ropewalk.systems.clinical.requests import FhirRequest
-from ropewalk.systems.clinical.search import ABOUT, ALL, EVENT, patients_of
+from ropewalk.systems.clinical.search import ABOUT, ALL, EVENT, INDIRECT, patients_of
 
 _CONSENTS: Final = (IndexRange("Consent"),)
 _AT_ONCE: Final = 256
@@ -43,12 +43,11 @@ class ConsentScreen:
         """Return the hits that the caller may see, in order."""
         about = [_patients(each) for each in hits]
         denying = await self.withhold(patient for patients in about for patient in patients)
-        # Only the machine knows the patients of a Binary.
-        files = await self.hidden([each.key for each in hits if each.key.startswith(BINARY_KEY)])
+        hidden = await self.hidden([each.key for each in hits if _is_indirect(each)])
         return [
             hit
             for hit, patients in zip(hits, about, strict=True)
-            if denying.isdisjoint(patients) and hit.key not in files
+            if denying.isdisjoint(patients) and hit.key not in hidden
         ]
 
     async def hidden(self, keys: Sequence[str]) -> set[str]:
@@ -67,6 +66,8 @@ class ConsentScreen:
         """Count the hidden resources of a type, starting from the consents. Return None from `limit` of them."""
         store, hidden, after = self._store, set[int](), 0
         if type_ in (BINARY, EVENT) or store.count(_CONSENTS, limit=limit) == limit:
+            return None
+        if store.count([IndexRange(INDIRECT, type_, f"{type_}\0")], limit=1):
             return None
         while numbers := store.numbers(_CONSENTS, after=after, limit=_AT_ONCE):
             for patient in await self._denying(each for hit in store.read(numbers) for each in patients_of(hit)):
@@ -87,6 +88,11 @@ class ConsentScreen:
             denying = await self._caller.denying(unknown)
             self._denies.update({each: each in denying for each in unknown})
         return {each for each in wanted if self._denies[each]}
+
+
+def _is_indirect(hit: IndexHit) -> bool:
+    """Return True if only the machine knows all patients of a record."""
+    return hit.key.startswith(BINARY_KEY) or any(name == INDIRECT for name, _ in hit.entries)
 
 
 def _patients(hit: IndexHit) -> list[str]:

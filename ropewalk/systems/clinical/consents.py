@@ -15,7 +15,7 @@ Checked by: tests/systems/clinical/test_consents.py
 
 import re
 from calendar import monthrange
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
 from typing import Any, Final, NamedTuple
@@ -101,6 +101,12 @@ class _Rule(NamedTuple):
     def all_actors(self) -> frozenset[str]:
         return self.actors.union(*(each.all_actors() for each in self.exceptions))
 
+    def extended(self, who: str, affiliations: frozenset[str]) -> "_Rule":
+        """Return this provision with `who` as an actor wherever one of its affiliations is."""
+        actors = self.actors | {who} if self.actors & affiliations else self.actors
+        exceptions = tuple([each.extended(who, affiliations) for each in self.exceptions])
+        return self._replace(actors=actors, exceptions=exceptions)
+
     def matches(self, access: Access) -> bool:
         return (
             (not self.actors or access.who in self.actors)
@@ -133,8 +139,13 @@ class _Policy(NamedTuple):
     problems: tuple[Problem, ...] = ()
 
 
-def denies(consent: ResourceVersion, patient: str, access: Access) -> bool:
-    """Return True if this version of a Consent denies a request about the records of `patient`."""
+def denies(
+    consent: ResourceVersion, patient: str, access: Access, affiliations: Callable[[], frozenset[str]] = frozenset
+) -> bool:
+    """Return True if this version of a Consent denies a request about the records of `patient`.
+
+    `affiliations` returns the actors for whom the caller acts. They never permit what the caller is denied.
+    """
     if not consent.content:
         return False
     policy = _stored_policy(consent.content)
@@ -147,11 +158,18 @@ def denies(consent: ResourceVersion, patient: str, access: Access) -> bool:
         return any(denies(consent, patient, access._replace(who=each)) for each in anybody)
     if is_read and (rule is None or policy.problems) and denies_by_name(consent, access):
         return True
-    return (
-        rule is not None
-        and rule.matches(access)
-        and rule.denies_in(access, patient, covers_action=is_read, covers_caller=access.who != patient)
+    others = affiliations() if consent.denials or (rule and rule.all_actors()) else frozenset()
+    if rule is None:
+        return is_read and any(denies_by_name(consent, access._replace(who=each)) for each in others)
+    return rule.matches(access) and any(
+        each.denies_in(access, patient, covers_action=is_read, covers_caller=access.who != patient)
+        for each in ((rule, rule.extended(access.who, others)) if others else (rule,))
     )
+
+
+def is_current(element: _Json, time_ms: int) -> bool:
+    """Return True if an element has no `period`, or one that includes this time."""
+    return _period(element).includes(time_ms)
 
 
 def denies_by_name(version: ResourceVersion, access: Access) -> bool:
@@ -229,8 +247,12 @@ class _Parser:
             self._actions(provision, path, denies=denies),
         )
         is_understood = len(self._problems) == known
+        # Only the check of a new consent knows this exception: the problems of a stored one decide replays.
+        exempts_staff = (
+            parent.denies and not denies and any(each.startswith("Organization/") for each in parent.actors)
+        )
         for name, own, inherited in (
-            ("actor", rule.actors, parent.actors),
+            ("actor", rule.actors, frozenset() if exempts_staff and not self._allows_urls else parent.actors),
             ("purpose", rule.purposes, parent.purposes),
         ):
             if own and inherited and not own & inherited:

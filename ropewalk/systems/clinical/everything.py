@@ -29,6 +29,7 @@ from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.index_entries import index, parameters_of
 from ropewalk.systems.clinical.fhir.outcomes import Problem as Issue
 from ropewalk.systems.clinical.fhir.search import Search, parse
+from ropewalk.systems.clinical.identities import patient_names
 from ropewalk.systems.clinical.limits import PAGE_MAX
 from ropewalk.systems.clinical.links import references_of, urls_of
 from ropewalk.systems.clinical.messages import Look
@@ -213,7 +214,11 @@ async def _stored(caller: FhirRequest, keys: Sequence[str]) -> AsyncIterator[tup
         hidden = await caller.hidden([key for key, _ in page])
         # A file, or a record such as a Group, may also be about another patient.
         shared = [
-            key for key, versions in page if key.startswith("Binary/") or len(patients_in([(key, versions)])) > 1
+            key
+            for key, versions in page
+            if key.startswith("Binary/")
+            or len(patients_in([(key, versions)])) > 1
+            or any(map(patient_names, versions))
         ]
         hidden.update(await caller.denied(shared))
         for key, versions in page:

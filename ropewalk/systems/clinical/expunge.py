@@ -1,8 +1,9 @@
-"""The operation `$expunge`, which erases versions for good. Its parameters are those of HAPI FHIR.
+"""The operation `$expunge`, which erases versions for good. Its first three parameters are those of HAPI FHIR.
 
     expungeDeletedResources    deleted resources, with all their versions
     expungePreviousVersions    the earlier versions of resources
     expungeEverything          a resource, even if it is not deleted; for a Patient, all their own records too
+    expungeFailedUploads       the chunks of large files that no Binary uses
 
 An erasure is a change like any other, so it reaches the other sites. `ropewalk purge` then removes the erased values
 from a site's files.
@@ -21,8 +22,9 @@ from starlette.responses import Response
 from ropewalk.http import parse_uint
 from ropewalk.runtime import Parameter
 from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
-from ropewalk.systems.clinical.chunks import CHUNK_KEY, file_in
+from ropewalk.systems.clinical.chunks import CHUNK_KEY, file_in, upload_key
 from ropewalk.systems.clinical.consent_index import CONSENT, FILE, denials_prefix
+from ropewalk.systems.clinical.failed_uploads import unused_chunks
 from ropewalk.systems.clinical.feed import Stored, range_of, scan
 from ropewalk.systems.clinical.large_files import chunk_digests
 from ropewalk.systems.clinical.messages import Erase
@@ -38,6 +40,7 @@ _SWITCHES: Final = {
     "expungeDeletedResources": "Erase deleted resources, with all their versions.",
     "expungePreviousVersions": "Erase earlier versions.",
     "expungeEverything": "Erase this resource even if it is not deleted. For a Patient, erase their records too.",
+    "expungeFailedUploads": "Erase the chunks of uploads that failed over a day ago. Only for Binary or all types.",
 }
 _PARAMETERS: Final = (
     *(Parameter(name, summary, bool) for name, summary in _SWITCHES.items()),
@@ -49,6 +52,7 @@ class _Options(NamedTuple):
     deleted: bool
     previous: bool
     everything: bool
+    uploads: bool
     limit: int | None
 
 
@@ -69,13 +73,16 @@ async def _expunge(caller: FhirRequest) -> Response:
     if caller.key.startswith(TRAIL_KEY):
         raise refused(HTTPStatus.FORBIDDEN, f"{caller.key} belongs to the audit trail, which can't be erased.")
     options = _options(await pairs_of(caller), is_one="/" in caller.key)
+    if options.uploads and caller.key not in ("", "Binary"):
+        raise refused(HTTPStatus.BAD_REQUEST, "A failed upload belongs to no record. Use Binary/$expunge.")
     caller.ask_for(f"{caller.key}/$expunge".lstrip("/"))
     await caller.reach_token()
     planned, kept = await _plan(caller, options)
     # A file is found through its document, and a consent protects the other records until they are gone.
     planned.sort(key=lambda each: (not each.key.startswith(FILE), each.key.startswith(CONSENT)))
     planned = planned[: options.limit]
-    steps = [[(key, "")] for key in await _unshared_chunks(caller, planned)]
+    unused = (await unused_chunks(caller))[: options.limit] if options.uploads else []
+    steps = unused + [[(key, ""), (upload_key(key), "")] for key in await _unshared_chunks(caller, planned)]
     steps += [[*((entry, "") for entry in each.entries), (each.key, each.version)] for each in planned]
     batches = [
         tuple([pair for step in steps[start : start + _KEYS_AT_ONCE] for pair in step])
@@ -88,6 +95,7 @@ async def _expunge(caller: FhirRequest) -> Response:
         _, token = await caller.tell(Erase(caller.asked, batch))
     parameters = [
         {"name": "count", "valueInteger": len(planned)},
+        *([{"name": "chunks", "valueInteger": len(unused)}] if options.uploads else []),
         *({"name": "kept", "valueReference": {"reference": key}} for key in kept),
     ]
     return fhir_response({"resourceType": "Parameters", "parameter": parameters}, token=token)
@@ -100,13 +108,13 @@ def _options(pairs: Pairs, *, is_one: bool) -> _Options:
         if not (parse_uint(value) if name == "limit" else name in _SWITCHES and value in ("true", "false")):
             text = f"Invalid {name}={value}. Use true or false for {', '.join(_SWITCHES)}, and a limit from 1."
             raise refused(HTTPStatus.BAD_REQUEST, text)
-    deleted, previous, everything = (given.get(name) == "true" for name in _SWITCHES)
-    if not (deleted or previous or everything):
+    deleted, previous, everything, uploads = (given.get(name) == "true" for name in _SWITCHES)
+    if not (deleted or previous or everything or uploads):
         raise refused(HTTPStatus.BAD_REQUEST, f"Nothing was erased. Set one of {', '.join(_SWITCHES)} to true.")
     if everything and not is_one:
         text = "expungeEverything is for one resource or patient. Use a path such as Patient/17/$expunge."
         raise refused(HTTPStatus.BAD_REQUEST, text)
-    return _Options(deleted, previous, everything, parse_uint(given.get("limit", "")))
+    return _Options(deleted, previous, everything, uploads, parse_uint(given.get("limit", "")))
 
 
 async def _plan(caller: FhirRequest, options: _Options) -> tuple[list[_Erasure], list[str]]:

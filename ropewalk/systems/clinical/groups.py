@@ -4,15 +4,18 @@ Checked by: tests/systems/clinical/test_bulk_export.py
 """
 
 import re
+from collections.abc import Awaitable, Callable
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 
 from ropewalk.host import now_ns
+from ropewalk.systems.clinical.consents import is_current
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.outcomes import Problem
 from ropewalk.systems.clinical.outcomes import refused
 from ropewalk.systems.clinical.requests import FhirRequest
-from ropewalk.systems.clinical.resources import end_ms, first_ms, resource_in
+from ropewalk.systems.clinical.resources import resource_in
 
 _MS: Final = 1_000_000
 
@@ -22,11 +25,20 @@ async def members_of(caller: FhirRequest, key: str) -> tuple[frozenset[str], lis
 
     Raises Refused if a group is missing, or does not list its members.
     """
+    return await members_at(caller, key, now_ns() // _MS, partial(_group, caller))
+
+
+async def members_at(
+    caller: FhirRequest, key: str, time_ms: int, read_group: Callable[[str], Awaitable[Resource]]
+) -> tuple[frozenset[str], list[Problem]]:
+    """Return the result of `members_of` at a time, given a function that reads a Group as it was then."""
     host = re.escape(caller.base.partition("://")[2])
     local = re.compile(rf"(?:https?://{host}/)?((?:Patient|Group)/[A-Za-z0-9.-]{{1,64}})(?:/_history/.+)?")
     found, waiting, others = {key}, [key], 0
     while waiting:
-        for member in filter(_is_current, (await _group(caller, waiting.pop())).get("member", ())):
+        for member in (await read_group(waiting.pop())).get("member", ()):
+            if member.get("inactive") or not is_current(member, time_ms):
+                continue
             match = local.fullmatch(member.get("entity", {}).get("reference", ""))
             if match is None:
                 others += 1
@@ -47,10 +59,3 @@ async def _group(caller: FhirRequest, key: str) -> Resource:
         text = f"{key} describes its members instead of listing them. Use a Group whose `actual` is true."
         raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
     return group
-
-
-def _is_current(member: Resource) -> bool:
-    now_ms, period = now_ns() // _MS, member.get("period", {})
-    from_ms, until_ms = first_ms(period.get("start", "")), end_ms(period.get("end", ""))
-    is_within = (from_ms is None or from_ms <= now_ms) and (until_ms is None or now_ms < until_ms)
-    return is_within and not member.get("inactive")

@@ -2,7 +2,7 @@
 
 Promise:    a request holds a few chunks in memory, whatever the file's size. The Binary is written after its last
             chunk, so an interrupted upload changes no record. A download sends no chunk that fails its checksum.
-Not given:  removal of the chunks of an interrupted upload. A retry uses them.
+Not given:  removal of the chunks of an interrupted upload. A retry uses them, and `$expunge` erases them.
 Checked by: tests/systems/clinical/test_large_files.py
 """
 
@@ -16,6 +16,7 @@ from starlette.responses import Response
 
 from ropewalk.core import NO_ID, Request, VectorClock, encode_message
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
+from ropewalk.host import now_ns
 from ropewalk.http import Download, check_size, deadline_s_of, requested_range, submit_requests
 from ropewalk.systems.clinical.binaries import (
     BINARY,
@@ -30,9 +31,9 @@ from ropewalk.systems.clinical.bodies import body_stream, parsed, raise_if_wrong
 from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY, ChunkedFile, with_file, without_file
 from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.validation import check
-from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX, RESOURCE_BYTES_MAX
+from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX, RESOURCE_BYTES_MAX, UPLOAD_S_MAX
 from ropewalk.systems.clinical.messages import StoreChunk
-from ropewalk.systems.clinical.outcomes import fhir_response
+from ropewalk.systems.clinical.outcomes import fhir_response, refused
 from ropewalk.systems.clinical.requests import FhirRequest
 
 _BASE64_BYTES_MAX: Final = FILE_BYTES_MAX * 4 // 3
@@ -107,21 +108,26 @@ async def _chained(first: bytes, rest: AsyncIterator[bytes] | None = None) -> As
 async def _store(caller: FhirRequest, pieces: AsyncIterator[bytes]) -> ChunkedFile:
     """Store a file's chunks and its manifest, and allow the request to write a Binary that refers to them."""
     waiting, digests, size = bytearray(), list[bytes](), 0
+    until_ns = now_ns() + UPLOAD_S_MAX * 10**9
     async for piece in pieces:
         size += len(piece)
         check_size(size, bytes_max=BINARY_BYTES_MAX, advice=_ADVICE)
         waiting += piece
         while len(waiting) >= CHUNK_BYTES:
-            digests.append(await _store_chunk(caller, bytes(waiting[:CHUNK_BYTES])))
+            digests.append(await store_chunk(caller, bytes(waiting[:CHUNK_BYTES])))
             del waiting[:CHUNK_BYTES]
     if waiting:
-        digests.append(await _store_chunk(caller, bytes(waiting)))
-    file = ChunkedFile(size, (await _store_chunk(caller, b"".join(digests))).hex())
+        digests.append(await store_chunk(caller, bytes(waiting)))
+    file = ChunkedFile(size, (await store_chunk(caller, b"".join(digests))).hex())
+    if now_ns() > until_ns:
+        text = f"This upload took more than {UPLOAD_S_MAX // 3_600} hours. No record was changed. Divide the file."
+        raise refused(HTTPStatus.BAD_REQUEST, text)
     caller.uploaded += (file,)
     return file
 
 
-async def _store_chunk(caller: FhirRequest, content: bytes) -> bytes:
+async def store_chunk(caller: FhirRequest, content: bytes) -> bytes:
+    """Store one chunk, and return its digest. Raises NotAccepted if that takes too long."""
     digest = sha256(content).digest()
     requests = [Request(NO_ID, encode_message(StoreChunk(CHUNK_KEY + digest.hex(), content)))]
     try:

@@ -48,3 +48,9 @@ EXPORTS_PER_PATIENT_MAX: Final = 4
 
 EXPORT_KEPT_S: Final = 86_400
 """How long the files of a bulk export can be downloaded: until the next of a nightly series."""
+
+UPLOAD_S_MAX: Final = 43_200
+"""The longest that the upload of a large file may take, so that its first chunks never count as unused."""
+
+UNUSED_CHUNK_KEPT_S: Final = 86_400
+"""How long `$expunge` keeps a chunk that no Binary uses: the longest upload, and as much again for clock skew."""

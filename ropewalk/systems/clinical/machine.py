@@ -13,7 +13,8 @@ Checked by: tests/systems/clinical/test_machine.py
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import chain
+from functools import partial
+from itertools import chain, cycle
 from typing import Any, Final
 
 import msgspec
@@ -22,8 +23,9 @@ from ropewalk import Applied, Entry
 from ropewalk.core import Batch, Outcome, Saved, encode_value, keys_after
 from ropewalk.replication.sites import SiteMachine, site_of
 from ropewalk.storage import Journal, MemorySegmentStore, SegmentStore, chunked_items
-from ropewalk.systems.clinical import consent_index, homes, messages
+from ropewalk.systems.clinical import consent_index, homes, identities, messages
 from ropewalk.systems.clinical.audit_trail import ASK_TRAIL, TRAIL_KEY, Audited, Line, Trail, line_of
+from ropewalk.systems.clinical.chunks import upload_key
 from ropewalk.systems.clinical.consents import CORRECT, UNNAMED, Access
 from ropewalk.systems.clinical.consents import EMERGENCY as EMERGENCY
 from ropewalk.systems.clinical.messages import Refusal, Status
@@ -41,12 +43,13 @@ from ropewalk.systems.clinical.versions import (
     version_id,
 )
 
-VERSION: Final = 4
+VERSION: Final = 5
 """The version of the machine's rules.
 
 Version 1 enforced only the denials that name an actor. Up to version 2, an unchanged write made a new version, equal
 concurrent versions were a conflict, records had no home site, only local references decided whose a record is, and no
 caller was unnamed. In version 3, an unchanged write made no version even if its caller was denied the record.
+Up to version 4, consents ignored the links in `identities`, and chunks had no time.
 """
 
 ASK_DENYING: Final = b"\xc1denying:"
@@ -61,6 +64,9 @@ ASK_PATIENTS: Final = b"\xc1patients:"
 ASK_HOMES: Final = b"\xc1homes:"
 """The prefix of the query for the homes of the records at the keys that follow it."""
 
+ASK_UNINDEXED: Final = b"\xc1unindexed:"
+"""The prefix of the query for the keys that follow it and need `IndexConsents`."""
+
 _ONE: Final = frozenset(("read", "vread"))
 """The interactions that return a single resource, and fail if it is missing."""
 
@@ -69,6 +75,9 @@ _PRESERVED_BYTES: Final = 2**19
 
 A single version may exceed it.
 """
+
+_CHUNK_FRESH_MS: Final = 3_600_000
+"""The age from which a chunk that is sent again is written again, since another site may be erasing it as unused."""
 
 _TRAIL_PIECE: Final = 1_024
 _REFUSED: Final = ("refused",)
@@ -91,10 +100,9 @@ def apply(state: State, entry: Entry[messages.Command]) -> Applied[Versions]:
         case messages.Preserve(keys):
             return _preserved(state, keys)
         case messages.IndexConsents(keys):
-            return _indexed(state, keys)
+            return _indexed(state, keys, entry.version)
         case messages.StoreChunk(key, content):
-            # Without a site and a time, so that two sites that store the same chunk write the same value.
-            return Applied(None, {} if key in state else {key: (ResourceVersion(1, "", 0, content),)})
+            return Applied(None, _chunk_writes(state, entry, key, content))
         case messages.Note(asked, status, keys):
             patients = tuple(_patients_at(state, keys, entry.version))
             return _answered(None, Audited(asked, status, keys, patients))
@@ -104,6 +112,18 @@ def apply(state: State, entry: Entry[messages.Command]) -> Applied[Versions]:
             return _erased(state, command, entry.version)
         case messages.Claim(keys, site):
             return Applied(messages.Written((), ()), homes.claimed(state, keys, site, time_ms=entry.time_ns // _MS))
+
+
+def _chunk_writes(state: State, entry: Entry[messages.Command], key: str, content: bytes) -> dict[str, Versions]:
+    # Without a site and a time, so that two sites that store the same chunk write the same value.
+    chunk: dict[str, Versions] = {key: (ResourceVersion(1, "", 0, content),)}
+    if entry.version <= 4:
+        return {} if key in state else chunk
+    uploads, time_ms = state.get(upload_key(key), ()), entry.time_ns // _MS
+    if key in state and any(time_ms - each.time_ms < _CHUNK_FRESH_MS for each in uploads):
+        return {}
+    number = 1 + max([each.number for each in uploads], default=0)
+    return chunk | {upload_key(key): (ResourceVersion(number, mark_of(entry.site), time_ms),)}
 
 
 def _restricted(state: State, entry: Entry[messages.Command], command: messages.Restricted) -> Applied[Versions]:
@@ -146,9 +166,10 @@ def _foreign_change(
     after = _about(state, key, (version,), machine_version) if change.content else before
     is_permitted = is_own(key, after, patient) and {*after} <= {patient, *before}
     # To attach a file makes it the patient's.
-    for at, _ in consent_index.entries_of(key, version):
-        if at.startswith(consent_index.ATTACHED) and at not in state:
-            file = record_key(at.removeprefix(consent_index.ATTACHED))
+    linked = identities.file_entries(key, version) if machine_version > 4 else []
+    for at, _ in (*consent_index.entries_of(key, version), *linked):
+        if at.startswith((consent_index.ATTACHED, identities.LINKED)) and at not in state:
+            file = record_key(at.partition("/")[2])
             is_sent = any(each.key == file for each in changes)
             is_permitted &= is_sent or is_own(file, _patients_at(state, (file,)), patient)
     if is_permitted and (not present or is_own(key, before, patient)):
@@ -194,13 +215,15 @@ def _written(
     keys = (*(change.key for change in command.changes), *command.found)
     matched = _patients_at(state, command.found, entry.version)
     patients = dict.fromkeys([*(patient for change in command.changes for patient in change.patients), *matched])
+    matched += _indirect_at(state, command.found, entry.version)
     denying = _denying(state, matched, Access(asked.who, asked.why, time_ms), entry.version)
     if asked.who and not denying and entry.version > 1:
         corrected = _patients_at(state, [change.key for change in command.changes])
+        corrected += _indirect_at(state, [change.key for change in command.changes], entry.version)
         denying = _denying(
             state, dict.fromkeys(corrected), Access(asked.who, asked.why, time_ms, CORRECT), entry.version
         )
-        patients.update({denying: None} if denying else {})
+    patients.update({denying: None} if denying else {})
     if denying and asked.why != EMERGENCY:
         return _denied(Audited(asked, Status.FORBIDDEN, keys, tuple(patients), denying))
     for change in command.changes:
@@ -231,12 +254,14 @@ def _written(
         if entry.version > 1:
             writes.update(consent_index.entries_of(change.key, version))
         versions.append((msgspec.structs.replace(version, content=b"", denials=()),))
+    if entry.version > 4:
+        writes |= identities.entries_of(state, [each.key for each in command.changes if each.key in writes], writes)
     reply = messages.Written(tuple(versions), tuple(are_new))
     return _answered(reply, Audited(asked, Status.OK, keys, tuple(patients), denying), writes)
 
 
 def _may_read(state: State, key: str, asked: messages.Asked, also_why: str, entry: Entry[messages.Command]) -> bool:
-    patients = _patients_at(state, (key,), entry.version)
+    patients = _protecting(state, (key,), entry.version)
     accesses = [Access(asked.who, why, entry.time_ns // _MS) for why in (asked.why, also_why or asked.why)]
     return not any(_denying(state, patients, each, entry.version) for each in accesses)
 
@@ -267,11 +292,16 @@ def _preserved(state: State, keys: tuple[str, ...]) -> Applied[Versions]:
     return Applied(messages.Preserved(()), writes)
 
 
-def _indexed(state: State, keys: tuple[str, ...]) -> Applied[Versions]:
+def _missing_entries(state: State, keys: Sequence[str], version: int) -> dict[str, Versions]:
+    indirect = identities.entries_of(state, keys, {}) if version > 4 else {}
+    return consent_index.missing_entries(state, keys) | {at: each for at, each in indirect.items() if at not in state}
+
+
+def _indexed(state: State, keys: tuple[str, ...], version: int) -> Applied[Versions]:
     """Add the missing consent index entries of resources, up to a size limit but at least one."""
     writes: dict[str, Versions] = {}
     size = 0
-    for at, entry in consent_index.missing_entries(state, keys).items():
+    for at, entry in _missing_entries(state, keys, version).items():
         size += len(at) + len(encode_value(entry))
         if writes and size > _PRESERVED_BYTES:
             return Applied(messages.Preserved(keys), writes)
@@ -381,7 +411,14 @@ def _shown(
     patients = tuple(
         dict.fromkeys([*[each for versions in found for one in versions for each in one.patients], *also])
     )
-    denying = _denying(state, patients, Access(asked.who, asked.why, entry.time_ns // _MS), entry.version)
+    access = Access(asked.who, asked.why, entry.time_ns // _MS)
+    denying = _denying(state, patients, access, entry.version)
+    if asked.who and not denying and entry.version > 4:
+        # A history has one key for all its versions.
+        records = [(key, versions) for key, versions in zip(cycle(keys), found) if versions]
+        indirect = [each for record in records for each in identities.indirect_patients(state, *record)]
+        if indirect and (denying := _denying(state, dict.fromkeys(indirect), access, entry.version)):
+            patients += (denying,)
     if denying and asked.why != EMERGENCY:
         return _denied(Audited(asked, Status.FORBIDDEN, keys, patients, denying))
     if asked.does in _ONE and not _is_there(found[0]):
@@ -404,24 +441,39 @@ def _denied(audited: Audited) -> Applied[Versions]:
 
 def _denying(state: State, patients: Iterable[str], access: Access, version: int = VERSION) -> str:
     """Return the first patient whose consent denies a request, or "". `version` is the machine version."""
-    is_denied = consent_index.is_denied if version > 1 else consent_index.is_denied_by_name
+    affiliations = partial(identities.affiliations, state, access.who, access.time_ms) if version > 4 else frozenset
     if version <= 2:
         access = access._replace(who=access.who.removeprefix(UNNAMED))
     for patient in patients if access.who else ():
-        if is_denied(state, patient, access):
+        if (
+            consent_index.is_denied(state, patient, access, affiliations)
+            if version > 1
+            else consent_index.is_denied_by_name(state, patient, access)
+        ):
             return patient
     return ""
 
 
 def _denied_keys(state: State, keys: Sequence[str], access: Access) -> dict[str, str]:
     """Return the keys of the resources that a caller may not see, each with a patient who denies access."""
-    patients = {key: _patients_at(state, (key,)) for key in keys}
+    patients = {key: _protecting(state, (key,)) for key in keys}
     denying = {each for each in set[str]().union(*patients.values()) if _denying(state, (each,), access)}
     return {key: each for key, about in patients.items() for each in about if each in denying}
 
 
-def _patients_at(state: State, keys: Iterable[str], version: int = VERSION) -> list[str]:
+def _protecting(state: State, keys: Sequence[str], version: int = VERSION) -> list[str]:
     """Return the patients whose consents protect the resources at these keys."""
+    return _patients_at(state, keys, version) + _indirect_at(state, keys, version)
+
+
+def _indirect_at(state: State, keys: Sequence[str], version: int) -> list[str]:
+    if version <= 4:
+        return []
+    return [each for key in keys for each in identities.indirect_patients(state, key, state.get(key, ()))]
+
+
+def _patients_at(state: State, keys: Iterable[str], version: int = VERSION) -> list[str]:
+    """Return the patients whom the resources at these keys are about."""
     patients: list[str] = []
     for key in keys:
         versions = state.get(key, ())
@@ -479,13 +531,16 @@ class ClinicalMachine(SiteMachine):
             keys, others, access = msgspec.msgpack.decode(
                 query.removeprefix(ASK_DENYING), type=tuple[list[str], list[str], Access]
             )
-            return encode_value(_denying(self.values, [*_patients_at(self.values, keys), *others], access))
+            return encode_value(_denying(self.values, [*_protecting(self.values, keys), *others], access))
         if query.startswith(ASK_DENIED):
             keys, access = msgspec.msgpack.decode(query.removeprefix(ASK_DENIED), type=tuple[list[str], Access])
             return encode_value(_denied_keys(self.values, keys, access))
         if query.startswith(ASK_PATIENTS):
             keys, values = msgspec.msgpack.decode(query.removeprefix(ASK_PATIENTS), type=list[str]), self.values
             return encode_value({key: _about(values, key, values[key], VERSION) for key in keys if key in values})
+        if query.startswith(ASK_UNINDEXED):
+            keys = msgspec.msgpack.decode(query.removeprefix(ASK_UNINDEXED), type=list[str])
+            return encode_value([key for key in keys if _missing_entries(self.values, (key,), VERSION)])
         if query.startswith(ASK_HOMES):
             keys, values = msgspec.msgpack.decode(query.removeprefix(ASK_HOMES), type=list[str]), self.values
             return encode_value([homes.home_of(values, key) for key in keys])

@@ -117,12 +117,6 @@ def first_ms(text: str) -> int | None:
     return None if span is None else span[0] - _EPOCH_MS
 
 
-def end_ms(text: str) -> int | None:
-    """Return the first millisecond since 1970 after a date or time, or None if it is invalid."""
-    span = time_span(text)
-    return None if span is None else span[1] - _EPOCH_MS
-
-
 def _without_version(reference: str) -> str:
     return reference.partition("/_history/")[0]
 

@@ -30,7 +30,8 @@ from ropewalk.systems.clinical.fhir.outcomes import outcome
 from ropewalk.systems.clinical.fhir.subsets import WHOLE, Part, part_of, part_wanted
 from ropewalk.systems.clinical.large_files import large_response, resource_sent
 from ropewalk.systems.clinical.limits import PAGE_DEFAULT, PAGE_MAX
-from ropewalk.systems.clinical.messages import ABSENT, Change, Found, Look, LookBack, Write
+from ropewalk.systems.clinical.links import is_conditional, references_of
+from ropewalk.systems.clinical.messages import ABSENT, KEEP_REFERENCES, Change, Found, Look, LookBack, Write
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, refused
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, no_path, operation
 from ropewalk.systems.clinical.resources import change_of, first_ms, json_of, resource_in
@@ -184,6 +185,7 @@ async def written(
 
     The caller is refused if a consent denies access to the resources in `found`.
     """
+    check_references(caller, change)
     told, token = await caller.tell(Write(caller.asked, (change,), tuple(found), tries_again))
     [versions], [is_new] = told.versions, told.are_new
     headers = [_etag(versions), _modified(versions)]
@@ -196,6 +198,23 @@ async def written(
         case "operationoutcome":
             return fhir_response(outcome(()), status=status, headers=headers, token=token)
     return fhir_response(json_of(with_content(versions, change)), status=status, headers=headers, token=token)
+
+
+def check_references(caller: FhirRequest, change: Change) -> None:
+    """Raise Refused if a change would store a conditional reference as text, unless the caller asks for that."""
+    if b"?" not in change.content or change.key.startswith("Bundle/") or keeps_references(caller.http):
+        return
+    if reference := next(filter(is_conditional, references_of(change.content)), ""):
+        text = (
+            f"The reference {reference[:200]} is a search, which only a transaction's POST or PUT resolves. Send "
+            f"one, or use a type and an id. To store the text as it is, send `Prefer: {KEEP_REFERENCES}`."
+        )
+        raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
+
+
+def keeps_references(http: HttpRequest) -> bool:
+    """Return True if a request asks to store conditional references as text."""
+    return KEEP_REFERENCES in (header(http, b"prefer") or "")
 
 
 async def deleted(caller: FhirRequest, change: Change) -> Response:

@@ -38,6 +38,9 @@ EVENTS_FOUND_BY: Final = frozenset(
 ABOUT: Final = "about"
 """The name of the index entries for the patients whom a resource is about."""
 
+INDIRECT: Final = "indirect"
+"""The name of the index entry of a resource that may name a patient by URL or identifier. Its key is the type."""
+
 ALL: Final = 2**62
 """A limit larger than any index."""
 

@@ -23,18 +23,28 @@ from ropewalk.replication.sites import ASK_KNOWN, CHANGED, Known
 from ropewalk.runtime import FeedPage, ServiceHandle
 from ropewalk.storage import ANY_STALENESS, STRONG, IndexDocument, IndexProgress, IndexRange, InvertedIndex
 from ropewalk.systems.clinical.audit_trail import Line
-from ropewalk.systems.clinical.consent_index import entries_of
 from ropewalk.systems.clinical.events import is_record, lines_of, records_in
 from ropewalk.systems.clinical.fhir.codec import read_roughly
 from ropewalk.systems.clinical.fhir.index_entries import index
 from ropewalk.systems.clinical.fhir.search import Search
+from ropewalk.systems.clinical.identities import may_have_entries, patient_names
+from ropewalk.systems.clinical.machine import ASK_UNINDEXED
 from ropewalk.systems.clinical.messages import IndexConsents, Preserved
 from ropewalk.systems.clinical.requests import IN_BUNDLE
 from ropewalk.systems.clinical.resources import resource_in
-from ropewalk.systems.clinical.search import ABOUT, ALL, EVENT, EVENTS_FOUND_BY, Matches, matches_of, number_in
+from ropewalk.systems.clinical.search import (
+    ABOUT,
+    ALL,
+    EVENT,
+    EVENTS_FOUND_BY,
+    INDIRECT,
+    Matches,
+    matches_of,
+    number_in,
+)
 from ropewalk.systems.clinical.versions import Versions, is_conflict, text_of, version_id
 
-_FORM: Final = "2"
+_FORM: Final = "3"
 """The version of the entry format. Incrementing it makes every site rebuild its index."""
 
 _TOGETHER: Final = 1_024
@@ -330,14 +340,25 @@ async def _documents(node: ServiceHandle, keys: Sequence[str], *, at_once: int =
 
 
 async def _index_consents(node: ServiceHandle, found: Mapping[str, Versions]) -> None:
-    """Add the consent index entries that these resources lack, because a release up to 0.2.0 wrote them."""
-    owners = {at: key for key, versions in found.items() for each in versions for at, _ in entries_of(key, each)}
-    answers = await node.partitions[0].read_snapshot(partial(_answers, [*owners])) if owners else []
-    missing = [key for key, each in zip(owners.values(), answers, strict=True) if not decode_value(each, object)]
-    left = tuple(dict.fromkeys(missing))
+    """Add the consent index entries that these resources lack.
+
+    An earlier release wrote them, or two sites wrote a patient and a consent concurrently.
+    """
+    keys = [key for key, versions in found.items() if may_have_entries(key, versions)]
+    if not keys:
+        return
+    left = missing = await node.partitions[0].read_snapshot(partial(_unindexed, keys))
     while left:
         done = await node.partitions[0].submit([Request(NO_ID, encode_message(IndexConsents(left)))])
         left = decode_value(done.replies[0] or b"", Preserved).left
+    if missing and missing == await node.partitions[0].read_snapshot(partial(_unindexed, missing), level=STRONG):
+        raise NotAccepted(
+            f"The leader of {node.name} runs an earlier release, which can't index consents. Upgrade it."
+        )
+
+
+def _unindexed(keys: Sequence[str], answer: Callable[[bytes], bytes], _: int) -> tuple[str, ...]:
+    return tuple(decode_value(answer(ASK_UNINDEXED + encode_value(keys)), list[str]))
 
 
 def _answers(keys: Sequence[str], answer: Callable[[bytes], bytes], _: int) -> list[bytes]:
@@ -350,6 +371,7 @@ def _document(key: str, versions: Versions) -> IndexDocument:
     patients = dict.fromkeys(patient for version in versions for patient in version.patients)
     entries = [(name, each) for name, each, _ in map(_about, patients)]
     entries += [(_CONFLICT, "")] if is_conflict(versions) else []
+    entries += [(INDIRECT, key.partition("/")[0])] if any(map(patient_names, versions)) else []
     # No search looks at the digits of decimals.
     resource = read_roughly(text_of(versions)) if len(versions) == 1 else resource_in(versions)
     return IndexDocument(key, version_id(versions), [*_entries(key, resource), *entries])

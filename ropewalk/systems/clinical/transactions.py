@@ -35,12 +35,12 @@ from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.large_files import stored_apart
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX
 from ropewalk.systems.clinical.links import BundleLinks, references_of, urls_of
-from ropewalk.systems.clinical.messages import ABSENT, Change, Write, Written
+from ropewalk.systems.clinical.messages import ABSENT, KEEP_REFERENCES, Change, Write, Written
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, outcome_response, refused
 from ropewalk.systems.clinical.patches import TRIES_MAX, check_repeatable, patch_of
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, note, operation
 from ropewalk.systems.clinical.resources import change_of, json_of
-from ropewalk.systems.clinical.routes import etag_in, preference, with_content
+from ropewalk.systems.clinical.routes import check_references, etag_in, keeps_references, preference, with_content
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.transaction_targets import Resolver, Target
 from ropewalk.systems.clinical.versions import instant, packed, version_id
@@ -275,7 +275,9 @@ async def _change(caller: FhirRequest, entry: Resource, number: int, target: Tar
         check_whole(entry["resource"], expression=f"Bundle.entry[{number}].resource")
     renamed = links.seen_from(entry.get("fullUrl", ""))
     if request["method"] == "PATCH":
-        return await patch_of(caller, key, value_in(_patch_in(entry["resource"])), seen, renamed=renamed)
+        change = await patch_of(caller, key, value_in(_patch_in(entry["resource"])), seen, renamed=renamed)
+        check_references(caller, change)
+        return change
     resource = await stored_apart(caller, entry["resource"])
     try:
         return change_of(resource, key.partition("/")[2], seen=seen, renamed=renamed, base=caller.base)
@@ -331,6 +333,7 @@ def _as_http(caller: FhirRequest, entry: Resource) -> HttpRequest:
     request, scope = entry["request"], caller.http.scope
     headers = [each for each in scope["headers"] if each[0] in _OWN_HEADERS or each[0] in FORWARDING_HEADERS]
     headers += [(header, request[name].encode()) for name, header in _CONDITIONS if name in request]
+    headers += [(b"prefer", KEEP_REFERENCES.encode())] if keeps_references(caller.http) else []
     resource = entry.get("resource", {})
     body = write(resource) if resource else b""
     if request["method"] == "PATCH" and type(resource) is dict and resource.get("resourceType") == BINARY:

@@ -5,6 +5,8 @@ import json
 from base64 import b64decode
 from http import HTTPStatus
 
+import pytest
+
 from ropewalk.systems.clinical.bulk_export import FileRanges
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import EXPORTS_KEPT_MAX
@@ -236,3 +238,19 @@ def test_a_resource_must_match_one_of_the_filters_of_its_type() -> None:
                 assert await keys(site, manifest) == ["Observation/a", "Observation/b", "Patient/1"]
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+async def test_a_group_s_export_since_a_time_has_all_records_of_its_new_members() -> None:
+    async with open_site() as site:
+        for id_ in "123":
+            await site.put({"resourceType": "Practitioner", "id": id_})
+            await site.put(observation(id_, about=id_, performer=[{"reference": f"Practitioner/{id_}"}]))
+        await site.put(group("inner", member("Patient/3")))
+        await site.put(group("all", member("Patient/1"), member("Patient/2", inactive=True)))
+        path = "Group/all/$export?_type=Observation,Practitioner"
+        first = await exported(site, path)
+        await site.put(group("all", member("Patient/1"), member("Patient/2"), member("Group/inner")))
+        second = await exported(site, f"{path}&_since={first['transactionTime']}")
+        assert await keys(site, second) == ["Observation/2", "Observation/3", "Practitioner/2", "Practitioner/3"]
+        assert await keys(site, await exported(site, f"{path}&_since={second['transactionTime']}")) == []

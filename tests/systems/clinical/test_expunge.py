@@ -6,13 +6,19 @@ from base64 import b64encode
 import pytest
 
 from ropewalk import open_engine
-from ropewalk.core import decode_value
+from ropewalk.core import NO_ID, Batch, Request, decode_value, encode_message, encode_value
+from ropewalk.core.chain import Position
+from ropewalk.host import now_ns
 from ropewalk.replication.sites.service import at_site
-from ropewalk.systems.clinical.chunks import CHUNK_BYTES
-from ropewalk.systems.clinical.messages import Asked, Command, Erase, Look, Restricted
+from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.systems.clinical import failed_uploads
+from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY
+from ropewalk.systems.clinical.messages import Asked, Command, Erase, Look, Restricted, StoreChunk
 from ropewalk.systems.clinical.service import clinical_with
+from ropewalk.systems.clinical.versions import Versions
 from tests.access.secured import secured
 from tests.systems.clinical.sites import Site, consent, document, observation, open_site, patient
+from tests.systems.clinical.test_machine import machine
 from tests.waiting import pause
 
 pytestmark = pytest.mark.anyio
@@ -113,3 +119,41 @@ def test_stored_commands_keep_their_meaning() -> None:
     erase = b"\x93\xa5erase%b\x91\x92\xa9Patient/1\xaa1-4f1c09ab" % stored
     assert decode_value(look, Command) == Restricted(Look(asked, ("Patient/1",)), "Patient/1", "TREAT")
     assert decode_value(erase, Command) == Erase(asked, (("Patient/1", "1-4f1c09ab"),))
+
+
+async def test_the_chunks_of_a_failed_upload_are_erased_after_a_day(monkeypatch: pytest.MonkeyPatch) -> None:
+    kept, failed = bytes(CHUNK_BYTES) + b"kept", bytes(CHUNK_BYTES) + b"failed"
+    async with open_site() as site:
+
+        async def upload(content: bytes, **headers: str) -> str:
+            headers["Content-Type"] = "image/png"
+            response = await site.http.put(f"{site.url}/fhir/Binary/1", content=content, headers=headers)
+            return response.headers.get("location", "")
+
+        async def erased() -> int:
+            response = await site.ask("POST", "/fhir/Binary/$expunge?expungeFailedUploads=true")
+            return response.json()["parameter"][1]["valueInteger"]
+
+        first = await upload(kept)
+        await site.ask("DELETE", "/fhir/Binary/1")
+        assert not await upload(failed, **{"If-Match": '"9-00000000"'})
+        assert await erased() == 0
+        monkeypatch.setattr(failed_uploads, "now_ns", lambda: now_ns() + 25 * 3_600 * 10**9)
+        assert [await erased(), await erased()] == [2, 0]
+        for url, content in ((first, kept), (await upload(failed), failed)):
+            assert (await site.ask("GET", url, Accept="image/png")).content == content
+        assert await site.keys("AuditEvent")
+        await site.refused(400, "POST", "Patient/$expunge?expungeFailedUploads=true")
+
+
+async def test_an_erasure_spares_a_chunk_that_was_sent_again() -> None:
+    site, key = machine(MemorySegmentStore()), f"{CHUNK_KEY}ab"
+
+    def apply(day: int, command: Command) -> None:
+        site.apply(Batch(Position(day), day * 86_400 * 10**9, [Request(NO_ID, encode_message(command))], version=5))
+
+    apply(1, StoreChunk(key, b"scan"))
+    [upload] = decode_value(site.read(encode_value("uploaded/ab")), Versions)
+    apply(3, StoreChunk(key, b"scan"))
+    apply(4, Erase(Asked("", "", "operation"), ((key, ""), ("uploaded/ab", upload.id))))
+    assert decode_value(site.read(encode_value(key)), Versions)[0].content == b"scan"

@@ -82,3 +82,23 @@ def test_a_conditional_update_without_a_match_does_not_replace_the_resource_with
                 await site.ask("PUT", f"/fhir/{url}", other, status=HTTPStatus.CREATED, Idempotency_Key="one")
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+async def test_a_conditional_reference_outside_a_transaction_is_refused() -> None:
+    subject = {"subject": {"reference": "Patient?identifier=17"}}
+    resource = observation("1") | subject
+    entry = {"resource": resource, "request": {"method": "PUT", "url": "Observation/1"}}
+    batch = {"resourceType": "Bundle", "type": "batch", "entry": [entry]}
+    async with open_site() as site:
+        await site.put(observation("1"))
+        for request in (
+            ("PUT", "Observation/1", resource),
+            ("POST", "Observation", resource),
+            ("PATCH", "Observation/1", subject),
+        ):
+            assert "is a search" in await site.refused(422, *request)
+        for prefer, status in (("return=minimal", "422"), ("conditional-references=keep", "200")):
+            [answer] = (await site.ask("POST", "/fhir", batch, Prefer=prefer)).json()["entry"]
+            assert answer["response"]["status"].startswith(status)
+        await site.put(batch | {"id": "stored"})
