@@ -134,4 +134,4 @@ def node_engine(servers: "LocalServers", number: int, folder: Path) -> str:
     own = number % len(addresses)
     hosts = ",".join([*addresses[own:], *addresses[:own]])
     options = f"replicas={min(len(addresses), 3)}&name={node_name(number)}&monitor={servers.monitors[own]}"
-    return f"nats://{hosts}?folder={folder}&{options}"
+    return servers.with_login(f"nats://{hosts}?folder={folder}&{options}")

@@ -2,6 +2,7 @@
 
 import json
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -56,11 +57,28 @@ class Operator:
             pause_thread()
 
 
+def refuses_anonymous(nats_port: int) -> bool:
+    with socket.create_connection(("127.0.0.1", nats_port), timeout=60) as connection, connection.makefile() as lines:
+        lines.readline()
+        connection.sendall(b"CONNECT {}\r\nPING\r\n")
+        return "Authorization Violation" in lines.readline()
+
+
 def test_a_key_and_its_revocation_hold_on_all_nodes_and_no_restore_revives_it(tmp_path: Path) -> None:
     operator, backup = Operator(tmp_path / "acc"), tmp_path / "backup"
     serve = ("serve", SERVICE, "--access", operator.folder / "node")
     with started(*serve, "--nodes", 3, "--folder", tmp_path / "cluster") as cluster:
         first, second, third = urls = [node["url"] for node in cluster["nodes"]]
+        folder = tmp_path / "cluster"
+        for client, route, _ in json.loads((folder / "ports.json").read_text())["servers"]:
+            assert refuses_anonymous(client)
+            assert refuses_anonymous(route)
+        password = (folder / "nats.password").read_bytes()
+        assert password not in Path(f"/proc/{cluster['nodes'][0]['pid']}/cmdline").read_bytes()
+        assert not any(password in each.read_bytes() for each in (folder / "node-0.log", folder / "server-0/log"))
+        assert {(folder / each).stat().st_mode & 0o777 for each in ("nats.password", "server-0/server.conf")} == {
+            0o600
+        }
         key = operator.run("access create harbor --role backup", first)
         assert [operator.run("access whoami", url, key) for url in urls] == ["key:harbor: backup"] * 3
         operator.run(f"backup {backup}", second, key)

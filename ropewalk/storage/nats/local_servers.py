@@ -8,6 +8,7 @@ Checked by: tests/storage/nats/test_engine.py
 
 import asyncio
 import os
+import secrets
 import shutil
 import signal
 import subprocess
@@ -15,12 +16,13 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import msgspec
 
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.extras import NATS, install_command
-from ropewalk.host.folders import make_folder
+from ropewalk.host.folders import make_folder, write_private
 from ropewalk.host.system import end_with_parent
 from ropewalk.storage.nats.connection import is_ready
 
@@ -36,8 +38,13 @@ ping_max: 2
 jetstream {{ store_dir: "{store}", sync_interval: always{placing} }}
 """
 
-_ROUTES: Final = """cluster {{ name: ropewalk, listen: "{host}:{route}", routes: [{routes}] }}
+_ROUTES: Final = """cluster {{ name: ropewalk, listen: "{host}:{route}", routes: [{routes}]{login} }}
 """
+
+_USER: Final = "ropewalk"
+
+_LOGIN: Final = 'authorization {{ user: {user}, password: "{password}", timeout: 30 }}'
+"""The login of clients or of other servers. The default timeout is too short for a busy machine."""
 
 _REGION: Final = """server_tags: ["region:{region}"]
 """
@@ -62,7 +69,8 @@ class LocalServers:
     """Local NATS server processes, numbered from 0. Only processes started here are ever stopped.
 
     `entering` returns a function that each server's process calls before it executes the server. With `regions`, one
-    per server, a stream's replicas are placed in different regions.
+    per server, a stream's replicas are placed in different regions. With `needs_login`, clients and other servers
+    need a new random password, which only this system user can read.
     """
 
     def __init__(
@@ -72,12 +80,24 @@ class LocalServers:
         *,
         entering: Callable[[int], Callable[[], None] | None] = lambda _: end_with_parent(),
         regions: Sequence[str] = (),
+        needs_login: bool = False,
     ) -> None:
         self._folder = folder
         self._ports = ports
         self._entering = entering
         self._regions = regions
         self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._login = {"user": _USER, "password": secrets.token_hex()} if needs_login else {}
+        self._password_file = folder.absolute() / "nats.password"
+        if needs_login:
+            make_folder(folder)
+            write_private(self._password_file, self._login["password"].encode())
+
+    def with_login(self, url: str) -> str:
+        """Add any login to an engine URL that has options. It names a file, since command lines are public."""
+        if not self._login:
+            return url
+        return f"nats://{_USER}@{url.removeprefix('nats://')}&password_file={quote(str(self._password_file))}"
 
     @property
     def addresses(self) -> list[str]:
@@ -103,7 +123,7 @@ class LocalServers:
         """Start one server with its existing data. Raises Rejected if nats-server is not installed."""
         home = self.folder_of(number)
         make_folder(home)
-        (home / "server.conf").write_text(self.config_of(number))
+        write_private(home / "server.conf", self.config_of(number).encode())
         with (home / "log").open("ab") as log:
             self._processes[number] = subprocess.Popen(
                 [_binary(), "-c", str(home / "server.conf")],
@@ -132,10 +152,13 @@ class LocalServers:
         )
         if self._regions:
             config += _REGION.format(region=self._regions[number])
+        login = credentials = ""
+        if self._login:
+            login, credentials = f"\n{_LOGIN.format(**self._login)}\n", "{user}:{password}@".format(**self._login)
         if len(self._ports) > 1:
-            routes = ", ".join(f'"nats://{each.host}:{each.route}"' for each in self._ports)
-            config += _ROUTES.format(host=ports.host, route=ports.route, routes=routes)
-        return config
+            routes = ", ".join(f'"nats://{credentials}{each.host}:{each.route}"' for each in self._ports)
+            config += _ROUTES.format(host=ports.host, route=ports.route, routes=routes, login=login)
+        return config + login
 
     async def start_all(self) -> None:
         """Start all servers, and wait until JetStream is ready. Raises NotAccepted if that fails."""
@@ -176,7 +199,7 @@ class LocalServers:
     async def _wait_ready(self, number: int, process: subprocess.Popen[bytes]) -> None:
         try:
             async with asyncio.timeout(_START_S):
-                while not await is_ready(f"nats://{self.addresses[number]}"):
+                while not await is_ready(f"nats://{self.addresses[number]}", **self._login):
                     if process.poll() is not None:
                         log = self.folder_of(number) / "log"
                         raise NotAccepted(f"NATS server {number} has stopped. See {log}.")
