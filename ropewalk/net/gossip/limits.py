@@ -89,3 +89,9 @@ invariant(
     TAG_BYTES + _HEAD_BYTES_MAX + 8 * BUCKETS + RECORD_BYTES_MAX <= DATAGRAM_BYTES_MAX,
     "a member can introduce itself while it compares what it knows",
 )
+
+INCARNATION_AHEAD_MAX: Final = 2**42
+"""How far a rumour's incarnation may be ahead of the clock in milliseconds: 139 years, more than any wrong clock.
+
+The bound rises with time, so a member can refute every rumour that others accept.
+"""

@@ -35,6 +35,7 @@ from ropewalk.net.gossip.limits import (
     FAREWELLS,
     HELPED_MAX,
     HELPERS,
+    INCARNATION_AHEAD_MAX,
     LATE_SHARE,
     PERIOD_S,
     STRANGER_FACTOR,
@@ -100,6 +101,7 @@ class Gossip:
         self.roster = MemberList(own)
         self.due_s = now_s
         self.awareness = 0
+        self._clock_offset_ms = own.incarnation - int(now_s * 1_000)
         self._seeds: Sequence[Address] = ()
         self._draw = draw
         self._period_s = period_s
@@ -277,9 +279,10 @@ class Gossip:
             return self._turn()
         message = datagram.message
         is_answer = isinstance(message, Differs) and message.number == self._compared
+        incarnation_max = self._clock_offset_ms + int(now_s * 1_000) + INCARNATION_AHEAD_MAX
         for each in datagram.rumours:
             rumour = read_rumour(each)
-            if rumour is None:
+            if rumour is None or rumour.incarnation > incarnation_max:
                 continue
             if rumour.name == self.own.name:
                 self._contradict(rumour)

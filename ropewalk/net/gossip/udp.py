@@ -90,7 +90,7 @@ async def gossiping(
         if advertise:
             own_host, own_port = await _advertised(advertise, own_port)
         own = checked(Member(name, now_ns() // _INCARNATION_NS, own_host, own_port, url, tuple(services), version))
-        if not key and not ip_address(own.host).is_loopback:
+        if not key and not all(ip_address(each).is_loopback for each in (own.host, listener.getsockname()[0])):
             LOG.warning(
                 "%s gossips without a key. Anyone who can reach port %d can join and send false data", name, own.port
             )

@@ -13,6 +13,7 @@ from ropewalk.net.gossip.limits import (
     COMPARE_PERIODS,
     DATAGRAM_BYTES_MAX,
     HELPERS,
+    INCARNATION_AHEAD_MAX,
     SUSPICION_PERIODS,
     SUSPICION_STRETCH,
     TAG_BYTES,
@@ -272,3 +273,13 @@ def test_no_datagram_is_larger_than_its_bound(arriving: list[tuple[str, Message,
     turns.append(gossip.leave())
     lengths = [len(data) + TAG_BYTES for turn in turns for _, data in turn.sends]
     assert max(lengths, default=0) <= DATAGRAM_BYTES_MAX
+
+
+def test_a_rumour_is_accepted_only_if_its_member_can_refute_it() -> None:
+    gossip = ada("ben", "cyd")
+    tell(gossip, "cyd", None, Left("ben", 2**62), Left("ada", 2**62))
+    assert ("ben" in gossip.roster.members, gossip.own.incarnation) == (True, 0)
+    tell(gossip, "cyd", None, Left("ben", INCARNATION_AHEAD_MAX))
+    assert "ben" not in gossip.roster.members
+    tell(gossip, "ben", None, member("ben", INCARNATION_AHEAD_MAX + 1), now_s=1.0)
+    assert "ben" in gossip.roster.members
