@@ -107,6 +107,25 @@ def users(*, who: str, url: str, as_json: bool) -> None:
 
 
 @console.command()
+@_signed
+@client_options
+def actions(*, who: str, url: str, as_json: bool) -> None:
+    """List who did what in the console, newest first.
+
+    Backups don't have this log. Save the output of --json with them.
+    """
+    rows, after = [], 0
+    shape = json_with(actions=[json_with(time_ns=int)], next=int | None)
+    with _here(url, who) as client:
+        while after is not None:
+            page = client.get(f"/console/actions?after={after}", shape)
+            rows += page["actions"]
+            after = page["next"]
+    titles = {name: name for name in ("time", "who", "what", "subject", "why", "result")}
+    print_rows(titles, rows, as_json=as_json, shown=lambda each: {**each, "time": moment(each["time_ns"])})
+
+
+@console.command()
 @click.argument("name")
 @_signed
 @client_options

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from ropewalk.console.limits import ROWS_PAGE
+from ropewalk.console.local_key import key_at
 from ropewalk.storage.sqlite import partitions_in
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
@@ -41,6 +43,17 @@ def test_users_and_actions_outlive_the_node_and_are_not_among_its_services(tmp_p
         [member] = httpx.get(f"{node.url}/cluster").json()["members"]
         assert [each["log"] for each in member["partitions"]] == ["coordination/0"]
     assert partitions_in(tmp_path / "kept") == [("coordination", 0)]
+
+
+def test_the_whole_action_log_can_be_saved() -> None:
+    names = [f"user{number}" for number in range(ROWS_PAGE + 1)]
+    with running("up", "coordination", "--engine", "memory:") as node:
+        headers = {"Authorization": f"Bearer {key_at(node.url).key}", "Accept": "application/json"}
+        with httpx.Client(base_url=node.url, headers=headers) as http:
+            for name in names:
+                http.post("/console/users", json={"name": name, "role": "viewer"}).raise_for_status()
+        assert [each["subject"] for each in asked(node, "console", "actions")] == names[::-1]
+        assert "invite" in ropewalk("console", "actions", "--url", node.url).stdout
 
 
 def test_a_key_is_sent_to_no_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
