@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 import msgspec
 
 from ropewalk.core.chain import Position
-from ropewalk.core.mailbox import EVENTS, MailCounts
+from ropewalk.core.mailbox import ANCHOR_BITS, ANCHORS, EVENTS, MailCounts
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import count_of, log_name
 from ropewalk.errors import Damaged
@@ -104,8 +104,10 @@ def _is_ahead(log: str, cut: Mapping[str, Reached]) -> bool:
     """Return True if a partition has a message, event or receipt whose cause is not in the cut."""
     mail = cut[log].mail
     for sender, accepted in mail.accepted.items():
-        source = cut.get(sender.removeprefix(EVENTS).rpartition("@")[0] if sender.startswith(EVENTS) else sender)
-        if source and accepted > (source.events if sender.startswith(EVENTS) else source.mail.sent.get(log, 0)):
+        followed = sender.removeprefix(ANCHORS).removeprefix(EVENTS).rpartition("@")[0]
+        source = cut.get(followed if sender.startswith(EVENTS) else sender)
+        number = accepted >> ANCHOR_BITS if sender.startswith(ANCHORS) else accepted
+        if source and number > (source.events if sender.startswith(EVENTS) else source.mail.sent.get(log, 0)):
             return True
     return any(to in cut and settled > cut[to].mail.accepted.get(log, 0) for to, settled in mail.settled.items())
 

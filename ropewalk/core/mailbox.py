@@ -38,6 +38,10 @@ EVENTS: Final = "events:"
 They keep the log's numbering, even in a split.
 """
 
+ANCHORS: Final = f"{EVENTS}anchor:"
+ANCHOR_BITS: Final = 20
+"""Name prefix of senders whose number is an event's, followed by these bits: see `ropewalk.events.anchors`."""
+
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message in transit. With a `tag`, the receiver's reply comes back as another envelope."""

@@ -35,10 +35,11 @@ import msgspec
 
 from ropewalk.core.codec import encode_message
 from ropewalk.core.limits import DEADLINE_MAX_S, DELIVERY_BYTES_MAX, EVENTS_BYTES_KEPT, EVENTS_KEPT
-from ropewalk.core.mailbox import EVENTS, Delivery, Envelope
+from ropewalk.core.mailbox import ANCHOR_BITS, ANCHORS, EVENTS, Delivery, Envelope
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.trace_context import UNTRACED, runs_of
 from ropewalk.errors import Failed, NotAccepted, Rejected, RopewalkError, described
+from ropewalk.events.anchors import anchor_of, find_mismatch
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, open_tasks
@@ -290,6 +291,7 @@ class _Page(NamedTuple):
     """A log's events after `after` up to `through`, as envelopes grouped by receiving partition.
 
     `size` is their total size, `last` the log's newest event at the time, and `traces` the contexts by event number.
+    `anchor` is that of the event `through`.
     """
 
     after: int
@@ -298,6 +300,7 @@ class _Page(NamedTuple):
     size: int
     letters: Mapping[int, Sequence[tuple[int, Envelope]]]
     traces: Mapping[int, bytes]
+    anchor: int = 0
 
 
 class _Followed:
@@ -314,12 +317,15 @@ class _Followed:
         self._log = log = log_name(subscription.name, partition)
         self._begins_after = begins_after = subscription.after.get(log, 0)
         self._sender = _sender_of(log, begins_after)
+        self._anchor_sender = f"{ANCHORS}{log}@{begins_after}"
+        self._anchor = 0
+        """The anchor of the newest event that was read."""
         self._metrics = SubscriberMetrics(own.name, log)
         self._read_through = [begins_after] * subscription.receivers
         self._retry_loops: list[RetryLoop] = []
         self._pages: deque[_Page] = deque(maxlen=_PAGES_KEPT)
         self._newest = asyncio.Lock()
-        self._reads = self._last = 0
+        self._reads = self._last = self._waived_anchor = 0
 
     async def bring_all(self, number: int) -> None:
         """Deliver events to one subscriber partition, retrying on errors without blocking the other partitions."""
@@ -340,6 +346,9 @@ class _Followed:
         await self._subscription.processed()
         read = told = self._begins_after + await self._own.partitions[number].last_accepted(self._sender)
         self._read_through[number], untold_bytes = read, 0
+        anchor = await self._own.partitions[number].last_accepted(self._anchor_sender)
+        if anchor >> ANCHOR_BITS <= read and await self._check_anchor(anchor):
+            self._anchor = max(self._anchor, anchor)
         while True:
             try:
                 page = await self._page_behind(read)
@@ -349,30 +358,54 @@ class _Followed:
                 read = told = await self._pass_missed(number, told=told, read=read)
                 continue
             if page.last < read:
-                raise Rejected(
-                    f"Event {read} of {self._log} was already processed, but its last event is {page.last}. It is "
-                    "another log, or was restored from an older backup. Use another name, or say with `after` "
-                    "where to begin."
-                )
+                raise self._replaced(read, f"its last event is {page.last}")
             self._note(number, read)
             letters = [each for each in page.letters.get(number, ()) if each[0] > read]
             if letters:
                 await self._wait_for_predecessors(number)
                 await self._subscription.first()
             is_idle = page.through <= read
-            read = max(read, page.through)
+            read, anchor = max(read, page.through), page.anchor or anchor
             untold_bytes += page.size
-            if letters or is_idle or read - told > _UNTOLD_EVENTS_MAX or untold_bytes > _UNTOLD_BYTES_MAX:
+            # The distance to the newest event counts, since retention is measured from there.
+            if letters or is_idle or page.last - told > _UNTOLD_EVENTS_MAX or untold_bytes > _UNTOLD_BYTES_MAX:
                 async with open_tasks() as tasks:
                     if page.through < page.last:
                         tasks.create_task(self._read_ahead(page.through))
                     for parcel in _parcels(letters, after=told, through=read):
+                        if parcel.through == anchor >> ANCHOR_BITS:
+                            # It starts right after the delivery, so the two normally share a record.
+                            tasks.create_task(self._store_anchor(number, anchor))
                         told = await self._deliver(number, parcel, page.traces)
                 if letters:
                     await self._subscription.processed()
                 read, untold_bytes = max(read, told), 0
             self._note(number, read)
             retries.failure = None
+
+    async def _store_anchor(self, number: int, anchor: int) -> None:
+        partition = self._own.partitions[number]
+        # The delivery reports the error, and the previous anchor stays valid.
+        with suppress(RopewalkError):
+            await partition.deliver(Delivery(self._anchor_sender, partition.log_name, 1, (), through=anchor))
+
+    async def _check_anchor(self, anchor: int) -> bool:
+        """Return True if the log fits an anchor. Otherwise raise Rejected, unless events may be missed."""
+        if (mismatch := await find_mismatch(self._client, self._partition, anchor)) is None:
+            return True
+        error = self._replaced(anchor >> ANCHOR_BITS, mismatch)
+        if not self._subscription.accept_missed:
+            raise error
+        if anchor != self._waived_anchor:
+            self._waived_anchor = anchor
+            LOG.warning("%s follows %s: %s It skips the events up to that number.", self._own.name, self._log, error)
+        return False
+
+    def _replaced(self, number: int, mismatch: str) -> Rejected:
+        return Rejected(
+            f"Event {number} of {self._log} was already processed, but {mismatch}. It is another log, or was "
+            "restored from an older backup. Use another name, or say with `after` where to begin."
+        )
 
     async def _wait_for_predecessors(self, number: int) -> None:
         """Wait until a subscriber partition has the events from before a split moved their keys to this log."""
@@ -390,6 +423,11 @@ class _Followed:
         Raises Rejected unless `accept_missed` is set.
         """
         oldest = (await self._read_feed()).oldest
+        # Another process may have delivered them.
+        if (recorded := await self._subscription.heard(self._log, by=number)) > read:
+            return recorded
+        if oldest <= read + 1:
+            raise NotAccepted(f"One replica of the source no longer has event {read + 1}, but another one has.")
         gone = f"Event {read + 1} is no longer kept. The oldest is {oldest}."
         missed = f"So {self._own.name} has missed {oldest - 1 - read:,} events"
         if not self._subscription.accept_missed:
@@ -450,6 +488,12 @@ class _Followed:
 
     async def _read(self, after: int, *, wait_s: float) -> _Page:
         found = await self._client.ask(event_routes.EVENTS, GetEvents(self._partition, after, wait_s=wait_s))
+        anchor = 0
+        if found.events:
+            # After the read: the source may have been replaced since the last one, without any error here.
+            await self._check_anchor(self._anchor)
+            anchor = anchor_of(found.events[-1])
+            self._anchor = max(self._anchor, anchor)
         letters: dict[int, list[tuple[int, Envelope]]] = {}
         size = 0
         for event in found.events:
@@ -461,7 +505,7 @@ class _Followed:
             size += letter.size
         through = found.events[-1].number if found.events else after
         traces = {event.number: context_in(event.trace) for event in found.events if event.trace}
-        page = _Page(after, through, found.last, size, letters, traces)
+        page = _Page(after, through, found.last, size, letters, traces, anchor)
         self._reads, self._last = self._reads + 1, found.last
         if found.events:
             self._pages.append(page)

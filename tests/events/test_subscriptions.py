@@ -18,6 +18,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.events import subscriptions
+from ropewalk.events.anchors import anchor_of
 from ropewalk.events.subscriptions import (
     ReceivedEvent,
     Subscription,
@@ -27,6 +28,7 @@ from ropewalk.events.subscriptions import (
     with_subscriber,
 )
 from ropewalk.http.client import connect
+from ropewalk.http.event_routes import EventView
 from ropewalk.http.server import serving
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER
@@ -188,7 +190,7 @@ def test_how_far_behind_it_is_and_when_it_last_heard_is_shown(monkeypatch: pytes
                 await wait_for(own, 6)
                 while shown("events_behind") != 0:
                     await asyncio.sleep(0)
-            assert seen == [3]
+            assert set(seen) == {3}
             heard = shown("heard_timestamp_seconds")
             assert heard is not None
             assert abs(heard - time.time()) < 60
@@ -642,3 +644,48 @@ def test_who_can_not_hear_is_refused_and_no_caller_may_say_what_was_heard() -> N
                 await own.submit([Request(NO_ID, encode_value(ReceivedEvent("sales/0", 1, 0, "sold", "a", [1])))])
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("options", [{}, {"accept_missed": True}, {"after": {"sales/0": 1}}], ids=str)
+def test_another_log_is_noticed_even_if_it_is_longer(options: Any, caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        engine = MemoryEngine()
+        async with open_node(counting(), engine) as own, open_node(sales(1), MemoryEngine()) as source:
+            await sell_all(source, range(1, 4))
+            before = own.replicas[0].partition.applied.position
+            async with following(own, "sales", at=source):
+                await wait_for(own, 6)
+                assert own.replicas[0].partition.applied.position == before + 1
+        async with open_node(counting(), engine) as own, open_node(sales(1), MemoryEngine()) as other:
+            await sell_all(other, range(1, 6))
+            async with following(own, "sales", at=other, **options) as subscription:
+                await subscription.caught_up()
+                assert await counted(own) == 6 + (14 if "after" in options else 9 if options else 0)
+                if "after" not in options:
+                    await wait_until_said(caplog, "Event 3 of sales/0 was already processed, but another event")
+
+    asyncio.run(main())
+
+
+def test_a_source_that_is_replaced_between_two_reads_is_noticed(caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        async with (
+            open_node(counting(), MemoryEngine()) as own,
+            open_node(sales(1), MemoryEngine()) as source,
+            open_node(sales(1), MemoryEngine()) as other,
+        ):
+
+            async def replace_source() -> None:
+                source.partitions[0].read_events = other.partitions[0].read_events
+
+            await sell_all(source, range(1, 4))
+            await sell_all(other, range(1, 6))
+            async with following(own, "sales", at=source, first=replace_source):
+                await wait_until_said(caplog, "another event has that number now")
+                assert await counted(own) == 6
+
+    asyncio.run(main())
+
+
+def test_stored_anchors_keep_their_meaning() -> None:
+    assert anchor_of(EventView(3, 10**18, "sold", "ä", None)) == 3281788

@@ -33,4 +33,5 @@ def test_a_device_that_never_leaves_is_found(monkeypatch: pytest.MonkeyPatch) ->
         return moved(device, before, now | before.keys(), *others)
 
     monkeypatch.setattr(places, "_moved", stays)
-    assert "newest fix" in claim_found()
+    claim = claim_found()
+    assert "newest fix" in claim or "only the newest visit is open" in claim

@@ -1,0 +1,42 @@
+"""Anchors, by which a subscriber recognizes its source's log after a restore or a new start has reused the numbers.
+
+An anchor is an event's number, followed by `ANCHOR_BITS` bits of a checksum of its time, kind and subject. So anchors
+grow as cursors do, and a mailbox stores the newest one like a cursor, under a second sender that has no messages.
+
+Not given:  a check once the anchor's event is no longer retained; one replaced log in a million passes by chance.
+Checked by: tests/events/test_subscriptions.py
+"""
+
+from zlib import crc32
+
+from ropewalk.core.mailbox import ANCHOR_BITS
+from ropewalk.errors import NotAccepted
+from ropewalk.http import event_routes
+from ropewalk.http.client import ServiceClient
+from ropewalk.http.event_routes import EventView, GetEvents
+from ropewalk.http.problems import Problem
+
+
+def anchor_of(event: EventView) -> int:
+    """Return an event's anchor. It leaves out the data, which has other types over HTTP."""
+    checksum = crc32(f"{event.time_ns} {event.kind} {event.subject}".encode())
+    return event.number << ANCHOR_BITS | checksum % 2**ANCHOR_BITS
+
+
+async def find_mismatch(client: ServiceClient, partition: int, anchor: int) -> str | None:
+    """Return how a source's partition contradicts an anchor, if it does."""
+    if not (number := anchor >> ANCHOR_BITS):
+        return None
+    try:
+        page = await client.ask(event_routes.EVENTS, GetEvents(partition, number - 1, limit=1))
+    except Problem as error:
+        if error.name == event_routes.GONE:
+            return None
+        raise
+    if page.events:
+        return None if anchor_of(page.events[0]) == anchor else "another event has that number now"
+    # A replica catches up only for a reader that is ahead of it.
+    last = (await client.ask(event_routes.EVENTS, GetEvents(partition, number, limit=1))).last
+    if last >= number:
+        raise NotAccepted(f"A replica of the source did not have event {number} yet.")
+    return f"its last event is {last}"
