@@ -1,4 +1,4 @@
-"""What a purge waits for, because it can quote a deleted row: lock messages in outboxes, and stored locks.
+"""What a purge waits for, because it can quote a deleted row: messages in outboxes, and stored locks.
 
     prepare    all earlier messages arrive, and with them the deletions that callers were told of
     rewrite    the locks that they asked for end, and their grants arrive
@@ -22,9 +22,10 @@ from ropewalk.storage.read_levels import STRONG
 
 
 async def wait_for_deliveries(node: Node) -> None:
-    """Wait until the messages between partitions so far have left this node's outboxes."""
+    """Wait until the messages between partitions and apps so far have left this node's outboxes."""
     async for replica, ends_s in _current_replicas(node):
-        sent = {each.log_name: replica.partition.mailbox.sent(each.log_name) for each in node.partitions}
+        mailbox, services = replica.partition.mailbox, {node.name, *node.colocated}
+        sent = {log: mailbox.sent(log) for log in mailbox.receivers() if log.rpartition("/")[0] in services}
         for receiver, number in sent.items():
             while replica.partition.mailbox.settled(receiver) < number:
                 await _pause(ends_s, f"{receiver} has not received the messages of {replica.log_name}")
@@ -41,7 +42,7 @@ async def wait_for_releases(node: Node) -> None:
 
 async def _current_replicas(node: Node) -> AsyncIterator[tuple[LocalPartition, float]]:
     """Yield each of the node's replicas once it is current, with the loop's time at which waiting for it ends."""
-    for partition in node.partitions if len(node.partitions) > 1 else ():
+    for partition in node.partitions if len(node.partitions) > 1 or len(node.colocated) > 1 else ():
         if (replica := replica_of(partition)) is not None:
             await replica.read_snapshot(lambda _, __: None, level=STRONG)
             yield replica, asyncio.get_running_loop().time() + PATIENCE_S
