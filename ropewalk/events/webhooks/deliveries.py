@@ -41,7 +41,6 @@ from ropewalk.events.webhooks.filters import EventFilter
 from ropewalk.events.webhooks.limits import (
     JITTER_PERCENT,
     LABEL_CHARACTERS_MAX,
-    MESSAGE_BYTES_MAX,
     PROBE_EVERY_S,
     RECORD_EVERY_S,
     RETRY_AFTER_MAX_S,
@@ -423,7 +422,6 @@ class Deliveries:
             self._outcomes.fail(self._attempt(job, answer, retry_after_s), is_gone=is_gone)
 
     def _attempt(self, job: _Job, answer: Answer, retry_after_s: int) -> Attempt:
-        is_kept = job.attempts == 1 and len(job.body) <= MESSAGE_BYTES_MAX
         return Attempt(
             event_id=job.event_id,
             kind=job.kind[:LABEL_CHARACTERS_MAX],
@@ -432,7 +430,7 @@ class Deliveries:
             why=answer.reason[:LABEL_CHARACTERS_MAX],
             jitter_percent=self._outside.draw(JITTER_PERCENT + 1),
             retry_after_s=retry_after_s,
-            body=job.body if is_kept else b"",
+            body=job.body if job.attempts == 1 else b"",
             is_early=job.is_early and answer.status != HTTPStatus.GONE,
         )
 

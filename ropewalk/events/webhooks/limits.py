@@ -9,7 +9,7 @@ from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.errors import invariant
 
 ENDPOINTS_MAX: Final = 100
-"""Maximum number of endpoints of one service. Together they store at most 800 MiB of failed messages."""
+"""Maximum number of endpoints of one service."""
 
 URL_CHARACTERS_MAX: Final = 2_048
 """Maximum length of an endpoint's URL. Many servers refuse longer ones."""
@@ -60,13 +60,19 @@ At the limit, the endpoint gets no new events until some are retried or dropped.
 """
 
 MESSAGE_BYTES_MAX: Final = 131_072
-"""Maximum size of a message that is stored for retries.
+"""Maximum size of a failed message that is stored in one step. A larger one is stored in parts.
 
-A larger one is sent once; if that fails it can only be dropped. Standard Webhooks advises staying below 20 kB.
+Standard Webhooks advises staying below 20 kB.
 """
 
+UPLOAD_KEPT_S: Final = 3_600
+"""How long the parts of a large message are kept if its sender crashed while it stored them."""
+
 KEPT_BYTES_MAX: Final = 8 * 1_048_576
-"""Maximum total size of one endpoint's stored failed messages. Beyond it, it gets no new events."""
+"""Maximum total size of one endpoint's stored failed messages. Beyond it, it gets no new events.
+
+A message counts as at most `MESSAGE_BYTES_MAX`, so that a few large ones don't block the others.
+"""
 
 IN_FLIGHT_MAX: Final = 64
 """Maximum number of concurrent deliveries to one endpoint."""

@@ -11,7 +11,8 @@ A failing endpoint blocks only itself. With too many waiting messages, dead lett
 its cursor stops, and its events stay in the source's feed for as long as they are retained. It is disabled when it
 responds with 410, or when a message became a dead letter and no other was accepted meanwhile.
 
-Since version 2, a message stores the time until which its receiver asked to wait.
+Since version 2, a message stores the time until which its receiver asked to wait. Since 3, a body of any size is
+stored: a large one is uploaded in parts.
 
 Pure:       no I/O, clock or randomness.
 Promise:    an event that an endpoint's cursor has passed was accepted, is waiting, is a dead letter, was dropped by
@@ -43,6 +44,7 @@ from ropewalk.events.webhooks.messages import (
     Endpoint,
     Failed,
     ForgetSecret,
+    ForgetUpload,
     Index,
     ListEndpoints,
     Message,
@@ -59,11 +61,12 @@ from ropewalk.events.webhooks.messages import (
     Supply,
     SwitchEndpoint,
     ToEndpoint,
+    UploadPart,
     Value,
 )
 from ropewalk.events.webhooks.signatures import secret_key
 
-VERSION: Final = 2
+VERSION: Final = 3
 
 CHANGED: Final = "endpoint_changed"
 """The kind of event that makes the sender reload an endpoint. Its subject is the endpoint's id."""
@@ -71,6 +74,7 @@ CHANGED: Final = "endpoint_changed"
 _KEEPS_ASKED: Final = 2
 _INDEX: Final = "endpoints"
 _SUPPLY: Final = "supply"
+_UPLOADS: Final = "upload/"
 _NANOSECONDS: Final = 1_000_000_000
 _PORT_MAX: Final = 65_535
 _ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
@@ -82,11 +86,15 @@ Kept = Mapping[str, Value]
 _Writes = dict[str, Value | None]
 
 
-def apply(kept: Kept, entry: Entry[Command]) -> Applied[Value]:
+def apply(kept: Kept, entry: Entry[Command | ForgetUpload]) -> Applied[Value]:
     """Apply one command to the webhook endpoints and their delivery progress."""
     command = entry.command
     if isinstance(command, Supply):
         return Applied(Done(), {_SUPPLY: command})
+    if isinstance(command, UploadPart):
+        return _upload(kept, command, entry.time_ns)
+    if isinstance(command, ForgetUpload):
+        return Applied(Done(), {_UPLOADS + command.upload: None})
     applied = _add(kept, command) if isinstance(command, AddEndpoint) else _tell(kept, command, entry)
     if _SUPPLY not in kept:
         return applied
@@ -94,7 +102,7 @@ def apply(kept: Kept, entry: Entry[Command]) -> Applied[Value]:
     return Applied(applied.reply, {**applied.writes, _SUPPLY: None}, applied.effects)
 
 
-def _tell(kept: Kept, command: ToEndpoint, entry: Entry[Command]) -> Applied[Value]:
+def _tell(kept: Kept, command: ToEndpoint, entry: Entry[Command | ForgetUpload]) -> Applied[Value]:
     state, time_ns = state_of(kept, command.endpoint), entry.time_ns
     if state is None:
         return Applied(Refused("unknown_endpoint", f"There is no endpoint {command.endpoint!r}."))
@@ -121,7 +129,7 @@ def _tell(kept: Kept, command: ToEndpoint, entry: Entry[Command]) -> Applied[Val
             progress = msgspec.structs.replace(state.progress, waiting=waiting)
             return Applied(_recorded(progress), {progress_key(command.endpoint): progress})
         case Record():
-            return _record(state, command, time_ns, keeps_asked=entry.version >= _KEEPS_ASKED)
+            return _record(kept, state, command, time_ns, keeps_asked=entry.version >= _KEEPS_ASKED)
 
 
 def answer(kept: Kept, _: ListEndpoints) -> list[State]:
@@ -143,13 +151,13 @@ def check(kept: Kept) -> None:
         invariant(not missing, "a letter that can be sent again has its body", missing=missing)
         invariant(len({each.event_id for each in failed}) == len(failed), "an event failed once an endpoint")
         invariant(len(state.progress.dead) <= limits.DEAD_MAX, "dead letters are bounded")
-    messages = sum(isinstance(value, Message) for value in kept.values())
+    messages = sum(isinstance(value, Message) for key, value in kept.items() if not key.startswith(_UPLOADS))
     invariant(messages == letters, "no body is left behind", messages=messages, letters=letters)
 
 
 def room(progress: Progress) -> int:
     """Return how many more messages may fail before an endpoint stops getting new events."""
-    kept_bytes = sum(each.body_bytes for each in (*progress.waiting, *progress.dead))
+    kept_bytes = sum(min(each.body_bytes, limits.MESSAGE_BYTES_MAX) for each in (*progress.waiting, *progress.dead))
     free = min(
         limits.WAITING_MAX - len(progress.waiting),
         limits.DEAD_MAX - len(progress.waiting) - len(progress.dead),
@@ -339,7 +347,21 @@ def _split(letters: Iterable[Failed], belongs: Callable[[Failed], bool]) -> tupl
     return one, other
 
 
-def _record(state: State, record: Record, time_ns: int, *, keeps_asked: bool) -> Applied[Value]:
+def _upload(kept: Kept, part: UploadPart, time_ns: int) -> Applied[Value]:
+    """Append a part to its upload. A restarted sender repeats the same parts, which are ignored."""
+    body = _uploaded(kept, part.upload)
+    if part.start != len(body):
+        return Applied(Done())
+    expiry = [] if body else [At(time_ns + limits.UPLOAD_KEPT_S * _NANOSECONDS, ForgetUpload(part.upload))]
+    return Applied(Done(), {_UPLOADS + part.upload: Message(body + part.content)}, expiry)
+
+
+def _uploaded(kept: Kept, upload: str) -> bytes:
+    message = kept.get(_UPLOADS + upload)
+    return message.body if isinstance(message, Message) else b""
+
+
+def _record(kept: Kept, state: State, record: Record, time_ns: int, *, keeps_asked: bool) -> Applied[Value]:
     endpoint, before = state.endpoint, state.progress
     settled = [each.event_id for each in before.waiting if each.event_id in record.settled]
     is_taken = bool(record.delivered or settled)
@@ -354,7 +376,9 @@ def _record(state: State, record: Record, time_ns: int, *, keeps_asked: bool) ->
         taken_ns=time_ns if is_taken else before.taken_ns,
     )
     writes: _Writes = dict.fromkeys((message_key(endpoint.endpoint, each) for each in settled), None)
-    for attempt in record.failed:
+    writes |= {_UPLOADS + each.upload: None for each in record.failed if each.upload}
+    for failed in record.failed:
+        attempt = msgspec.structs.replace(failed, body=_uploaded(kept, failed.upload)) if failed.upload else failed
         progress, letter = _fail(progress, attempt, time_ns, keeps_asked=keeps_asked)
         if letter is not None and letter.body_bytes and attempt.attempts == 1 and attempt.body:
             writes[message_key(endpoint.endpoint, letter.event_id)] = Message(attempt.body)
@@ -400,7 +424,7 @@ def _letter(before: Failed | None, attempt: Attempt, time_ns: int) -> Failed:
     """Return a message's state after a failed attempt, with its next due time."""
     pause_s = limits.RETRY_DELAYS_S[min(attempt.attempts, len(limits.RETRY_DELAYS_S)) - 1]
     stretched_ns = pause_s * _NANOSECONDS * (100 + attempt.jitter_percent) // 100
-    size = len(attempt.body) if len(attempt.body) <= limits.MESSAGE_BYTES_MAX else 0
+    size = len(attempt.body) if attempt.upload or len(attempt.body) <= limits.MESSAGE_BYTES_MAX else 0
     return Failed(
         event_id=attempt.event_id,
         kind=attempt.kind[: limits.LABEL_CHARACTERS_MAX],

@@ -40,7 +40,7 @@ class Endpoint(msgspec.Struct, frozen=True, tag=True):
 
 
 class Failed(msgspec.Struct, frozen=True):
-    """A message that could not be delivered. `body_bytes` is 0 if it was too large to store.
+    """A message that could not be delivered. `body_bytes` is 0 if version 1 or 2 found it too large to store.
 
     `not_before_ns` is the time until which its receiver asked to wait. Older releases did not store it.
     """
@@ -195,7 +195,7 @@ class Drop(msgspec.Struct, frozen=True, tag=True):
 
 
 class Attempt(msgspec.Struct, frozen=True):
-    """A failed delivery attempt. The first attempt carries `body`, unless it is too large to store.
+    """A failed delivery attempt. The first attempt carries `body`, or names the `upload` that has a large one.
 
     The next pause is extended by `jitter_percent`, which the sender draws, and is at least `retry_after_s`. An
     attempt with `is_early` was made before the message was due: it is not counted, and can only postpone the next
@@ -211,6 +211,21 @@ class Attempt(msgspec.Struct, frozen=True):
     retry_after_s: int = 0
     body: bytes = b""
     is_early: bool = False
+    upload: str = ""
+
+
+class UploadPart(msgspec.Struct, frozen=True, tag=True):
+    """Store the part of a large body that begins at `start`, for the `Attempt` that follows."""
+
+    upload: str
+    start: int
+    content: bytes
+
+
+class ForgetUpload(msgspec.Struct, frozen=True, tag=True):
+    """Timer that removes an upload whose sender stopped before it recorded the attempt."""
+
+    upload: str
 
 
 class Record(msgspec.Struct, frozen=True, tag=True):
@@ -254,7 +269,7 @@ ToEndpoint = (
     | Recover
     | ForgetSecret
 )
-Command = Supply | SealedSupply | AddEndpoint | ToEndpoint
+Command = Supply | SealedSupply | AddEndpoint | UploadPart | ToEndpoint
 
 # What is asked and answered.
 

@@ -10,9 +10,10 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from ropewalk.core.codec import checksum
 from ropewalk.errors import invariant
-from ropewalk.events.webhooks.limits import RECORD_BYTES_MAX, WAITING_MAX, WINDOW_MAX
-from ropewalk.events.webhooks.messages import Attempt, Record
+from ropewalk.events.webhooks.limits import MESSAGE_BYTES_MAX, RECORD_BYTES_MAX, WAITING_MAX, WINDOW_MAX
+from ropewalk.events.webhooks.messages import Attempt, Record, UploadPart
 
 
 class Outcomes:
@@ -28,6 +29,7 @@ class Outcomes:
         self._replays = replays
         self._after = dict(after)
         self._failed: list[Attempt] = []
+        self._parts: list[UploadPart] = []
         self._settled: list[str] = []
         self._is_gone = False
         self._taken_ids: set[str] = set()
@@ -43,7 +45,12 @@ class Outcomes:
         self._settled.append(event_id)
 
     def fail(self, attempt: Attempt, *, is_gone: bool) -> None:
-        """Register a failed attempt."""
+        """Register a failed attempt. A large body is recorded before it, in parts that each fit one record."""
+        if len(body := attempt.body) > MESSAGE_BYTES_MAX:
+            upload = f"{self._endpoint}/{attempt.event_id}/{checksum(body).hex()}"
+            starts = range(0, len(body), RECORD_BYTES_MAX)
+            self._parts += [UploadPart(upload, start, body[start : start + RECORD_BYTES_MAX]) for start in starts]
+            attempt = msgspec.structs.replace(attempt, body=b"", upload=upload)
         self._failed.append(attempt)
         self._is_gone = self._is_gone or is_gone
 
@@ -62,12 +69,12 @@ class Outcomes:
             replays=self._replays,
         )
         # The cursors come last: an event behind them must not be one whose failure is still to be recorded.
-        commands: list[msgspec.Struct] = [Record(self._endpoint, failed=chunk) for chunk in early]
+        commands: list[msgspec.Struct] = [*self._parts, *(Record(self._endpoint, failed=chunk) for chunk in early)]
         commands += [record] if record != Record(self._endpoint, replays=self._replays) else []
         self._after.update(after)
         self._taken_ids = {*self._settled, *(each.event_id for each in self._failed)}
         self._being_recorded = len(self._failed)
-        self._failed, self._settled = [], []
+        self._failed, self._settled, self._parts = [], [], []
         self.delivered = self.missed = 0
         self._is_gone = False
         return commands

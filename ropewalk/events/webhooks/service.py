@@ -17,7 +17,7 @@ from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import Machine
 from ropewalk.events.webhooks.deliveries import DeliveryEnvironment, deliver
 from ropewalk.events.webhooks.machine import VERSION, answer, apply, check
-from ropewalk.events.webhooks.messages import Command, ForgetSecret, ListEndpoints, Reply, State, Value
+from ropewalk.events.webhooks.messages import Command, ForgetSecret, ForgetUpload, ListEndpoints, Reply, State, Value
 from ropewalk.events.webhooks.routes import webhook_operations
 from ropewalk.host.system import now_ns, random_below
 from ropewalk.http.companions import at_each_site
@@ -87,7 +87,7 @@ def endpoint_service(owner: str) -> Service:
     own = Service.keyed(
         f"{owner}{_SUFFIX}",
         commands=Command,
-        messages=ForgetSecret,
+        messages=ForgetSecret | ForgetUpload,
         value=Value,
         reply=Reply,
         queries=ListEndpoints,

@@ -15,6 +15,7 @@ from ropewalk.events.webhooks.messages import (
     Command,
     Endpoint,
     ForgetSecret,
+    ForgetUpload,
     ListEndpoints,
     Record,
     Reply,
@@ -39,7 +40,7 @@ class Machine:
         self.machine: KeyedMachine[Value, Command, ListEndpoints] = KeyedMachine(
             "webhooks",
             commands=Command,
-            messages=ForgetSecret,
+            messages=ForgetSecret | ForgetUpload,
             value=Value,
             apply=apply,
             queries=ListEndpoints,

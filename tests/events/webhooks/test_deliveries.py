@@ -446,3 +446,22 @@ def test_many_large_messages_that_fail_at_once_are_all_kept() -> None:
         assert kept == sorted((name[:200], True) for name in names)
 
     play(story)
+
+
+@pytest.mark.parametrize("size", [140_000, 1_000_000])
+def test_a_large_message_that_failed_is_sent_again_whole(size: int) -> None:
+    async def story(shop: Shop, receiver: Receiver) -> None:
+        receiver.answers = lambda _: answer(500)
+        await shop.add(receiver)
+        # As JSON, it is twice as long: more than fits a record.
+        await shop.node.call(Pay("large", data="\n" * size))
+        [waiting] = (await shop.wait_behind()).progress.waiting
+        assert waiting.body_bytes == len(receiver.got[0].body) > 2 * size
+        receiver.answers = lambda _: TAKEN
+        await shop.tell(Retry("a", waiting=True))
+        async with asyncio.timeout(60):
+            while not (await shop.state()).progress.delivered:
+                await asyncio.sleep(0.01)
+        assert receiver.got[-1].body == receiver.got[0].body
+
+    play(story)

@@ -15,6 +15,7 @@ from ropewalk.events.webhooks.messages import (
     Done,
     Drop,
     Endpoint,
+    Message,
     Progress,
     Record,
     Recorded,
@@ -24,7 +25,9 @@ from ropewalk.events.webhooks.messages import (
     Retry,
     RotateSecret,
     SwitchEndpoint,
+    UploadPart,
 )
+from ropewalk.events.webhooks.outcomes import Outcomes
 from tests.events.webhooks.machine import LOG, SECOND, URL, Machine, attempt, failed, secret, with_endpoint
 
 LAST = len(limits.RETRY_DELAYS_S) + 1
@@ -132,12 +135,33 @@ def test_a_repeated_report_of_a_message_that_is_known_changes_nothing() -> None:
     assert machine.machine.digest() == before
 
 
-def test_a_message_too_large_to_be_kept_is_a_dead_letter_at_once_and_can_only_be_dropped() -> None:
+def test_a_large_message_without_an_upload_is_a_dead_letter_at_once_and_can_only_be_dropped() -> None:
     machine = with_endpoint()
     machine.tell(failed(attempt(1, body=bytes(limits.MESSAGE_BYTES_MAX + 1))))
     assert machine.state().progress.dead[0].body_bytes == 0
     assert machine.tell(Retry("a")) == Done(0)
     assert machine.tell(Drop("a")) == Done(1)
+
+
+def test_a_large_body_survives_an_interrupted_upload_and_blocks_no_other_message() -> None:
+    machine, outcomes = with_endpoint(), Outcomes("a", {})
+    body = bytes(range(251)) * (limits.KEPT_BYTES_MAX // 250)
+    outcomes.fail(attempt(1, body=body), is_gone=False)
+    commands = outcomes.take({LOG: 11})
+    assert machine.tell(*commands[:2], *commands).room == limits.WAITING_MAX - 1
+    assert machine.machine.read(encode_value(f"upload/{commands[0].upload}")) == encode_value(None)
+    exhausted(machine, 1)
+    assert machine.tell(Retry("a")) == Done(1)
+    assert machine.machine.read(encode_value(message_key("a", "event-1"))) == encode_value(Message(body))
+
+
+def test_an_abandoned_upload_is_removed() -> None:
+    machine = with_endpoint()
+    stored = b"\x84\xa4type\xaaUploadPart\xa6upload\xa1u\xa5start\x00\xa7content\xc4\x01x"
+    machine.tell(msgspec.msgpack.decode(stored, type=UploadPart))
+    assert machine.machine.read(encode_value("upload/u")) == encode_value(Message(b"x"))
+    machine.tell(now_s=limits.UPLOAD_KEPT_S)
+    assert machine.machine.read(encode_value("upload/u")) == encode_value(None)
 
 
 # An endpoint that takes nothing.

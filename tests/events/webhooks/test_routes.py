@@ -15,6 +15,7 @@ from ropewalk.http.server import serving
 from ropewalk.runtime.node import open_node
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
+from tests.events.webhooks.machine import attempt, failed
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Shop, numbered, orders, shop
 from tests.runtime.served import problem
@@ -234,9 +235,8 @@ def test_what_was_not_taken_is_listed_with_the_reason_and_retried_or_dropped() -
         assert (letter["subject"], letter["kind"], letter["why"]) == ("order-1", "order.paid", "answered 500")
         assert await listed(client, "/a/dead") == []
         assert await post(client, "/a/replay", after=0) == {"count": 0}, "what waits is not sent beside that"
-        # Larger than what is kept for a further attempt, so it is a dead letter at once.
-        await shop.pay("x" * 140_000)
-        await shop.wait_behind()
+        # Earlier releases recorded a large message without its body, as a dead letter.
+        await shop.tell(failed(attempt(2, body=b""), through=1))
         [dead] = await listed(client, "/a/dead")
         receiver.answers = lambda _: TAKEN
         assert await post(client, "/a/retry", event_ids=[dead["event_id"]]) == {"count": 0}
