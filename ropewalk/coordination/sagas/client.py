@@ -61,6 +61,9 @@ LEASE_S: Final = 30.0
 
 LEASE_MAX_S: Final = 86_400.0
 
+_EVENT_WAIT_S: Final = 1.0
+"""How long `watch_saga` waits before it reads the saga. Most sagas end sooner, and cost no read."""
+
 _SAGAS: Final = RunClient(
     noun="Saga",
     suffix=SUFFIX,
@@ -101,9 +104,17 @@ async def watch_saga(node: ServiceHandle, id_: str) -> AsyncIterator[Callable[[f
     async with _SAGAS.watch(node, id_) as watch:
 
         async def wait(deadline_s: float) -> Summary:
+            left_s = max(0.0, deadline_s)
             try:
-                return await _SAGAS.wait(watch, id_, deadline_s=max(0.0, deadline_s))
-            except NotAccepted as error:
+                async with asyncio.timeout(left_s):
+                    with suppress(NotAccepted):
+                        return await _SAGAS.wait(watch, id_, deadline_s=min(left_s / 2, _EVENT_WAIT_S))
+                    # A repeated start of a saga that has ended publishes no event.
+                    summary = None
+                    with suppress(Problem, NotAccepted):
+                        summary = (await saga(node, id_)).summary
+                    return await _SAGAS.wait(watch, id_, summary, deadline_s=left_s)
+            except (NotAccepted, TimeoutError) as error:
                 raise OutcomeUnknown(f"Saga {id_} has not ended within {deadline_s:.3g} s.") from error
 
         yield wait

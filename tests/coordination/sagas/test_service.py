@@ -7,17 +7,29 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ropewalk.coordination.sagas.client import compensate, resolve, retry, run, saga, sagas, start, take, wait_saga
+from ropewalk.coordination.sagas.client import (
+    compensate,
+    resolve,
+    retry,
+    run,
+    saga,
+    sagas,
+    start,
+    take,
+    wait_saga,
+    watch_saga,
+)
 from ropewalk.coordination.sagas.definition import Saga, Step
 from ropewalk.coordination.sagas.messages import TASK
 from ropewalk.coordination.sagas.state import State
 from ropewalk.core.effects import Publish
-from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.companions import with_companions
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, Close, House, Stock, Trip, houses, travel
 
 
@@ -142,3 +154,20 @@ def test_an_event_of_a_step_that_is_called_as_those_of_tasks_are_is_none() -> No
 
 def test_a_service_names_the_sagas_that_run_beside_it() -> None:
     assert [saga.name for saga in travel(PAID).sagas] == ["paid_trip"]
+
+
+def test_a_watch_returns_a_saga_that_starts_late_or_had_ended_before() -> None:
+    async def main() -> None:
+        async with open_node(travel(), MemoryEngine()) as node:
+            await stock(node)
+            async with watch_saga(node, "t1") as ends_within:
+                with pytest.raises(OutcomeUnknown):
+                    await ends_within(5)
+                ending = asyncio.ensure_future(ends_within(30))
+                await asyncio.sleep(5)
+                await start(node, "trip", Trip("t1", "F1", "H1"), id_="t1")
+                assert (await ending).state is State.COMPLETED
+            async with watch_saga(node, "t1") as ends_within:
+                assert (await ends_within(0.5)).state is State.COMPLETED
+
+    run_virtual(main())
