@@ -40,6 +40,7 @@ from ropewalk.replication.sites.merge import arrive
 from ropewalk.replication.sites.protocol import Asked, AskedState, Page, StatePart
 from ropewalk.replication.sites.signatures import Gathered, proven_seals, with_own_seal
 from ropewalk.replication.sites.state_transfer import StateTransfers
+from ropewalk.replication.sites.value_schema import ValueSchema
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.storage.read_levels import ANY_STALENESS
 
@@ -116,6 +117,7 @@ class Exchange:
         self._given = given
         self.urls: Sequence[str] = ()
         """The URLs of the configured peers."""
+        self.schema = ValueSchema(site, object)
         self.calls = CallQueue()
         self._polls: dict[asyncio.Timeout, str] = {}
         self._writers: set[str] = set()
@@ -349,6 +351,7 @@ class Exchange:
             partitions=asked.partitions,
             reaches=self.reaches(),
             takes_calls=self.calls.handler is not None,
+            fields=self.schema.fields,
             **self.revoked_for(asked.knows),
         )
 
@@ -405,12 +408,13 @@ class Exchange:
         """Apply a page's new changes, and return their count. `by` is the page's signer.
 
         Raises NotAccepted if a change lacks its causes or its site's signature, or contradicts the local state.
-        Raises Rejected if a change can't be decoded.
+        Raises Rejected if a change can't be decoded, or would lose a field.
         """
         clock = (await self.known(node, page.partition)).clock()
         fresh = tuple(each for each in page.changes if _is_new(each, clock))
         if not fresh:
             return 0
+        self.schema.check_changes(page.site, page.fields, fresh)
         seals: tuple[Seal, ...] = ()
         if self.proofs.own is not None:
             seals = proven_seals(self.proofs.own, self.service, fresh, page.seals, must=not self._trusts(by))

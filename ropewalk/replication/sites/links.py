@@ -123,6 +123,7 @@ class _Link:
         self._sent: int | None = None
         """The peer's position in this site's feed, or None if the peer does not want changes pushed."""
         self._takes_calls = False
+        self._fields = b""
 
     async def repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         """Call `step` repeatedly until cancelled, pausing while the link is cut. Failures are retried."""
@@ -164,7 +165,7 @@ class _Link:
         self._peer = self._hear(page)
         exchange.check_open(page.site)
         exchange.learn(page.urls, by=self._line.url)
-        self._own, self._takes_calls = page.own, page.takes_calls
+        self._own, self._takes_calls, self._fields = page.own, page.takes_calls, page.fields
         if page.lacks_state:
             await self._pull_state()
         else:
@@ -253,6 +254,7 @@ class _Link:
 
     async def _pull_state(self) -> None:
         """Pull and adopt the peer's state, once any other peer's transfer has finished."""
+        self._exchange.schema.check_state(self._peer.site, self._fields)
         while not self._exchange.may_take_state(self._peer.site, self._partition):
             await asyncio.sleep(_LOOK_S)
         clock, start = (await self._exchange.known(self._node, self._partition)).clock(), 0
@@ -269,6 +271,7 @@ class _Link:
 
     async def _push_state(self) -> None:
         """Send the state of this site to the peer."""
+        self._exchange.schema.check_state(self._peer.site, self._fields)
         clock, start = dict(self._peer.clocks.get(self._partition, {})), 0
         while True:
             asked = AskedState(self._peer.site, clock, start, **self._place)

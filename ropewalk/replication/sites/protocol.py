@@ -51,6 +51,7 @@ class Page(msgspec.Struct, frozen=True):
     - `seals` are the sites' signatures of their changes.
     - `revoked`, `knows` and `reaches` are as in `Asked`.
     - `takes_calls` means that the sender understands `Calls`.
+    - `fields` is the fingerprint of the sender's value type. Earlier releases send none.
     """
 
     site: str
@@ -70,6 +71,7 @@ class Page(msgspec.Struct, frozen=True):
     service: str = ""
     reaches: tuple[str, ...] = ()
     takes_calls: bool = False
+    fields: bytes = b""
 
 
 class Call(msgspec.Struct, frozen=True):

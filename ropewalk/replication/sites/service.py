@@ -50,6 +50,7 @@ from ropewalk.replication.sites.protocol import Signed
 from ropewalk.replication.sites.relay import relaying
 from ropewalk.replication.sites.revocation import read_revoked
 from ropewalk.replication.sites.routes import about_exchange, site_operations
+from ropewalk.replication.sites.value_schema import ValueSchema
 from ropewalk.replication.sites.versions import Merge
 from ropewalk.runtime.extensions import ACCESS_REFUSAL, AT_SITE, INTERNAL_EVENTS, SITE, extend
 from ropewalk.runtime.features import refuse_apps
@@ -180,6 +181,8 @@ def exchanging(
 ) -> Service:
     """Return the service configured to replicate through `exchange`, without the HTTP routes for peers."""
     name, exchange.urls = f"{service.name}.{exchange.site}", urls
+    if service.types is not None:
+        exchange.schema = ValueSchema(exchange.site, service.types.value)
 
     async def follow(node: ServiceHandle, own: ServiceHandle) -> None:
         exchange.access = getattr(node, "access", None)
