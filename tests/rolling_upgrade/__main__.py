@@ -21,6 +21,7 @@ from ropewalk.host.system import end_with_parent, free_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
 from tests.rolling_upgrade import tallies
+from tests.waiting import pause, pause_up_to
 
 NODES = range(3)
 CALLERS = 8
@@ -64,7 +65,7 @@ class Cluster:
             with suppress(httpx.TransportError):
                 if (await self.http.get(f"{self.urls[node]}/health")).is_success:
                     return True
-            await asyncio.sleep(0.2)
+            await pause_up_to(0.4)
         return False
 
     async def call(self):
@@ -83,12 +84,17 @@ class Cluster:
                         break
                     assert response.status_code in (429, 503, 504), response.text
                 node += 1
-                await asyncio.sleep(0.02)
+                await pause()
         self.longest_s = max(self.longest_s, time.monotonic() - began)
 
     async def load(self, rate):
         while self.is_loaded:
-            await asyncio.gather(self.call(), asyncio.sleep(CALLERS / rate))
+            await asyncio.gather(self.call(), pause_up_to(2 * CALLERS / rate))
+
+    async def until_called(self, count):
+        last = self.calls + count
+        while self.calls < last:
+            await pause()
 
     async def counts(self, node):
         """Return the number of calls that each kind of work has counted once, or None for a refusal."""
@@ -102,14 +108,14 @@ class Cluster:
         for node in NODES:
             while (counts := await self.counts(node)) != dict.fromkeys(tallies.KINDS, self.calls):
                 assert time.monotonic() < deadline, f"{self.calls} calls, but node {node} counts {counts}"
-                await asyncio.sleep(1)
+                await pause_up_to(2)
         command = [sys.executable, "-m", "ropewalk", "verify", "--url", self.urls[0]]
         while status := await asyncio.to_thread(subprocess.call, command, timeout=TIMEOUT_S):
             assert status == os.EX_TEMPFAIL
             assert time.monotonic() < deadline
 
 
-async def upgrade(cluster, old, seconds, rate):
+async def upgrade(cluster, old, calls, rate):
     await cluster.servers.start_all()
     for node in NODES:
         cluster.start(node, old)
@@ -118,13 +124,13 @@ async def upgrade(cluster, old, seconds, rate):
     async with asyncio.TaskGroup() as callers:
         for _ in range(CALLERS):
             callers.create_task(cluster.load(rate))
-        await asyncio.sleep(seconds)
+        await cluster.until_called(calls)
         for node in NODES:
             cluster.longest_s = 0.0
             await cluster.stop(node)
             cluster.start(node, commits.ROOT)
             assert await cluster.becomes_healthy(node)
-            await asyncio.sleep(seconds)
+            await cluster.until_called(calls)
             click.echo(f"node-{node} is upgraded: {cluster.calls} calls, the longest took {cluster.longest_s:.1f} s")
         cluster.is_loaded = False
     await cluster.check()
@@ -150,11 +156,11 @@ async def downgrade_one(cluster, old):
 @click.command(help=__doc__)
 @click.argument("commit")
 @click.option("--partitions", default=4, show_default=True)
-@click.option("--seconds", default=10, show_default=True, help="The duration of the load after each step.")
+@click.option("--calls", default=500, show_default=True, help="The number of calls after each step.")
 @click.option(
     "--rate", default=40, show_default=True, help="Calls a second, each with a timer, a job and a workflow."
 )
-def main(commit, partitions, seconds, rate):
+def main(commit, partitions, calls, rate):
     old = commits.tree_of(commits.resolve(commit))
     folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
     shutil.copy(tallies.__file__, folder)
@@ -164,7 +170,7 @@ def main(commit, partitions, seconds, rate):
         with ExitStack() as stack:
             cluster = Cluster(folder, partitions, stack)
             async with cluster.http:
-                await upgrade(cluster, old, seconds, rate)
+                await upgrade(cluster, old, calls, rate)
                 await downgrade_one(cluster, old)
             click.echo(f"All {cluster.calls} calls took effect exactly once.")
 
