@@ -31,6 +31,7 @@ from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.travel_services import PAID, Close, House, Stock, Trip, houses, travel
+from tests.coordination.sagas.test_tasks import passed
 
 
 @pytest.fixture(params=["memory", "sqlite"])
@@ -160,11 +161,11 @@ def test_a_watch_returns_a_saga_that_starts_late_or_had_ended_before() -> None:
     async def main() -> None:
         async with open_node(travel(), MemoryEngine()) as node:
             await stock(node)
-            async with watch_saga(node, "t1") as ends_within:
+            async with watch_saga(node, "t1") as ends_within, asyncio.TaskGroup() as tasks:
                 with pytest.raises(OutcomeUnknown):
                     await ends_within(5)
-                ending = asyncio.ensure_future(ends_within(30))
-                await asyncio.sleep(5)
+                ending = tasks.create_task(ends_within(30))
+                await passed(5)
                 await start(node, "trip", Trip("t1", "F1", "H1"), id_="t1")
                 assert (await ending).state is State.COMPLETED
             async with watch_saga(node, "t1") as ends_within:

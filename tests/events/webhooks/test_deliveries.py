@@ -459,9 +459,7 @@ def test_a_large_message_that_failed_is_sent_again_whole(size: int) -> None:
         assert waiting.body_bytes == len(receiver.got[0].body) > 2 * size
         receiver.answers = lambda _: TAKEN
         await shop.tell(Retry("a", waiting=True))
-        async with asyncio.timeout(60):
-            while not (await shop.state()).progress.delivered:
-                await asyncio.sleep(0.01)
+        await receiver.wait_until(lambda: len(receiver.got) > 1)
         assert receiver.got[-1].body == receiver.got[0].body
 
     play(story)

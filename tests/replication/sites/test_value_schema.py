@@ -1,6 +1,5 @@
 """Sites whose programs have different fields lose none of them."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -14,6 +13,7 @@ from ropewalk.replication.sites.service import exchanging
 from ropewalk.runtime.node import Node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
+from tests.coordination.sagas.test_tasks import passed
 from tests.replication.sites.notes import Put
 
 
@@ -48,12 +48,12 @@ class Site:
             yield self.node
 
     async def ask(self, path: str, body: bytes, **_: float) -> bytes:
-        await asyncio.sleep(0.01)
+        await passed(0.01)
         return await answer(self.exchange, self.node, path, body)
 
 
 async def settled(node: Node, key: str) -> object:
-    await asyncio.sleep(10)
+    await passed(10)
     return (await node.get(key)).value
 
 
