@@ -47,6 +47,12 @@ ROW_CACHE_BYTES: Final = 32 * 1_048_576
 ENQUEUED_AT_ONCE: Final = 256
 """Enqueued commands that run in one record, so that callers are served in between."""
 
+EXPIRY_STEP_ROWS: Final = 1_024
+"""Rows of an expired row's cascade that one write deletes. Divided by the partitions, which each row may read."""
+
+EXPIRY_STEP_BYTES: Final = 256 * 1_024
+"""Size of the rows and index entries of an expired row's cascade that one write deletes, unless it is one row."""
+
 BACKFILL_ROWS: Final = 500
 """Rows that one record migrates, indexes or removes after a change of the schema: some tens of milliseconds."""
 

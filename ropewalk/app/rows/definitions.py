@@ -135,6 +135,10 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     """The references to this table."""
     commit_hooks: list[Callable[[Any, "StoredTable"], None]] = []
     """Functions of a command's transaction and this table, which run when all its rows are written."""
+    expires_by: Sequence[IndexDefinition] = ()
+    """The index on the time at which rows expire, and the references to rows that expire."""
+    evict: Callable[[Any, "StoredTable", bytes], bool] | None = None
+    """If rows expire: a function of a transaction, this table and a key, which deletes that row if it has expired."""
 
     @property
     def referrer_names(self) -> list[str]:

@@ -52,6 +52,8 @@ class TrackedRow(msgspec.Struct, eq=False):
     indexed: Indexed | None = None
     entries: list[bytes | None] | None = None
     is_changed: bool = False
+    is_expired: bool | None = None
+    """None until `transactions.expired_rows` has judged the row."""
 
 
 def held_rows(rows: list[TrackedRow]) -> list[TrackedRow]:

@@ -16,45 +16,38 @@ from collections import deque
 from ropewalk.app.errors import Refuse
 from ropewalk.app.rows.definitions import IndexDefinition, StoredTable, TableDefinition
 from ropewalk.app.store.keys import END
-from ropewalk.app.store.overlay import scan
 from ropewalk.app.store.schema import PREFIX_BYTES
+from ropewalk.app.transactions.expired_rows import evict, is_expired, referring_keys
 from ropewalk.app.transactions.transaction import Transaction, ready_index
 
 
-def delete_row(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
-    """Delete a row, even an unreadable one, without cascading. Return False if the key does not exist."""
-    transaction.check_writable("delete rows")
-    if not transaction.discard_unreadable(table, key) and transaction.track(table, key).row is None:
-        return False
-    transaction.put(table, transaction.track(table, key), None)
-    return True
-
-
 def cascade(transaction: Transaction, table: StoredTable, key: bytes) -> None:
-    """Delete the rows that go with a deleted row, to any depth."""
+    """Delete the rows that go with a deleted row, to any depth, and the expired ones that would keep it."""
     deleted = deque([(table, key)])
     while deleted:
         table, key = deleted.popleft()
         for definition, index in table.definition.referrers:
             if index.cascades:
                 transaction.flush(child := transaction.table(definition))
-                start = ready_index(child, index).prefix + key
-                for _, child_key in scan(transaction.store, start, start + END):
-                    if delete_row(transaction, child, child_key):
+                for child_key in referring_keys(transaction, child, index, key):
+                    if transaction.delete(child, child_key):
                         deleted.append((child, child_key))
+            elif definition.expires_by:
+                child = transaction.table(definition)
+                for child_key in referring_keys(transaction, child, index, key):
+                    evict(transaction, child, child_key)
 
 
 def check_new_references(transaction: Transaction, table: StoredTable) -> None:
     """Raise Refuse if a command has made a row of this table refer to a missing row."""
-    store = transaction.store
     # All rows are read before any refusal, so that one run finds all the locks.
     dangling = [
         index.definition
         for index in table.indexes
         if (target := index.definition.target) is not None
-        for entry, key in store.writes.items()
+        for entry, key in list(transaction.store.writes.items())
         if key and entry.startswith(index.prefix)
-        if store.get(transaction.table(target).prefix + referenced_key(entry, key)) is None
+        if _is_missing(transaction, transaction.table(target), referenced_key(entry, key))
     ]
     if dangling:
         raise Refuse("invalid_reference", f"A {table.definition.name} {describe_dangling(dangling[0])}.", 422)
@@ -79,6 +72,12 @@ def referenced_key(entry: bytes, key: bytes) -> bytes:
 def describe_dangling(index: IndexDefinition) -> str:
     """Describe a row that breaks a reference, without its values, which may be private."""
     return f"refers to a missing {index.target and index.target.name} in `{_fields(index)}`"
+
+
+def _is_missing(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
+    if transaction.store.get(table.prefix + key) is None:
+        return True
+    return bool(table.definition.expires_by) and is_expired(transaction, table, key)
 
 
 def _has_entry(transaction: Transaction, child: TableDefinition, index: IndexDefinition, key: bytes) -> bool:

@@ -10,6 +10,7 @@ from typing import Any, Literal
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.rows.ranges import declared_field
+from ropewalk.app.transactions.expired_rows import evict
 from ropewalk.app.transactions.expiry import update_timers
 from ropewalk.app.transactions.references import check_deleted_rows, check_new_references
 from ropewalk.app.transactions.tables import Table, check_fields
@@ -48,8 +49,10 @@ def add_constraints(
         _check_reference(table, fields := field if isinstance(field, tuple) else (field,), target)
         cascades = on_delete.get(field) == "cascade"
         added.append((field, target, _add_index(table, "references", fields, target=target, cascades=cascades)))
+    if causes := [each for each in table.indexes if each.expires or (each.target and each.target.expires_by)]:
+        table.expires_by, table.evict = causes + [index for _, target, index in added if target is table], evict
     for field, target, index in added:
-        if not index.cascades and _may_expire(target):
+        if not index.cascades and target.expires_by:
             raise AppUsageError(
                 f"Expiry deletes rows of {target.name}, which a reference can't refuse. Add "
                 f"on_delete={{{field!r}: 'cascade'}}, or remove the reference."
@@ -82,8 +85,3 @@ def _check_reference(table: TableDefinition, fields: Sequence[str], target: Tabl
             raise AppUsageError(
                 f"{own.label} has {own.kinds[0].name}, but {other.label} has {other.kinds[0].name}. Use one type."
             )
-
-
-def _may_expire(table: TableDefinition) -> bool:
-    parents = [each.target for each in table.indexes if each.target is not None and each.target is not table]
-    return any(each.expires for each in table.indexes) or any(map(_may_expire, parents))

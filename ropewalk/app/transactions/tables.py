@@ -19,8 +19,9 @@ from ropewalk.app.rows.definitions import IndexDefinition, StoredTable, TableDef
 from ropewalk.app.rows.ranges import FirstKey, KeyRange, RangeField, declared_field, is_list_field, key_range
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, encode_key, field_names
 from ropewalk.app.store.overlay import CommandOverlay, pages
+from ropewalk.app.transactions.expired_rows import evict, expired_keys, is_expired
 from ropewalk.app.transactions.history import Version, read_versions
-from ropewalk.app.transactions.references import cascade, delete_row
+from ropewalk.app.transactions.references import cascade
 from ropewalk.app.transactions.transaction import CURRENT, Transaction, current, ready_index, refuse_key
 from ropewalk.core.pagination import ROWS_DEFAULT
 
@@ -55,7 +56,7 @@ class Table(Generic[R]):
         """Return a row. Raises Refuse("not_found") if there is none."""
         transaction, table, encoded = self._locate(key)
         row: R | None = transaction.track(table, encoded).row
-        if row is None:
+        if row is None or (self.definition.expires_by and is_expired(transaction, table, encoded)):
             raise self._not_found(key)
         return row
 
@@ -63,14 +64,14 @@ class Table(Generic[R]):
         """Return a row, or None."""
         transaction, table, encoded = self._locate(key)
         row: R | None = transaction.track(table, encoded).row
-        return row
+        return None if self.definition.expires_by and is_expired(transaction, table, encoded) else row
 
     def __contains__(self, key: object) -> bool:
         return self.get(key) is not None
 
     def __len__(self) -> int:
         transaction = current(self._use)
-        return transaction.count(transaction.table(self.definition))
+        return _row_count(transaction, transaction.table(self.definition))
 
     def __iter__(self) -> Iterator[R]:
         return iter(self.all())
@@ -120,7 +121,8 @@ class Table(Generic[R]):
     def __delitem__(self, key: object) -> None:
         """Delete a row, with cascading deletes. Raises Refuse("not_found") if the key does not exist."""
         transaction, table, encoded = self._locate(key)
-        if not delete_row(transaction, table, encoded):
+        is_gone = self.definition.expires_by and is_expired(transaction, table, encoded)
+        if is_gone or not transaction.delete(table, encoded):
             raise self._not_found(key)
         if self.definition.referrers:
             cascade(transaction, table, encoded)
@@ -224,9 +226,12 @@ class Table(Generic[R]):
                 f"The table holds rows of type {definition.row_type.__name__}, not {type(row).__name__}."
             )
         try:
-            return transaction, transaction.table(definition), definition.key_of(row)
+            table, key = transaction.table(definition), definition.key_of(row)
         except InvalidKey as error:
             refuse_key(definition, error)
+        if definition.expires_by:
+            evict(transaction, table, key)
+        return transaction, table, key
 
     def _not_found(self, key: object) -> Refuse:
         values = key if isinstance(key, tuple) else [key]
@@ -317,7 +322,9 @@ class UniqueIndex(Index[R]):
         values, table = self._encoded(key), transaction.table(self._table)
         transaction.flush(table)
         row_key = transaction.store.get(ready_index(table, definition).prefix + values)
-        row: R | None = None if row_key is None else transaction.track(table, row_key).row
+        if row_key is None or (self._table.expires_by and is_expired(transaction, table, row_key)):
+            return None
+        row: R | None = transaction.track(table, row_key).row
         return row
 
 
@@ -357,10 +364,12 @@ class Rows(Generic[R]):
         return next((row for _, row in self._rows(self._range(), first=1)), None)
 
     def count(self) -> int:
-        """Return the number of rows. It reads their keys, unless the range is a whole table."""
+        """Return the number of rows. Unless the range is a whole table, it reads their keys, or rows that expire."""
         transaction, table, prefix = self._opened()
         if self._index is None and (self._start, self._stop) == (b"", END):
-            return transaction.count(table)
+            return _row_count(transaction, table)
+        if self._table.expires_by:
+            return sum(1 for _ in self._rows(self._range()))
         start, stop, gaps = self._range()
         found = pages(transaction.store, prefix + start, prefix + stop)
         if gaps:
@@ -412,6 +421,8 @@ class Rows(Generic[R]):
                     continue
                 key, stored = (position, value) if self._index is None else (value, None)
                 if (row := transaction.track(table, key, stored).row) is not None:
+                    if self._table.expires_by and is_expired(transaction, table, key):
+                        continue
                     yield position, row
                     if transaction.has_ended:
                         raise AppUsageError("These rows belong to an earlier command or query. Look them up again.")
@@ -423,6 +434,12 @@ def check_fields(row_type: type, names: Sequence[Any]) -> None:
     for name in names:
         if name not in fields:
             raise AppUsageError(f"{row_type.__name__} has no field {name!r}. Its fields are {', '.join(fields)}.")
+
+
+def _row_count(transaction: Transaction, table: StoredTable) -> int:
+    count = transaction.count(table)
+    # A run that guesses other partitions' keys may find more rows than it has counted.
+    return max(0, count - len(expired_keys(transaction, table))) if table.definition.expires_by else count
 
 
 def _check_count(values: Sequence[object], fields: int, owner: str) -> None:

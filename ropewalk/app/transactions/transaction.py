@@ -182,12 +182,21 @@ class Transaction(msgspec.Struct, eq=False):
         except BaseException:
             tracked.row = before
             raise
+        tracked.is_expired = False
         if self.origins and (origin := self.origins.get(id(before))) is not None:
             self.origins[id(before)] = origin._replace(owner=before)
         if tracked.json is not None and (table.codec.tracks_origins or TAG_START in tracked.json):
             table.codec.remember(row, tracked.json, self.origins, is_valid=False)
         if before is not None and row is not None and before is not row:
             self._replaced.append((table, before, self._dumped(table, before)))
+
+    def delete(self, table: StoredTable, key: bytes) -> bool:
+        """Delete a row, even an unreadable one, without cascading. Return False if the key does not exist."""
+        self.check_writable("delete rows")
+        if not self.discard_unreadable(table, key) and self.track(table, key).row is None:
+            return False
+        self.put(table, self.track(table, key), None)
+        return True
 
     def flush(self, table: StoredTable) -> None:
         """Write a table's changed rows provisionally. Raises Refuse if two rows have the same unique value."""
@@ -220,17 +229,18 @@ class Transaction(msgspec.Struct, eq=False):
             raise self._failure
         for table, row, json in self._replaced:
             self._check_replaced(table, row, json)
-        constrained: tuple[StoredTable, ...] = ()
-        for table, rows in self._rows.items():
+        has_hooks = False
+        # A copy, because evicting an expired row may use further tables.
+        for table, rows in [*self._rows.items()]:
             if self.id is not None:
                 if table.open_fields is not None:
                     self._check_attributes(table, table.open_fields, rows.values())
                 self._write(table, rows.values(), validates=True)
                 if table.definition.commit_hooks:
-                    constrained += (table,)
+                    has_hooks = True
             else:
                 self._check_unchanged(table, rows.values())
-        for table in constrained:
+        for table in [*self._rows] if has_hooks else ():
             for hook in table.definition.commit_hooks:
                 hook(self, table)
 
@@ -419,7 +429,8 @@ class Transaction(msgspec.Struct, eq=False):
                     continue
                 if (index := table.indexes[number]).definition.is_unique:
                     holder = writes[entry] if entry in writes else store.get(entry)
-                    if holder and holder != tracked.key:
+                    evict = None if entry in writes else table.definition.evict
+                    if holder and holder != tracked.key and not (evict and evict(self, table, holder)):
                         names = table.definition.name, index.definition.name
                         raise Refuse("exists", "Another {} has this value in the unique index {}.".format(*names))
                     if not index.is_ready and table.schema.indexes[index.definition.name].holds_writes:

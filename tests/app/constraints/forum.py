@@ -6,6 +6,7 @@ from types import SimpleNamespace
 from typing import Literal
 
 from ropewalk import App
+from ropewalk.app.transactions import queue
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 
@@ -28,6 +29,12 @@ class Post:
     parent: int | None
     tags: list[str]
     until: datetime | None
+
+
+def delay_timers(monkeypatch):
+    """Make all expiry timers a day late, as a backlog would."""
+    on_time = queue.derived_key
+    monkeypatch.setattr(queue, "derived_key", lambda due_ns, identity: on_time(due_ns + 86_400 * 10**9, identity))
 
 
 def release(*, constrained=True, replicated=(), version=1, is_checked=False, **options):
@@ -74,6 +81,10 @@ def release(*, constrained=True, replicated=(), version=1, is_checked=False, **o
     @app.query
     def changes(id: Id) -> list[str]:
         return [each.command for each in posts.history(id)]
+
+    @app.query
+    def size() -> int:
+        return len(posts)
 
     @app.invariant
     def no_row_dangles() -> bool:

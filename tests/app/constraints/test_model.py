@@ -9,9 +9,10 @@ from random import Random
 import pytest
 
 from ropewalk import Refuse
+from ropewalk.app.transactions import expired_rows
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
-from tests.app.constraints.forum import NOW, release
+from tests.app.constraints.forum import NOW, delay_timers, release
 
 pytestmark = pytest.mark.slow
 
@@ -64,8 +65,13 @@ def outcome_of(command, values):
     return "done"
 
 
-@pytest.mark.parametrize(("partitions", "replicated"), [(1, ()), *((3, each) for each in REPLICATED)])
-def test_calls_restarts_and_splits_give_the_answers_of_sqlite(partitions, replicated):
+@pytest.mark.parametrize(
+    ("partitions", "replicated", "is_late"),
+    [(1, (), False), *((3, each, False) for each in REPLICATED), (1, (), True), (4, (), True)],
+)
+def test_calls_restarts_and_splits_give_the_answers_of_sqlite(partitions, replicated, is_late, monkeypatch):
+    if is_late:
+        delay_timers(monkeypatch)
     code, random, now_ms, seen = release(replicated=replicated), Random(f"{partitions}{replicated}"), 0, set()
     model = sqlite3.connect(":memory:", isolation_level=None)
     with closing(model), code.app.test(partitions=partitions, now=NOW) as test:
@@ -87,12 +93,15 @@ def test_calls_restarts_and_splits_give_the_answers_of_sqlite(partitions, replic
                 (*row, json.loads(tags), None if ms is None else NOW + timedelta(milliseconds=ms))
                 for *row, tags, ms in model.execute("SELECT * FROM posts ORDER BY id")
             ]
+            assert [(code.size.call_sync(),)] == model.execute("SELECT count(*) FROM posts").fetchall()
             assert code.tagged.call_sync(values["tag"]) == [id_ for (id_,) in model.execute(TAGGED, [values["tag"]])]
     assert seen == {"done", "not_found", "referenced", "invalid_reference"}
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_concurrent_calls_under_faults_and_splits_leave_no_dangling_row(seed):
+def test_concurrent_calls_under_faults_and_splits_leave_no_dangling_row(seed, monkeypatch):
+    if seed >= 3:
+        monkeypatch.setattr(expired_rows, "EXPIRY_STEP_ROWS", 1)
     code = release(replicated=REPLICATED[seed % 3], is_checked=True)
     verdict = run_concurrently(code.app, seed, partitions=4, splits=bool(seed % 2))
     assert isinstance(verdict, Passed), verdict.claim
