@@ -12,7 +12,7 @@ Checked by: tests/app/test_calls.py
 
 import inspect
 import re
-from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, nullcontext
 from datetime import datetime, timedelta
 from functools import partial
@@ -226,6 +226,7 @@ class App:
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
+        refuses: Iterable[str] | None = None,
     ) -> Callable[[Callable[P, R]], Command[P, R]]: ...
     def command(
         self,
@@ -238,6 +239,7 @@ class App:
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
+        refuses: Iterable[str] | None = None,
     ) -> Any:
         """Define a command: a plain function with annotations, which changes tables, all or nothing.
 
@@ -248,6 +250,8 @@ class App:
         it maps a kind of owner to the parameter that must match the caller's limit.
 
         After `timeout_s` it is interrupted and refused. The default is 10 with several nodes, and else no limit.
+
+        `refuses` lists the codes of its own refusals, for OpenAPI. Raising another one is a warning.
         """
 
         def define(function: Callable[..., Any]) -> Command[Any, Any]:
@@ -265,6 +269,7 @@ class App:
                 needs=needs,
                 owner=owner,
                 timeout_s=timeout_s,
+                refuses=refuses,
             )
             command.is_internal = internal
             return command
@@ -284,6 +289,7 @@ class App:
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
+        refuses: Iterable[str] | None = None,
     ) -> Callable[[Callable[P, R]], Query[P, R]]: ...
     def query(
         self,
@@ -295,15 +301,25 @@ class App:
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
+        refuses: Iterable[str] | None = None,
     ) -> Any:
         """Define a query: a plain function with annotations, which reads tables. `needs` is "read" by default.
 
         After `timeout_s` it is interrupted and refused. With several nodes, the default is the caller's deadline.
+        `refuses` is as for a command.
         """
 
         def define(function: Callable[..., Any]) -> Any:
             return self._define(
-                Query, function, name, partition_by, self.code.queries, needs=needs, owner=owner, timeout_s=timeout_s
+                Query,
+                function,
+                name,
+                partition_by,
+                self.code.queries,
+                needs=needs,
+                owner=owner,
+                timeout_s=timeout_s,
+                refuses=refuses,
             )
 
         return define if function is None else define(function)

@@ -19,7 +19,7 @@ _STORY: Final = f"{_PACKAGE}systems/story_example/"
 """The wheel's copy of an example, which is an app like any user's."""
 
 _STANDARD_LIBRARY: Final = f"{Path(inspect.__file__).parent}/"
-_CODE: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
+REFUSAL_CODE: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 
 class Refuse(Rejected):
@@ -29,7 +29,7 @@ class Refuse(Rejected):
     """
 
     def __init__(self, code: str, detail: str = "", status: int = 409) -> None:
-        if not isinstance(code, str) or not _CODE.fullmatch(code):
+        if not isinstance(code, str) or not REFUSAL_CODE.fullmatch(code):
             raise AppUsageError('The code of a refusal is a word such as "too_little". Pass a sentence as `detail`.')
         if not isinstance(status, int) or not 400 <= status <= 499:
             raise AppUsageError("The status of a refusal is a number from 400 to 499.")

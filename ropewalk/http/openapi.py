@@ -8,7 +8,7 @@ Checked by: tests/http/test_openapi.py, test_edge.py
 
 import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import count
+from itertools import chain, count
 from typing import Any, Final
 
 import msgspec
@@ -87,19 +87,33 @@ def add_components(components: Document, schema: Document, own: Document) -> Doc
 
     Equal components are shared. Others get a number if their name is taken.
     """
-    numbers = dict.fromkeys(own, 1)
-    while True:
-        names = {name: name if number == 1 else f"{name}{number}" for name, number in numbers.items()}
-        added = {name: renamed(each, names) for name, each in own.items()}
-        clashes = [
-            name
-            for name, new in names.items()
-            if components.get(new, added[name]) != added[name] or (new != name and new in own)
+    names: dict[str, str] = {}
+    for name in own:
+        # msgspec and Pydantic put the module before a name that two classes in one type have.
+        short = name if name.endswith("_") else re.split(r"\.|__", name)[-1]
+        candidates = chain([short], (f"{short}{number}" for number in count(2)))
+        names[name] = next(
+            each
+            for each in candidates
+            if each not in names.values() and (each not in components or _is_same_type(name, own, each, components))
+        )
+    for name, new in names.items():
+        components.setdefault(new, renamed(own[name], names))
+    return dict(renamed(schema, names))
+
+
+def _is_same_type(name: str, own: Document, other_name: str, components: Document) -> bool:
+    """Return True if two components, and those that they refer to, differ at most in their names."""
+
+    def canonical(root: str, among: Document) -> list[object]:
+        used: dict[str, Any] = reachable(COMPONENT + root, among)
+        numbers = {each: str(number) for number, each in enumerate(used)}
+        # The two libraries order an enum's values differently, and only one states their type.
+        return [
+            sorted(map(repr, each["enum"])) if "enum" in each else renamed(each, numbers) for each in used.values()
         ]
-        if not clashes:
-            components |= {names[name]: each for name, each in added.items()}
-            return dict(renamed(schema, names))
-        numbers[clashes[0]] += 1
+
+    return canonical(name, own) == canonical(other_name, components)
 
 
 def _groups(types: Sequence[object]) -> list[list[object]]:
@@ -190,6 +204,7 @@ def reachable(schema: object, components: Document) -> Document:
 def _types(operations: Iterable[Operation]) -> Iterable[object]:
     yield ProblemBody
     for operation in operations:
+        yield operation.problem or ProblemBody
         yield from operation.body.values()
         yield from operation.answer.values()
         yield from (parameter.type for parameter in operation.parameters)
@@ -206,7 +221,10 @@ def _operation(operation: Operation, schemas: dict[int, Document]) -> Document:
     def content(types: Iterable[tuple[str, object]]) -> Document:
         return {media: {"schema": schemas[id(each)]} for media, each in types}
 
-    problem = {"description": "What went wrong (RFC 9457)", "content": content([(MEDIA_TYPE, ProblemBody)])}
+    problem = {
+        "description": "What went wrong (RFC 9457)",
+        "content": content([(MEDIA_TYPE, operation.problem or ProblemBody)]),
+    }
     described: Document = {
         "summary": operation.summary,
         "operationId": f"{operation.method.lower()}{re.sub(r'[^a-zA-Z0-9]+', '_', operation.path)}",

@@ -50,6 +50,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
 
     - `handler` gets the service's handle (`ropewalk.runtime.handles.ServiceHandle`) and the request.
     - `body` and `answer` are the request and response types, by media type. `status` is the status of a success.
+    - `problem` is the type of its errors in OpenAPI, if they have further members.
     - `group` is its heading in the documentation.
     - `waits` marks a long poll, which is aborted when the server shuts down.
     - `changes` is true for every method but GET, unless it is turned off.
@@ -94,6 +95,7 @@ class Operation(msgspec.Struct, frozen=True, kw_only=True):
     scope_prefixes: tuple[str, ...] = ()
     credential: "Callable[[Any, Scope], Awaitable[Caller | None]] | None" = None
     refusal_page: "Callable[[Request, RopewalkError], Response | None] | None" = None
+    problem: object = None
 
     def __post_init__(self) -> None:
         if self.needs is not None:

@@ -1,17 +1,19 @@
 """The named types and refusals in an app's OpenAPI documents."""
 
 import dataclasses
+import enum
 import json
 import re
 from decimal import Decimal
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 import pydantic
 import pytest
 from fastapi import FastAPI
 
-from ropewalk import App, Refuse
-from ropewalk.app.serving.routes import operations_of
+from ropewalk import App, Page, Refuse
+from ropewalk.app.errors import AppUsageError
+from ropewalk.app.serving.routes import error_response, operations_of
 from ropewalk.http.openapi import openapi
 
 
@@ -42,7 +44,7 @@ class Tree:
 app = App("shop")
 
 
-@app.command
+@app.command(refuses=enum.StrEnum("Why", ["SOLD_OUT", "CLOSED"]))
 def place(order: Order, copies: int = 1) -> Order:
     if order.note:
         raise Refuse(order.note)
@@ -61,9 +63,41 @@ def forest(size: int, refusal: str = "") -> list[Tree]:
     return [Tree([])] * size
 
 
+Color = enum.Enum("Color", {"RED": "red", "GREEN": "green"})
+Paint = pydantic.create_model("Paint", color=(Color, ...), price=(Decimal, ...))
+
+
+@dataclasses.dataclass
+class Item:
+    color: Color
+    extra: dict[str, Any] = dataclasses.field(default_factory=dict)
+    count: int = 0
+
+
+@dataclasses.dataclass
+class Kit:
+    @dataclasses.dataclass
+    class Item:
+        sku: str
+
+    part: Item
+
+
+@app.query
+def paints(item: Item) -> Page[Paint]: ...
+
+
+@app.query
+def items() -> Page[Item]: ...
+
+
+@app.query
+def kit() -> tuple[Item, Kit]: ...
+
+
 def program(**options):
     api = FastAPI(**options)
-    api.include_router(app.router(place, echo))
+    api.include_router(app.router(place, echo, paints, items, kit))
     api.include_router(app.router(forest))
     return api
 
@@ -101,6 +135,47 @@ def test_types_have_the_names_of_their_classes(document):
     assert types_of("/queries/echo", document) == {"tree": "Tree", "answer": "Tree"}
     assert name_of(document["components"]["schemas"]["Tree"]["properties"]["children"]["items"], document) == "Tree"
     assert not dangling(document)
+
+
+def test_a_class_has_one_component_wherever_it_is_used(document):
+    schemas = document["components"]["schemas"]
+    names = {name for name in schemas if re.search("Item|Color|Page", name)}
+    assert names == {"Color", "Item", "Item2", "ItemInput", "Page_Item_", "Page_Paint_"}
+    assert list(schemas[name_of(schemas["Kit"]["properties"]["part"], document)]["properties"]) == ["sku"]
+
+
+def test_a_field_with_a_default_is_optional_only_in_an_argument(document):
+    schemas = document["components"]["schemas"]
+    assert (schemas["ItemInput"]["required"], schemas["Item"]["required"]) == (["color"], ["color", "extra", "count"])
+    assert "default" not in schemas["ItemInput"]["properties"]["count"]
+    assert schemas["Item"]["properties"]["extra"]["additionalProperties"] is True
+    assert schemas["Paint"]["properties"]["price"]["type"] == "string"
+
+
+def test_the_codes_of_a_function_are_its_declared_ones_and_ropewalks(document):
+    def code_of(path):
+        [content] = document["paths"][path]["post"]["responses"]["default"]["content"].values()
+        return content["schema"]["allOf"][1]["properties"]["code"]
+
+    declared, built_in = code_of("/commands/place")["anyOf"]
+    assert declared["enum"] == ["closed", "sold_out"]
+    assert "exists" in document["components"]["schemas"][name_of(built_in, document)]["enum"]
+    assert code_of("/queries/forest") == {"type": "string"}
+
+
+def test_an_undeclared_refusal_reaches_the_caller_and_is_logged_once(caplog):
+    with app.test():
+        for code, warnings in ("closed", 0), ("not_found", 0), ("other", 1), ("other", 1):
+            with pytest.raises(Refuse) as raised:
+                place.call_sync(Order(total=1, payment=Cash(kind="cash"), note=code))
+            assert json.loads(error_response(raised.value).body)["code"] == code
+            assert caplog.text.count("Add it to `refuses=`") == warnings
+
+
+@pytest.mark.parametrize("given", ["closed", ["sold out"], [409], 409])
+def test_refuses_takes_only_codes(given):
+    with pytest.raises(AppUsageError, match="list of codes"):
+        App("a").query(refuses=given)(echo.function)
 
 
 def test_a_url_argument_without_a_default_is_required(document):

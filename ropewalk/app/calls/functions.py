@@ -9,7 +9,7 @@ Checked by: tests/app/test_calls.py
 """
 
 import inspect
-from collections.abc import AsyncGenerator, Callable, Coroutine, Mapping
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
 from contextlib import aclosing, suppress
 from datetime import datetime, timedelta
 from functools import cache, cached_property, partial, update_wrapper
@@ -21,6 +21,7 @@ from uuid import UUID
 import msgspec
 
 from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.calls.refusals import declared_codes, warn_if_undeclared
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import recorded
 from ropewalk.app.calls.watchers import Updates, resubscribing
@@ -137,11 +138,13 @@ class Function(Generic[P, R]):
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
+        refuses: Iterable[str] | None = None,
     ) -> None:
         update_wrapper(self, function)
         self.function, self.name, self.partition_by = function, name, partition_by
         self.line = line_of(function)
         self._backend, self.timeout_s = backend, timeout_s
+        self.refuses = None if refuses is None else declared_codes(refuses, self.line)
         self._options = _DEFAULTS
         self.signature = self._signature_of(function)
         self._check_definition()
@@ -387,6 +390,10 @@ class Function(Generic[P, R]):
         token = TRACKED.set(transaction.origins if is_command else None)
         try:
             result: Any = self.function(**arguments)  # type: ignore[call-arg]
+        except Refuse as refusal:
+            if self.refuses is not None:
+                warn_if_undeclared(refusal, self.name, self.refuses)
+            raise
         except ValueError as error:
             # Pydantic validates a row when it is made, and the caller is told the same as when it is written.
             if is_invalid_model(error) and (name := transaction.table_of_class(getattr(error, "title", ""))):

@@ -222,7 +222,7 @@ class Codec:
     @cached_property
     def result_schema(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """As `json_schema`, for `dump_public`."""
-        if self._adapter is None or not self.has_code:
+        if self._adapter is None or not (self.has_code or self.has_decimals):
             return self.json_schema
         template = _REFERENCE.format("{model}")
         schema = self._adapter.json_schema(by_alias=False, ref_template=template, mode="serialization")

@@ -34,7 +34,7 @@ from ropewalk.app.serving.routes import (
     response_of,
     summary_of,
 )
-from ropewalk.app.serving.schemas import request_schema, response_schema
+from ropewalk.app.serving.schemas import problem_schema, request_schema, response_schema
 from ropewalk.app.serving.url_arguments import ALL_AS_JSON, arguments_in_url
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX
@@ -42,7 +42,7 @@ from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import VERIFIED, check_permission
 from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.openapi import COMPONENT, Document, reachable
-from ropewalk.http.problems import MEDIA_TYPE, Problem, ProblemBody, bad_request
+from ropewalk.http.problems import MEDIA_TYPE, Problem, bad_request
 from ropewalk.http.requests import (
     body_of,
     check_query,
@@ -60,6 +60,7 @@ from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETE
 def router_of(functions: Sequence[Function[Any, Any]], backend: Callable[[], Backend], **options: Any) -> APIRouter:
     """Return a router with the routes of each function. `options` are those of `APIRouter`."""
     router = APIRouter(**options)
+    components: Document = {}
     queries = [each for each in functions if not isinstance(each, Command)]
     for method, function in [*(("POST", each) for each in functions), *(("GET", each) for each in queries)]:
         is_get = method == "GET"
@@ -70,7 +71,7 @@ def router_of(functions: Sequence[Function[Any, Any]], backend: Callable[[], Bac
             name=f"{function.name}_by_url" if is_get else function.name,
             summary=summary_of(function),
             description=(inspect.getdoc(function.function) or "").partition("\n")[2].strip(),
-            **_described(function, is_get=is_get),
+            **_described(function, components, is_get=is_get),
         )
     return router
 
@@ -178,9 +179,8 @@ async def _body_of(request: Request) -> bytes:
     return b"".join(pieces)
 
 
-def _described(function: Function[Any, Any], *, is_get: bool) -> dict[str, Any]:
-    """Return the arguments of `add_api_route` that document a function."""
-    components: Document = {}
+def _described(function: Function[Any, Any], components: Document, *, is_get: bool) -> dict[str, Any]:
+    """Return the arguments of `add_api_route` that document a function. A router's routes share `components`."""
     response = response_schema(function, components)
     request: dict[str, Any] = request_schema(function, components)
     for name, schema in request["properties"].items():
@@ -189,7 +189,7 @@ def _described(function: Function[Any, Any], *, is_get: bool) -> dict[str, Any]:
             request["properties"][name] = (
                 _alias(f"{function.app_name}-{function.name}-{name}", schema, components) | default
             )
-    problem = _alias("RopewalkProblem", msgspec.json.schema(ProblemBody)["$defs"]["ProblemBody"], components)
+    problem = problem_schema(function, components)
     responses: Document = {
         "default": {"description": "A refusal or an error (RFC 9457)", "content": {MEDIA_TYPE: {"schema": problem}}}
     }
@@ -209,7 +209,7 @@ def _described(function: Function[Any, Any], *, is_get: bool) -> dict[str, Any]:
         {"name": each.name, "in": each.place, "description": each.summary, "schema": msgspec.json.schema(each.type)}
         for each in options
     ]
-    return {"response_model": model_of(response, components), "openapi_extra": extra}
+    return {"response_model": model_of(response, reachable([response, extra], components)), "openapi_extra": extra}
 
 
 def _alias(name: str, schema: Document, components: Document) -> Document:

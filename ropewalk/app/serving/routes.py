@@ -4,7 +4,7 @@
     POST /queries/customer    {"id": "ada"}                                        {"answer": {…}, "token": …}
     GET  /queries/customer?id=ada                                                  the same, or live as events
 
-A refusal is a problem (RFC 9457) with its status, and its code at the end of `type`.
+A refusal is a problem (RFC 9457) with its status, and its code in `code` and at the end of `type`.
 
 Checked by: tests/app/test_routes.py
 """
@@ -28,7 +28,13 @@ from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.live.event_stream import EVENT_STREAM, stream_response, until_revoked, wants_stream
 from ropewalk.app.messages import REROUTE, value_in
 from ropewalk.app.registry import Registry
-from ropewalk.app.serving.schemas import argument_schema, request_schema, response_schema, result_member
+from ropewalk.app.serving.schemas import (
+    argument_schema,
+    problem_schema,
+    request_schema,
+    response_schema,
+    result_member,
+)
 from ropewalk.app.serving.url_arguments import arguments_in_url
 from ropewalk.core.machine import NO_ID
 from ropewalk.errors import RopewalkError
@@ -70,7 +76,7 @@ def path_of(function: Function[Any, Any]) -> str:
 def problem_of(refusal: Refuse) -> Problem:
     """Return a refusal as an HTTP problem. An unregistered status is sent as 400, as RFC 9110 reads it."""
     status = next((each for each in HTTPStatus if each == refusal.status), HTTPStatus.BAD_REQUEST)
-    return Problem(status, refusal.code, refusal.detail, more={REFUSAL: refusal.status})
+    return Problem(status, refusal.code, refusal.detail, more={REFUSAL: refusal.status, "code": refusal.code})
 
 
 def error_response(error: RopewalkError) -> Response:
@@ -154,6 +160,7 @@ def _operation(function: Function[Any, Any]) -> Operation:
         handler=CommandHandler(handle, prepare, result, REROUTE) if is_command else handle,
         body={JSON: JsonSchema(partial(request_schema, function))},
         answer={JSON: JsonSchema(partial(response_schema, function))},
+        problem=JsonSchema(partial(problem_schema, function)),
         parameters=COMMAND_PARAMETERS if is_command else LEVEL_PARAMETERS,
         group="commands" if is_command else "queries",
         changes=is_command,

@@ -3,15 +3,17 @@
 Checked by: tests/app/test_routes.py, test_openapi.py
 """
 
-import re
 from contextlib import suppress
 from typing import Any, cast
 
 import msgspec
 
 from ropewalk.app.calls.functions import Command, Function
-from ropewalk.app.rows.codecs import INVALID, Codec
-from ropewalk.http.openapi import COMPONENT, Document, add_components, reachable, renamed
+from ropewalk.app.calls.refusals import COMMAND_CODES, QUERY_CODES
+from ropewalk.app.rows.codecs import INVALID
+from ropewalk.app.serving.type_schemas import argument_type, result_type
+from ropewalk.http.openapi import COMPONENT, Document, add_components
+from ropewalk.http.problems import ProblemBody
 
 
 def result_member(function: Function[Any, Any]) -> str:
@@ -24,7 +26,7 @@ def request_schema(function: Function[Any, Any], components: Document) -> Docume
     properties, required = {}, []
     for name, parameter in function.signature.parameters.items():
         codec = function.codecs[name]
-        schema = properties[name] = add_components(components, *_input_schema(codec))
+        schema = properties[name] = add_components(components, *argument_type(codec))
         if parameter.default is parameter.empty:
             required.append(name)
         elif "$ref" not in schema:
@@ -43,26 +45,23 @@ def argument_schema(function: Function[Any, Any], name: str, components: Documen
 def response_schema(function: Function[Any, Any], components: Document) -> Document:
     """Return the schema of the function's successful response, as `request_schema` does."""
     properties = {
-        result_member(function): add_components(components, *_named(*function.codecs["return"].result_schema)),
+        result_member(function): add_components(components, *result_type(function.codecs["return"])),
         "token": {"type": "string", "description": "Send it as Ropewalk-Token to read at least this state."},
     }
     return {"type": "object", "properties": properties, "required": list(properties)}
 
 
-def _input_schema(codec: Codec) -> tuple[Document, Document]:
-    """Return an argument's schema and components. A type `Order` that differs as a result is named `OrderInput`."""
-    (schema, own), (_, as_result) = _named(*codec.json_schema), _named(*codec.result_schema)
-    names = {
-        name: f"{name}Input"
-        for name in own
-        if f"{name}Input" not in own and reachable(COMPONENT + name, own) != reachable(COMPONENT + name, as_result)
-    }
-    return renamed(schema, names), {names.get(name, name): renamed(each, names) for name, each in own.items()}
-
-
-def _named(schema: Document, own: Document) -> tuple[Document, Document]:
-    """Make a component of the outermost class, which Pydantic describes in place."""
-    name = re.sub(r"[^A-Za-z0-9_-]", "_", str(schema.get("title", "")))
-    if not name or name in own or not schema.keys() & {"properties", "enum"}:
-        return schema, own
-    return {"$ref": COMPONENT + name}, {**own, name: schema}
+def problem_schema(function: Function[Any, Any], components: Document) -> Document:
+    """Return the schema of the function's errors, as `request_schema` does. Only a refusal has a `code`."""
+    problem = msgspec.json.schema(ProblemBody)["$defs"]["ProblemBody"]
+    del problem["properties"]["retry_after_s"]["default"]
+    own: Document = {"RopewalkProblem": problem}
+    code: Document = {"type": "string"}
+    if function.refuses is not None:
+        is_command = isinstance(function, Command)
+        name = "RopewalkCommandCode" if is_command else "RopewalkQueryCode"
+        own[name] = {"type": "string", "enum": sorted(COMMAND_CODES if is_command else QUERY_CODES)}
+        declared = [{"type": "string", "enum": list(function.refuses)}] if function.refuses else []
+        code = {"anyOf": [*declared, {"$ref": COMPONENT + name}]}
+    parts = [{"$ref": f"{COMPONENT}RopewalkProblem"}, {"type": "object", "properties": {"code": code}}]
+    return add_components(components, {"allOf": parts}, own)
