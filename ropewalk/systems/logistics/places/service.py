@@ -12,6 +12,7 @@ import msgspec
 
 from ropewalk import Service
 from ropewalk.core import ROWS_DEFAULT, Refused, encode_value, page_of, page_type
+from ropewalk.errors import Rejected
 from ropewalk.events import ReceivedEvent
 from ropewalk.http import CallOptions, Endpoint, Router, check_page, not_found, operations_of
 from ropewalk.runtime import Reply, ServiceHandle, ask_each, merge_tokens
@@ -33,7 +34,7 @@ from ropewalk.systems.logistics.places.machine import (
     apply,
     device_of,
 )
-from ropewalk.systems.logistics.places.shapes import Shape
+from ropewalk.systems.logistics.places.shapes import Shape, ambiguous_edge, fault_of
 from ropewalk.systems.logistics.places.visits import Visit, newest
 from ropewalk.systems.logistics.stages import Stage
 from ropewalk.systems.logistics.timestamps import time_of
@@ -161,6 +162,7 @@ def places_with(partitions: int, *, border_m: int = BORDER_M, retention_days: in
         value=Value,
         reply=Shape | Refused | None,
         apply=apply,
+        vet=_vet,
         queries=GetGeofence | ListGeofences | ListVisits,
         answer=answer,
         join=_join,
@@ -174,6 +176,15 @@ def places_with(partitions: int, *, border_m: int = BORDER_M, retention_days: in
         cached=True,
     )
     return Stage(service, operations_of(_ROUTER.endpoints), hears=("tracks",))
+
+
+def _vet(command: Command | Message) -> None:
+    """Raise Rejected for a polygon that may be meant to cross the antimeridian, and would cover the other side."""
+    if isinstance(command, PutGeofence) and (edge := ambiguous_edge(command.shape)) and not fault_of(command.shape):
+        raise Rejected(
+            f"The edge from longitude {edge[0]:g} to {edge[1]:g} spans more than half of the earth. If it should "
+            "cross longitude 180, cut the polygon there into a MultiPolygon. If not, add a position in between."
+        )
 
 
 def _key(about: Command | Message | GetGeofence | ListGeofences | ListVisits) -> str:

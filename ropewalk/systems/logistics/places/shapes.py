@@ -67,6 +67,18 @@ def fault_of(shape: Shape) -> str:
     return ""
 
 
+def ambiguous_edge(shape: Shape) -> tuple[float, float] | None:
+    """Return the longitudes of an edge that would be shorter across the antimeridian, or None.
+
+    Edges along a pole, or from -180 to 180, are how GeoJSON draws a cap or a band around the earth.
+    """
+    for ring in (ring for polygon in _polygons(shape) for ring in polygon):
+        for (from_lon, from_lat, *_), (to_lon, to_lat, *_) in pairwise(ring):
+            if 180 < abs(to_lon - from_lon) < 360 and abs(from_lat + to_lat) != 180:
+                return from_lon, to_lon
+    return None
+
+
 class Shapes:
     """A set of shapes, with bounding boxes that quickly rule out most points."""
 

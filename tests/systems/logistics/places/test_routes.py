@@ -147,3 +147,24 @@ def test_a_deleted_geofence_or_device_leaves_no_visit() -> None:
             assert [each["device"] for each in (await client.get("/devices")).json()["items"]] == ["bus"]
 
     asyncio.run(main())
+
+
+def test_a_polygon_across_longitude_180_is_refused_until_it_is_cut() -> None:
+    def box(west: int, east: int) -> list[list[list[int]]]:
+        return [[[west, -20], [east, -20], [east, -15], [west, -15], [west, -20]]]
+
+    async def main() -> None:
+        async with client_of(logistics_with()) as (client, _):
+            for shape in (
+                {"type": "Polygon", "coordinates": box(177, -178)},
+                {"type": "Feature", "geometry": {"type": "MultiPolygon", "coordinates": [box(1, 2), box(177, -180)]}},
+            ):
+                refused = await client.put("/geofences/fiji", json=shape)
+                assert (refused.status_code, "longitude 180" in refused.text) == (422, True)
+            for id_, boxes in (("fiji", [box(177, 180), box(-180, -178)]), ("band", [box(-180, 180)])):
+                put = await client.put(f"/geofences/{id_}", json={"type": "MultiPolygon", "coordinates": boxes})
+                assert put.is_success
+            await client.post("/fixes", content=lines(("ship", 0, -17, -179)))
+            assert {geofence for _, geofence in await events_of(client, 2)} == {"band", "fiji"}
+
+    asyncio.run(main())
