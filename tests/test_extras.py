@@ -35,6 +35,7 @@ def test_the_hints_name_the_packages_of_the_extras() -> None:
     assert declared == {
         "fast": [*extras.FAST],
         "nats": [*extras.NATS],
+        "owntracks": [*extras.OWNTRACKS],
         "postgresql": [*extras.POSTGRESQL],
         "pydantic": ["pydantic>=2.11"],
         "redis": [*extras.REDIS],

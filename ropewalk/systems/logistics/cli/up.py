@@ -88,6 +88,7 @@ def logistics(
 ) -> None:  # fmt: skip
     """Run logistics: where vehicles and goods are."""
     from ropewalk.storage import EventsKept
+    from ropewalk.systems.logistics.devices.owntracks_keys import configured_keys
     from ropewalk.systems.logistics.map.tiles import Tiles
     from ropewalk.systems.logistics.service import logistics_with
     from ropewalk.systems.logistics.tracks.plausibility import Thresholds
@@ -96,6 +97,7 @@ def logistics(
         raise click.UsageError("--map-attribution needs --map-tiles.")
     urls = dict(each.partition("=")[::2] for each in elsewhere)
     with reporting(Rejected):
+        configured_keys()
         service = logistics_with(
             partitions=partitions,
             stages=stages.split(",") if stages else (),

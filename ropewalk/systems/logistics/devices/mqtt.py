@@ -15,6 +15,7 @@ from ropewalk.http import Problem
 from ropewalk.net import MqttHandler, MqttServer, Publish
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.logistics.devices.owntracks import fixes_in_message
+from ropewalk.systems.logistics.devices.owntracks_keys import configured_keys
 from ropewalk.systems.logistics.stages import Runs
 from ropewalk.systems.logistics.tracks.ingest import add_fixes
 
@@ -25,7 +26,8 @@ CLIENT: Final = "ropewalk-logistics"
 
 
 def reports_of(url: str) -> Runs:
-    """Return a background task that ingests reports from an MQTT server. Raises Rejected if the URL is invalid."""
+    """Return a background task that ingests reports from an MQTT server. Raises Rejected for a bad URL or keys."""
+    configured_keys()
     server = MqttServer.at(url, client=CLIENT)
 
     async def follow(tracks: ServiceHandle) -> None:

@@ -2,8 +2,8 @@
 
     {"_type": "location", "topic": "owntracks/jane/phone", "lat": 52.5, "lon": 13.4, "tst": 1700000000, "vel": 50}
 
-Only location messages have fixes. Encrypted ones are refused, since they may be locations. All others are accepted
-and ignored, including the empty one that deletes a friend.
+Only location messages have fixes. Encrypted ones are decrypted or refused. All others are accepted and ignored,
+including the empty one that deletes a friend.
 
 Checked by: tests/systems/logistics/devices/test_formats.py
 """
@@ -15,6 +15,7 @@ import msgspec
 from ropewalk.http import bad_request
 from ropewalk.systems.logistics.devices.fields import decoded, fix_of
 from ropewalk.systems.logistics.devices.names import KM_PER_HOUR
+from ropewalk.systems.logistics.devices.owntracks_keys import decrypt
 from ropewalk.systems.logistics.timestamps import ms_in_any, without_rollover
 from ropewalk.systems.logistics.tracks.messages import Fix
 
@@ -32,6 +33,11 @@ class _Message(msgspec.Struct):
     acc: float | None = None
 
 
+class _Encrypted(msgspec.Struct):
+    data: str = ""
+
+
+_ENCRYPTED: Final = msgspec.json.Decoder(_Encrypted)
 _MESSAGE: Final = msgspec.json.Decoder(_Message, strict=False)
 _LOCATION: Final = "location"
 
@@ -44,15 +50,15 @@ def fixes_in_message(body: bytes, *, now_ms: int, topic: str = "", user: str = "
     if not body.strip():
         return []
     message = decoded(_MESSAGE, body)
+    named = f"owntracks/{user}/{phone}" if user and phone else ""
     if message.type == "encrypted":
-        raise bad_request(
-            "The message is encrypted, and can't be read. Remove the encryption key in OwnTracks, and use TLS."
-        )
+        topic = topic or message.topic or ""
+        plain = decrypt(decoded(_ENCRYPTED, body).data, topic or named)
+        return fixes_in_message(plain, now_ms=now_ms, topic=topic, user=user, phone=phone)
     if message.type != _LOCATION or (message.lat is None and message.lon is None):
         return []
     if message.lat is None or message.lon is None:
         raise bad_request("The location has only one of lat and lon. Send both.")
-    named = f"owntracks/{user}/{phone}" if user and phone else ""
     return [
         fix_of(
             topic or message.topic or named or message.tid or "",
