@@ -53,8 +53,9 @@ from ropewalk.systems.commerce.checkout.messages import (
 from ropewalk.systems.commerce.checkout.payments import BUYERS, Payment, states_of
 from ropewalk.systems.commerce.checkout.refunds import open_refund
 from ropewalk.systems.commerce.checkout.sessions import key_reused
-from ropewalk.systems.commerce.stock.messages import Line, PutBack, Restock
+from ropewalk.systems.commerce.stock.messages import GetReservation, Line, PutBack, Restock
 from ropewalk.systems.commerce.stock.service import NAME as STOCK
+from ropewalk.systems.commerce.stock.settlement import wait_until_settled
 
 
 class Refunding(msgspec.Struct, frozen=True, gc=False):
@@ -214,6 +215,13 @@ REPAY: Final = Saga(
 
 
 async def _refund(service: ServiceHandle, asked: Refund, terms: CallOptions) -> Payment:
+    payment = await _repay(service, asked, terms)
+    skus = [sku for each in payment.refunds for sku, _ in each.restocked]
+    await wait_until_settled(service.companions[STOCK], asked.id, skus, terms)
+    return payment
+
+
+async def _repay(service: ServiceHandle, asked: Refund, terms: CallOptions) -> Payment:
     if asked.lines and asked.amount is None:
         raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", "A refund with `lines` needs an `amount`.")
     if asked.sent is not None and not asked.lines:
@@ -231,6 +239,7 @@ async def _refund(service: ServiceHandle, asked: Refund, terms: CallOptions) -> 
     lines = tuple(sorted(asked.lines.items()))
     sent = msgspec.UNSET if asked.sent is None else asked.sent
     request = OpenRefund(id_, row.id, asked.amount, lines, asked.restock, asked.who, asked.why, sent)
+    await _check_restock(service, request, row, terms)
     repaying = Repaying(request, row.checkout_id, row.amount, row.currency, row.handler)
     ended = await run(service, REPAY.name, repaying, id_=id_, caller=CallOptions(deadline_s=terms.left_s))
     if ended.state is not State.COMPLETED:
@@ -248,6 +257,20 @@ async def _payment(service: ServiceHandle, id_: str, terms: CallOptions) -> tupl
         raise not_found(f"No order was paid with {id_!r}. `GET /payments` lists the payments.")
     (payment,) = await states_of(service, [row], deadline_s=terms.left_s)
     return row, payment
+
+
+async def _check_restock(service: ServiceHandle, request: OpenRefund, row: PaymentRow, terms: CallOptions) -> None:
+    """Raise Problem (409) if a refund would restock units of a sale that the stock has forgotten."""
+    if (await service.companions[STOCK].ask(GetReservation(row.id), deadline_s=terms.left_s)).value is not None:
+        return
+    order: Order = await ask_as(service, GetOrder(row.order_id), Order, deadline_s=terms.left_s)
+    opened = open_refund(request, order, row)
+    if isinstance(opened, RefundOpened) and opened.refund.restocked:
+        detail = (
+            f"Order {row.order_id} is too old to be restocked. Refund it with `restock` false (--no-restock), "
+            "and record returned units as a movement."
+        )
+        raise Problem(HTTPStatus.CONFLICT, "too_old_to_restock", detail)
 
 
 async def _objection(service: ServiceHandle, request: OpenRefund, terms: CallOptions) -> Problem:

@@ -26,5 +26,5 @@ RENAMES_MAX: Final = 100
 ENDED_KEPT_S: Final = 3_600
 """How long an unclaimed reservation is retained after its expiry time, for retries."""
 
-CLAIMED_KEPT_S: Final = 100 * 86_400
-"""How long a claimed reservation is retained after its expiry time: long enough to cover returns."""
+CLAIMED_KEPT_S: Final = 3_653 * 86_400
+"""How long a claimed reservation is retained after its expiry time: ten years, since a refund needs it."""

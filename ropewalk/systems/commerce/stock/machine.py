@@ -58,6 +58,9 @@ from ropewalk.systems.commerce.stock.two_phase_commit import expired, forget, ga
 
 _S: Final = 10**9
 
+_CLAIMED_KEPT_BEFORE_S: Final = 100 * 86_400
+"""How long a claimed reservation was retained before version 4."""
+
 _RESERVED: Final = State.RESERVED
 _HOLD: Final = Change.HOLD
 """Aliases for the path of every reservation, since looking up an enum's member is slow."""
@@ -74,7 +77,7 @@ def apply(state: Values, entry: Entry[messages.Command | messages.Message], *, p
         case messages.Release(id_):
             return _end(state, id_, State.RELEASED, entry.time_ns, place)
         case messages.Wake(id_):
-            return _wake(state, id_, entry.time_ns, place)
+            return _wake(state, id_, entry.time_ns, place, entry.version)
         case messages.Forget(id_):
             return forget(state, id_, entry.time_ns)
         case messages.Restock(id_):
@@ -225,7 +228,7 @@ def _restock(state: Values, id_: str, place: PartitionId, some: Sequence[Line] =
     return Applied(reservation(id_, restocked), {**writes, key_of_hold(id_): restocked}, sent)
 
 
-def _wake(state: Values, id_: str, now_ns: int, place: PartitionId) -> Applied[Value]:
+def _wake(state: Values, id_: str, now_ns: int, place: PartitionId, version: int) -> Applied[Value]:
     """Expire a reservation that is due, or delete one whose retention is over."""
     hold = hold_of(state, id_)
     if hold is None or now_ns < hold.expires_ns:
@@ -233,7 +236,8 @@ def _wake(state: Values, id_: str, now_ns: int, place: PartitionId) -> Applied[V
         return Applied(None)
     if hold.state is State.PENDING:
         return expired(state, id_, now_ns)
-    forget_ns = hold.expires_ns + (CLAIMED_KEPT_S if hold.state is State.CLAIMED else ENDED_KEPT_S) * _S
+    claimed_kept_s = CLAIMED_KEPT_S if version >= messages.KEEPS_SALES else _CLAIMED_KEPT_BEFORE_S
+    forget_ns = hold.expires_ns + (claimed_kept_s if hold.state is State.CLAIMED else ENDED_KEPT_S) * _S
     if hold.state is State.RESERVED:
         _, writes, sent = _ended(state, id_, hold, State.EXPIRED, place)
         return Applied(None, writes, (*sent, At(forget_ns, messages.Wake(id_))))

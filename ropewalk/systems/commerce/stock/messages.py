@@ -55,10 +55,11 @@ class Policy(StrEnum):
     UNTRACKED = "untracked"
 
 
-RULES: Final = 3
-"""The machine's version. Version 2 has policies, renames and stocktakes, and 3 has `NoteOwed`."""
+RULES: Final = 4
+"""The machine's version. Version 2 has policies, renames and stocktakes, 3 has `NoteOwed`, and 4 keeps sales."""
 
 HAS_POLICIES: Final = 2
+KEEPS_SALES: Final = 4
 
 TTL_DEFAULT_S: Final = 600
 

@@ -38,6 +38,7 @@ from ropewalk.systems.commerce.stock.messages import (
     Stock,
 )
 from ropewalk.systems.commerce.stock.service import NAME
+from ropewalk.systems.commerce.stock.settlement import wait_until_settled
 
 _AGAINST: Final = ("out_of_stock", "reserved", "id_used", State.PENDING, State.CLAIMED, State.RELEASED, State.EXPIRED)
 _ROUTER: Final = Router(
@@ -96,6 +97,13 @@ async def _reserve(service: ServiceHandle, asked: Reserving, terms: CallOptions)
     return Reply(_reserved(cast(Reservation, reply.value)), reply.token)
 
 
+async def _release(service: ServiceHandle, asked: Release, terms: CallOptions) -> Reply:
+    reply = await _ROUTER.submit(service, asked, terms)
+    released = cast(Reservation, reply.value)
+    await wait_until_settled(service, asked.id, [line.sku for line in released.lines], terms)
+    return Reply(_reserved(released), reply.token)
+
+
 def _units(found: Stock) -> Units:
     return Units(found.on_hand, found.reserved, found.available, found.policy)
 
@@ -141,8 +149,8 @@ GET_RESERVATION: Final = _ROUTER.query(
 CLAIM: Final = _ROUTER.command(
     "/reservations/{id}/claim", "Sell what is reserved", Claim, answer=Reserved, to_response=_reserved
 )
-RELEASE: Final = _ROUTER.command(
-    "/reservations/{id}/release", "Give up a reservation", Release, answer=Reserved, to_response=_reserved
+RELEASE: Final = _ROUTER.endpoint(
+    "/reservations/{id}/release", "Give up a reservation", answer=Reserved, handler=_release, method="POST"
 )
 
 # The first path that fits answers, and a SKU may have a slash.

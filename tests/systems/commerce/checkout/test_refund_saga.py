@@ -11,11 +11,13 @@ from ropewalk.coordination.sagas.client import compensate, retry, sagas, wait_sa
 from ropewalk.errors import Rejected
 from ropewalk.host.system import now_ns
 from ropewalk.http.server import serving
-from ropewalk.systems.commerce.service import commerce
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.systems.commerce.service import commerce, commerce_with
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying, shop_client
 from tests.systems.commerce.checkout.test_checkout_saga import books
+from tests.waiting import pause_up_to
 
 _DAY_NS = 86_400 * 10**9
 
@@ -25,7 +27,8 @@ def _simulated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
 
 
-def test_an_order_of_last_month_is_refunded_and_its_units_are_on_sale_again() -> None:
+@pytest.mark.parametrize(("days", "restocked"), [(30, 2), (800, 2), (4_000, 0)])
+def test_an_old_order_is_refunded_and_restocked_or_says_why_not(days: int, restocked: int) -> None:
     async def main() -> None:
         ahead_ns = 0
         async with (
@@ -36,15 +39,19 @@ def test_an_order_of_last_month_is_refunded_and_its_units_are_on_sale_again() ->
             await open_shop(client)
             done = (await client.post(f"{await begin(client, pot=2)}/complete", json=paying())).json()
             (payment,) = (await client.get("/payments")).json()["items"]
-            ahead_ns = 30 * _DAY_NS
+            ahead_ns = days * _DAY_NS
             # Any command has what is due happen first.
             with pytest.raises(Rejected, match="no saga"):
                 await retry(node, "none", who="ada")
             at = f"/payments/{payment['id']}/refund"
+            await client.post("/reservations/none/release")
             refunded = await client.post(at, json={"why": "broken in transit"})
+            if not restocked:
+                assert (refunded.status_code, "too_old_to_restock" in refunded.text) == (HTTPStatus.CONFLICT, True)
+                refunded = await client.post(at, json={"why": "broken in transit", "restock": False})
             assert {**refunded.json(), "refunds": []} == {**payment, "state": "refunded"}, refunded.text
             assert (await client.post(at)).json() == refunded.json()
-            assert await books(client) == (2, 0, {"refunded": 1})
+            assert await books(client) == (restocked, 0, {"refunded": 1})
             order = (await client.get(f"/orders/{done['order']['id']}")).json()
             (adjustment,) = order["adjustments"]
             assert (adjustment["description"], order["line_items"][0]["status"]) == ("broken in transit", "removed")
@@ -177,5 +184,34 @@ def test_an_order_with_a_partial_refund_is_not_compensated_in_full() -> None:
             # This one follows the compensation's first step through the shop's log.
             await client.post(refund, json={"amount": 100})
             assert (await books(client), await _shown(client, order)) == ((0, 0, {"captured": 1}), [500, 100])
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_refunded_and_released_units_show_at_once_on_other_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        async with client_of(commerce_with(partitions=5)) as (client, node):
+            stock = node.companions["stock"]
+            assert stock.partition_of("rose") != stock.partition_of("pot")
+            deliver = LocalPartition.deliver
+
+            async def deliver_late(partition: LocalPartition, delivery: Any) -> int:
+                if delivery.sender.startswith("stock") and partition.log_name.startswith("stock"):
+                    await pause_up_to(0.2)
+                return await deliver(partition, delivery)
+
+            async def available_after(path: str) -> list[int]:
+                assert (await client.post(path, headers={"Ropewalk-Deadline": "60"})).is_success
+                return [(await client.get(f"/stock/{sku}")).json()["available"] for sku in ("rose", "pot")]
+
+            await open_shop(client)
+            await client.post(f"{await begin(client, rose=1, pot=1)}/complete", json=paying())
+            (payment,) = (await client.get("/payments")).json()["items"]
+            lines = [{"sku": sku, "quantity": 1} for sku in ("rose", "pot")]
+            held = (await client.post("/reservations", json={"lines": lines})).json()
+            monkeypatch.setattr(LocalPartition, "deliver", deliver_late)
+            assert await available_after(f"/payments/{payment['id']}/refund") == [8, 1]
+            assert await available_after(f"/reservations/{held['id']}/release") == [9, 2]
 
     asyncio.run(main())

@@ -22,6 +22,7 @@ class Stockroom:
     def __init__(self) -> None:
         self.machine: Any = stock_of().machine(MemorySegmentStore(), PartitionId("stock"))
         assert isinstance(self.machine, KeyedMachine)
+        self.version = RULES
         self.now_s = 0
         self.position = 0
 
@@ -29,7 +30,7 @@ class Stockroom:
         """Apply commands in one record; return the reply to the last one."""
         self.position += 1
         requests = [Request(NO_ID, encode_value(command)) for command in commands]
-        outcome = self.machine.apply(Batch(Position(self.position), self.now_s * S, requests, version=RULES))
+        outcome = self.machine.apply(Batch(Position(self.position), self.now_s * S, requests, version=self.version))
         assert outcome.failures == []
         self.machine.check()
         return msgspec.msgpack.decode(outcome.replies[-1], type=Answer) if commands else None

@@ -2,12 +2,15 @@
 
 from pathlib import Path
 
+import pytest
+
 from ropewalk.core import PartitionId, decode_value, encode_value
 from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.systems.commerce.stock.messages import Owed
+from ropewalk.systems.commerce.stock.messages import Claim, GetReservation, Line, Owed, Reserve, Supply
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.commerce.stock.state import Item, OwedNote, Value
 from tests.stored import replay
+from tests.systems.commerce.stock.stockroom import Stockroom
 
 
 def test_a_stored_stocktake_subtracts_the_owed_units_and_the_later_sale() -> None:
@@ -19,3 +22,14 @@ def test_a_stored_stocktake_subtracts_the_owed_units_and_the_later_sale() -> Non
 
 def test_a_stored_note_is_read_whole() -> None:
     assert decode_value(bytes.fromhex("93a16f0781a4726f7365920102"), Value) == OwedNote(7, {"rose": Owed(1, 2)})
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_sale_of_version_3_is_forgotten_after_100_days_only_by_that_version(version: int) -> None:
+    room = Stockroom()
+    room.version = 3
+    room.tell(Supply("rose", 1), Reserve("a", (Line("rose", 1),)), Claim("a"))
+    room.wait(86_400)
+    room.version = version
+    room.wait(100 * 86_400)
+    assert (room.ask(GetReservation("a")) is None) == (version == 3)
