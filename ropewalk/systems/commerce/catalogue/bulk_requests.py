@@ -16,9 +16,13 @@ from ropewalk.net import Priority
 from ropewalk.runtime import Queries, ServiceHandle, merge_tokens
 from ropewalk.storage import STRONG, ReadLevel
 from ropewalk.systems.commerce.stock.messages import (
+    CountAll,
+    Counted,
     GetReservation,
     GetSales,
     GetStock,
+    Owed,
+    Preview,
     Reservation,
     ReservationState,
     Stock,
@@ -122,6 +126,15 @@ async def stock_levels(stock: ServiceHandle, skus: Sequence[str], level: ReadLev
         known = [msgspec.msgpack.decode(each, type=Stock | None) for each in replies]
         levels.update({each.sku: each for each in known if each is not None})
     return levels
+
+
+async def preview_counts(
+    stock: ServiceHandle, partition: int, units: dict[str, int], owed: dict[str, Owed]
+) -> dict[str, int]:
+    """Return by how many units a stocktake would change each SKU that it changes."""
+    (reply,) = await _read(stock, partition, [Preview(CountAll(units), owed)], STRONG)
+    recounts = msgspec.msgpack.decode(reply, type=Counted).recounts
+    return {each.sku: each.after - each.before for each in recounts if each.after != each.before}
 
 
 async def sales_of(stock: ServiceHandle, skus: Iterable[str]) -> dict[str, tuple[int, str]]:

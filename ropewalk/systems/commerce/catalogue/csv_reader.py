@@ -128,6 +128,7 @@ class Reading:
     """The reader of one file, whose prices have `decimals` places. Raises Problem (400) if it is not a product CSV.
 
     `names` are its columns. `still_counted` counts the rows whose blank tracker was overruled by their quantity.
+    `flawed` are the handles of the products with a bad row so far.
     """
 
     def __init__(self, lines: Iterator[str], decimals: int = USUAL_DECIMALS) -> None:
@@ -162,7 +163,7 @@ class Reading:
         self._units: dict[str, int] = {}
         self._blank: set[str] = set()
         self._bad: dict[str, None] = {}
-        self._flawed: set[str] = set()
+        self.flawed: set[str] = set()
         self._option_lines: dict[str, int] = {}
         self._before = ""
         self._begun: dict[str, _Product] = {}
@@ -352,7 +353,7 @@ class Reading:
     def _flaw(self, handle: str) -> None:
         """Record that a product has a bad row."""
         if handle:
-            self._flawed.add(handle)
+            self.flawed.add(handle)
             self._bad[handle] = None
 
     def _batch(self) -> Batch:
@@ -364,8 +365,8 @@ class Reading:
             else:
                 products.append(product.rows())
         flawed = [handle for handle in self._bad if handle in self._seen and handle not in self._begun]
-        if self._flawed:
-            flawed += [each.handle for each in products if each.handle in self._flawed]
+        if self.flawed:
+            flawed += [each.handle for each in products if each.handle in self.flawed]
         batch = Batch(products, self._units, self._blank, list(dict.fromkeys(flawed)))
         self._products, self._units, self._blank, self._bad = [], {}, set(), {}
         return batch

@@ -2,8 +2,9 @@
 
     imported = await import_file(node, file, terms)         {"variants": 5, "errors": [{"line", "column", "message"}]}
 
-Importing a file again changes only what differs from it, so an interrupted import can simply be sent again. The next
-batch is read while one is written, and other requests are served between batches.
+Importing a file again changes only what differs from it, so an interrupted import can simply be sent again. The whole
+file is read before the first batch is written, since a product's bad row may be the last. Other requests are served
+between batches.
 
 Promise:    a quantity counts only once, when its SKU is new: units sold since then do not come back. Memory is
             bounded by a block, whatever the size of the file.
@@ -15,14 +16,17 @@ import codecs
 import io
 from collections import Counter, deque
 from collections.abc import Iterator, Mapping, Sequence, Set
+from contextlib import suppress
+from tempfile import SpooledTemporaryFile
 from typing import IO, Final, cast
 from unicodedata import normalize
 
 import msgspec
 
 from ropewalk.core import DEADLINE_MAX_S, Checksum, encoding_of
+from ropewalk.errors import Rejected
 from ropewalk.host import open_tasks
-from ropewalk.http import CallOptions, bad_request
+from ropewalk.http import CallOptions, ask_as, bad_request
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.storage import STRONG
 from ropewalk.systems.commerce.catalogue import service as catalogue
@@ -34,6 +38,7 @@ from ropewalk.systems.commerce.catalogue.messages import (
     OTHER,
     Change,
     GetFile,
+    GetOwners,
     NoteFile,
     PreviewProducts,
     ProductRows,
@@ -48,7 +53,7 @@ from ropewalk.systems.commerce.stock.messages import Policy, Preview, RenameAll,
 _STOCKTAKE: Final = "To set the stock, run `ropewalk commerce stocktake`."
 
 _WRITTEN_AT_ONCE: Final = 4
-"""How many batches may be in flight while the next one is read."""
+"""How many batches may be in flight at once."""
 
 _PIECE_BYTES: Final = 1_048_576
 
@@ -81,16 +86,39 @@ async def import_file(node: ServiceHandle, file: IO[bytes], terms: CallOptions, 
     """
     reading = Reading(lines_of(file), decimals_of(await currency_of(node, deadline_s=terms.left_s)))
     writing = _Writing(node, reading, BulkWriter(terms, dry_run=dry_run))
-    async with open_tasks() as tasks:
-        written: deque[asyncio.Task[None]] = deque()
-        for number, batch in enumerate(reading.batches()):
-            if batch.products or batch.flawed:
-                written.append(tasks.create_task(writing.write(number, batch)))
-            # The batch is on its way before the next one is read.
+    with SpooledTemporaryFile(_PIECE_BYTES) as spool:
+        sizes: list[int] = []
+        flawed: set[str] = set()
+        for batch in reading.batches():
+            sizes.append(spool.write(msgspec.msgpack.encode(batch)))
+            flawed |= await _continued_with_foreign_skus(node, batch, terms)
             await asyncio.sleep(0)
-            if len(written) == _WRITTEN_AT_ONCE:
-                await written.popleft()
+        flawed |= reading.flawed
+        spool.seek(0)
+        async with open_tasks() as tasks:
+            written: deque[asyncio.Task[None]] = deque()
+            for number, size in enumerate(sizes):
+                batch = msgspec.msgpack.decode(spool.read(size), type=Batch)
+                if held := [each.handle for each in batch.products if each.handle in flawed]:
+                    batch = batch._replace(flawed=list(dict.fromkeys((*batch.flawed, *held))))
+                if batch.products or batch.flawed:
+                    written.append(tasks.create_task(writing.write(number, batch)))
+                await asyncio.sleep(0)
+                if len(written) == _WRITTEN_AT_ONCE:
+                    await written.popleft()
     return Reply(writing.result(), writing.writer.token)
+
+
+async def _continued_with_foreign_skus(node: ServiceHandle, batch: Batch, terms: CallOptions) -> set[str]:
+    """Return the handles of the products that a batch continues with the SKU of another product."""
+    handles = {row.sku: each.handle for each in batch.products if each.adds for row in each.variants}
+    owners: dict[str, str] = {}
+    if handles:
+        # A node of an earlier release lacks the query. It still refuses the row when the import reaches it.
+        with suppress(Rejected):
+            query = GetOwners(list(handles))
+            owners = await ask_as(node.companions[catalogue.NAME], query, dict[str, str], deadline_s=terms.left_s)
+    return {handles[sku] for sku, owner in owners.items() if owner != handles[sku]}
 
 
 async def import_once(node: ServiceHandle, file: IO[bytes]) -> Imported | None:

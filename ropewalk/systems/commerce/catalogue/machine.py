@@ -26,6 +26,7 @@ from ropewalk.systems.commerce.catalogue.state import (
     NO_OPTION,
     Kept,
     Names,
+    Retired,
     Sold,
     Value,
     Values,
@@ -79,6 +80,9 @@ def answer(state: Values, query: messages.Query) -> object:
         case messages.Identify(references):
             options: dict[str, Mapping[str, Sequence[str]]] = {}
             return [_identify(state, each, options) for each in references]
+        case messages.GetOwners(skus):
+            stored = {sku: state.get(variant_key(sku)) for sku in skus}
+            return {sku: each.product for sku, each in stored.items() if isinstance(each, Sold | Retired)}
         case messages.GetMispriced(decimals):
             return sum(_decimals(each) != decimals for each in state.values() if isinstance(each, Sold))
 

@@ -119,6 +119,12 @@ class PreviewProducts(msgspec.Struct, frozen=True, tag=True):
     command: PutProducts
 
 
+class GetOwners(msgspec.Struct, frozen=True, tag=True):
+    """Get the handle of the product that each SKU belongs or belonged to. Unknown SKUs are left out."""
+
+    skus: Sequence[str]
+
+
 class Reference(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A variant as an inventory file names it. An option is None if the file has no column for it."""
 
@@ -302,6 +308,6 @@ class Patched(msgspec.Struct, frozen=True, tag=True):
 Command = PutProducts | PatchVariant | NoteFile
 Query = (
     GetProduct | GetVariant | GetVariants | FindProducts | SaveProducts | GetColumns | GetFile | PreviewProducts
-    | Identify | GetMispriced
+    | Identify | GetOwners | GetMispriced
 )  # fmt: skip
 Answer = Put | Updated | Patched | Noted | Refused

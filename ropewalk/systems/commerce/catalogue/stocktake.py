@@ -10,6 +10,9 @@ The rows of a variant are added up, since the shop has one stock for all locatio
 shelf, so they are a part of the count. So are the shop's sold but unsent units, which are subtracted from `On hand`
 unless `Committed` covers them.
 
+Beside `On hand (new)`, `On hand (current)` is what the file's author took the stock to be. If the stock differs,
+units have moved since, and the count would undo that. Such a variant is reported and not counted.
+
 Promise:    a variant with a bad row is not counted; no reservation loses its units.
 Checked by: tests/systems/commerce/catalogue/test_stocktake.py
 """
@@ -20,10 +23,11 @@ from typing import IO, Final
 
 import msgspec
 
+from ropewalk.core import checksum
 from ropewalk.http import CallOptions, ask_as, bad_request
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.systems.commerce.catalogue import service as catalogue
-from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter, by_partition
+from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter, by_partition, preview_counts
 from ropewalk.systems.commerce.catalogue.cells import BadCell, quoted, sku_of, units_of
 from ropewalk.systems.commerce.catalogue.columns import INVENTORY_ONLY, column_of, is_known, plain_heading
 from ropewalk.systems.commerce.catalogue.csv_reader import Error
@@ -34,10 +38,11 @@ from ropewalk.systems.commerce.catalogue.messages import Identify, Reference
 from ropewalk.systems.commerce.catalogue.state import OPTION_VALUES
 from ropewalk.systems.commerce.catalogue.unsent import UnsentTally
 from ropewalk.systems.commerce.stock import service as stock
-from ropewalk.systems.commerce.stock.messages import CountAll, Counted, NoteOwed, Preview
+from ropewalk.systems.commerce.stock.messages import CountAll, Counted, NoteOwed, Owed, Preview
 
 _NEW: Final = "on hand (new)"
-_CURRENT: Final = ("on hand", "on hand (current)", "available", "quantity")
+_EXPECTED: Final = "on hand (current)"
+_CURRENT: Final = ("on hand", _EXPECTED, "available", "quantity")
 """The columns that can have the count, best first."""
 
 _NOT_FOR_SALE: Final = ("committed", "unavailable")
@@ -83,6 +88,8 @@ class _Row(msgspec.Struct, frozen=True, gc=False):
     is_new: bool = False
     committed: int | None = None
     """The sold units that `units` leaves out. None if the file gives available units, which leave out all."""
+    expected: int | None = None
+    """What `units` would be by `On hand (current)`, in a file that also has `On hand (new)`."""
 
 
 async def take_stock(
@@ -110,15 +117,30 @@ async def take_stock(
     counts = list(inventory.totals(by_sku))
     writer, service = BulkWriter(terms, dry_run=dry_run), node.companions[stock.NAME]
     changes: list[Correction] = []
-    untracked, tally = 0, UnsentTally(node, terms)
+    untracked, skipped, tally = 0, 0, UnsentTally(node, terms)
     for at in range(0, len(counts), BATCH_ROWS):
         for partition, part in by_partition(service, dict(counts[at : at + BATCH_ROWS])).items():
-            command = CountAll(part)
             committed = {sku: [row.committed for row in by_sku[sku] if row.committed is not None] for sku in part}
             owed = await tally.owed(partition, {sku: sum(units) for sku, units in committed.items() if units})
-            counted: Counted = await writer.send(
-                service, partition, command, Counted, step=at, preview=Preview(command, owed), note=NoteOwed(owed)
-            )
+            expected = {sku: units for sku in part if (units := _expected(by_sku[sku])) is not None}
+            outdated = await _outdated(service, partition, part, expected, owed)
+            for sku, excess in outdated.items():
+                problem = (
+                    f"The shop has {abs(excess)} {'fewer' if excess > 0 else 'more'} of {sku!r} than this. "
+                    "Count it again, or clear this cell to apply the count anyway."
+                )
+                inventory.note(by_sku[sku][0].line, inventory.heading(_EXPECTED), problem)
+            skipped += len(outdated)
+            plain = {sku: units for sku, units in part.items() if sku not in expected}
+            checked = {sku: part[sku] for sku in expected if sku not in outdated}
+            counted = Counted([], [])
+            for step, command in ((at, CountAll(plain)), (_step_of(checked), CountAll(checked))):
+                if command.units:
+                    reply: Counted = await writer.send(
+                        service, partition, command, Counted, step=step, preview=Preview(command, owed),
+                        note=NoteOwed(owed),
+                    )  # fmt: skip
+                    counted = Counted([*counted.recounts, *reply.recounts], [*counted.untracked, *reply.untracked])
             untracked += len(counted.untracked)
             for each in counted.recounts:
                 if each.problem:
@@ -130,10 +152,31 @@ async def take_stock(
         problem = f"{sku!r} sold too fast for an exact count. Its stock may be up to {units} too low. Count it again."
         inventory.note(by_sku[sku][0].line, "", problem)
     result = Stocktake(
-        len(counts) - untracked, len(changes), untracked, sorted({row.location for row in rows} - {""}),
+        len(counts) - untracked - skipped, len(changes), untracked, sorted({row.location for row in rows} - {""}),
         changes[:CHANGES_MAX], sorted(inventory.errors, key=lambda error: error.line), inventory.unlisted,
     )  # fmt: skip
     return Reply(result, writer.token)
+
+
+def _expected(rows: Sequence[_Row]) -> int | None:
+    """Return the units that a variant's rows expect before their new count, or None if they don't all say."""
+    if not any(row.is_new for row in rows) or any(row.expected is None for row in rows):
+        return None
+    return sum(row.expected or 0 for row in rows)
+
+
+async def _outdated(
+    service: ServiceHandle, partition: int, counts: dict[str, int], expected: dict[str, int], owed: dict[str, Owed]
+) -> dict[str, int]:
+    """Return the SKUs whose stock is neither as expected nor as counted, with the units expected too many."""
+    differing = await preview_counts(service, partition, expected, owed) if expected else {}
+    changing = await preview_counts(service, partition, counts, owed) if differing else {}
+    return {sku: excess for sku, excess in differing.items() if sku in changing}
+
+
+def _step_of(checked: Mapping[str, int]) -> int:
+    """Derive a step's number from its SKUs, since other SKUs may pass the check when the request is retried."""
+    return -1 - int.from_bytes(checksum(msgspec.msgpack.encode(list(checked)))[:7], "little")
 
 
 class _Inventory:
@@ -215,11 +258,18 @@ class _Inventory:
             units = self._units(cells[name])
             for name in _NOT_FOR_SALE if counted.startswith("on hand") else ():
                 units -= self._units(cells.get(name, ""))
+            name, expected = _EXPECTED, None
+            if _NEW in self._at and cells.get(name):
+                expected = units + self._units(cells[name]) - self._units(cells[counted])
         except BadCell as error:
-            self.note(line, self._table.headings[self._at[name]], str(error))
+            self.note(line, self.heading(name), str(error))
             return _Row(line, self._reference(cells), location, None, counted == _NEW)
         committed = self._units(cells.get("committed", "")) if counted.startswith("on hand") else None
-        return _Row(line, self._reference(cells), location, units, counted == _NEW, committed)
+        return _Row(line, self._reference(cells), location, units, counted == _NEW, committed, expected)
+
+    def heading(self, name: str) -> str:
+        """Return a column's heading as the file has it."""
+        return self._table.headings[self._at[name]]
 
     def _units(self, text: str) -> int:
         return 0 if text.casefold() in ("", _NOT_STOCKED) else units_of(text, self._table.thousands)

@@ -24,10 +24,10 @@ from ropewalk.systems.commerce.catalogue.bulk_requests import sales_and_claims, 
 from ropewalk.systems.commerce.stock.limits import RENAMES_MAX
 from ropewalk.systems.commerce.stock.messages import Owed
 from ropewalk.systems.commerce.stock.service import NAME as STOCK
+from ropewalk.systems.commerce.stock.settlement import wait_for_messages
 from ropewalk.systems.commerce.unsent_units import CountUnsent, UnsentUnits
 
 _ATTEMPTS: Final = 20
-_POLL_S: Final = 0.01
 
 _LAST_REFUND_STEPS: Final = frozenset({"close", "revoke", "restock"})
 """The steps in which a refund's units may have left their order, but are not yet back in stock."""
@@ -64,6 +64,8 @@ class UnsentTally:
         for each in await sagas(self._shop, state=State.RUNNING, after="refund", limit=SAGAS_MAX):
             if _LAST_REFUND_STEPS.intersection(each.waits_for):
                 await wait_saga(self._shop, each.id, deadline_s=self._terms.left_s)
+        # Restocked units that arrived after the count would be added to it.
+        await self._wait_for_sales(partition)
         return owed
 
     async def _catch_up(self) -> None:
@@ -93,13 +95,13 @@ class UnsentTally:
 
     async def _wait_for_sales(self, partition: int) -> None:
         """Wait until a partition has the messages that the others have sent it so far."""
-        receiver = self._stock.partitions[partition]
-        for sender in self._stock.partitions:
-            sent = await sender.last_sent(receiver.log_name)
-            while sent and await receiver.last_accepted(sender.log_name) < sent:
-                if self._terms.left_s <= _POLL_S:
-                    raise OutcomeUnknown(f"The stocktake is incomplete: {receiver.log_name} is behind. Repeat it.")
-                await asyncio.sleep(_POLL_S)
+        try:
+            async with asyncio.timeout(self._terms.left_s):
+                for sender in range(len(self._stock.partitions)):
+                    await wait_for_messages(self._stock, sender, partition)
+        except TimeoutError:
+            name = self._stock.partitions[partition].log_name
+            raise OutcomeUnknown(f"The stocktake is incomplete: {name} is behind. Repeat it.") from None
 
     async def _add(self, units: Mapping[str, int]) -> None:
         """Add units under the SKUs that they have now. An order keeps the SKU that it was placed with."""

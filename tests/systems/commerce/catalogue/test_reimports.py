@@ -1,7 +1,11 @@
 """Imports into a shop that has products: what identifies a variant, what is refused, and what is reported."""
 
 import asyncio
+from typing import Any
 
+import pytest
+
+from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter
 from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS
 from tests.systems.commerce.catalogue.imports import Merchant, errors, run
 
@@ -126,5 +130,24 @@ def test_an_export_of_an_earlier_release_leaves_stock_counted() -> None:
         result = await shop.load("mug,Mug,,,mug,9.00,1,,", more=",Inventory tracker,Variant title")
         assert "counted although" in result["warnings"][0]
         assert await shop.reserve("mug", 2) is None
+
+    run(check)
+
+
+@pytest.mark.parametrize("bad", ["coat,,,M,coat-m,ten,1", 'coat,,,M,coat-m,"1"0,1', "coat,,,M,mug,9.00,1"])
+def test_a_product_is_never_on_sale_before_its_distant_bad_row(bad: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def check(shop: Merchant) -> None:
+        send, seen = BulkWriter.send, []
+
+        async def send_and_look(*arguments: Any, **options: Any) -> Any:
+            reply = await send(*arguments, **options)
+            seen.append(await shop.get("/variants/coat-s"))
+            return reply
+
+        await shop.load("mug,Mug,,,mug,9.00,1")
+        monkeypatch.setattr(BulkWriter, "send", send_and_look)
+        others = [f"p{number},P,,,p{number},1.00,1" for number in range(BATCH_ROWS)]
+        result = await shop.load("coat,Coat,Size,S,coat-s,9.00,1", *others, bad)
+        assert (len(result["errors"]), len(seen) > 2, any(seen)) == (1, True, False)
 
     run(check)

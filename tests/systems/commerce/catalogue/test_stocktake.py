@@ -152,3 +152,25 @@ def test_sales_around_the_read_of_the_totals_are_subtracted_once_or_reported(
         assert (missing, errors(result.json())) == ((1, [(2, "")]) if busy_reads == 20 else (0, []))
 
     run(check, partitions=partitions)
+
+
+def test_a_new_count_is_refused_if_the_stock_is_not_what_the_file_expects() -> None:
+    async def check(shop: Merchant) -> None:
+        async def upload() -> Any:
+            rows = (STATES, "hat,M,,Store,0,0,10,8", "hat,L,,Store,1,0,7,5", "hat,L,,Van,0,0,4,")
+            headers = {"idempotency-key": "once"}
+            return (await shop.client.post("/stocktake", content="\n".join(rows), headers=headers)).json()
+
+        await shop.load(*GOODS)
+        await shop.client.post("/stock/hat-m/movements", json={"kind": "receive", "quantity": 5})
+        result = await upload()
+        assert (result["counted"], errors(result)) == (1, [(2, "On hand (current)")])
+        assert "5 more" in result["errors"][0]["message"]
+        assert await upload() == result
+        await shop.client.post("/stock/hat-l/movements", json={"kind": "receive", "quantity": 1})
+        assert (await upload())["counted"] == 0
+        assert [await shop.available(sku) for sku in ("hat-m", "hat-l")] == [15, 9]
+        await shop.upload("/stocktake", STATES, "hat,M,,Store,0,0,,8")
+        assert await shop.available("hat-m") == 8
+
+    run(check)
