@@ -8,7 +8,7 @@ The ledger's guards apply to everything that moves money: local and cross-shard 
 payments, chains and cards. Each reports a refusal in the terms of its own standard.
 
 Promise:    every change needs who and why, and stays in the journal for ever (`journal`).
-Not given:  the outcome of a cross-shard reversal in its reply: look up the transfer.
+Not given:  the outcome of a cross-shard reversal in its reply: the route asks `GetReversalState`.
 Checked by: tests/systems/payments/controls/test_controls.py, test_everywhere.py
 """
 
@@ -25,7 +25,7 @@ from ropewalk.systems.payments.controls import messages
 from ropewalk.systems.payments.controls.journal import Journal, entries_through, number_of
 from ropewalk.systems.payments.controls.limits import CONTROLS_MAX, TEXT_MAX
 from ropewalk.systems.payments.controls.messages import AnyCommand, AnyReply, Refused, Reverse
-from ropewalk.systems.payments.controls.reversals import reverse
+from ropewalk.systems.payments.controls.reversals import reverse, state_of
 from ropewalk.systems.payments.ledger.guards import NAMES_OF_SIDES, NEITHER, SIDES, Limit
 from ropewalk.systems.payments.ledger.layout import get, ids_of
 from ropewalk.systems.payments.parts import Part
@@ -68,6 +68,8 @@ class Controls(Part):
                 if isinstance(account, Refused):
                     raise Rejected(account.detail)
                 return encode_value(self._held(account))
+            case messages.GetReversalState(made_id):
+                return encode_value(state_of(self._ledger, int(made_id)))
             case messages.GetSeal():
                 return encode_value(self._journal.seal)
 

@@ -3,7 +3,7 @@
 Checked by: tests/systems/payments/controls/test_controls.py
 """
 
-from typing import Final, TypeAlias, cast
+from typing import Annotated, Final, TypeAlias, cast
 
 import msgspec
 
@@ -63,7 +63,7 @@ class Reverse(Command, frozen=True):
 class Controlled(msgspec.Struct, frozen=True, tag="Done", tag_field="reply"):
     """The reply to a change: its journal number, and in `made_id` the transfer it created, if any.
 
-    A transfer to another shard is not decided yet: look it up later.
+    The route of reversals waits until that transfer is decided. A bare `Reverse` command does not.
     """
 
     number: int
@@ -92,6 +92,12 @@ class GetAccountControls(Query, frozen=True):
 
     routing: str
     number: str
+
+
+class GetReversalState(Query, frozen=True):
+    """Get the state of the transfer that a reversal made: undecided, posted or failed."""
+
+    made_id: Annotated[str, msgspec.Meta(pattern=r"^[0-9]{1,39}\Z")]
 
 
 class GetSeal(Query, frozen=True):
@@ -125,7 +131,7 @@ class AccountControls(msgspec.Struct, frozen=True):
 
 AnyCommand: TypeAlias = SetLimits | Freeze | Unfreeze | Reverse
 AnyReply: TypeAlias = Controlled | Refused
-AnyQuery: TypeAlias = ListControls | GetAccountControls | GetSeal
+AnyQuery: TypeAlias = ListControls | GetAccountControls | GetReversalState | GetSeal
 
 _COMMANDS: Final = Coding[AnyCommand](CONTROLS, AnyCommand, name="a command about controls")
 _QUERIES: Final = Coding[AnyQuery](CONTROLS, AnyQuery, name="a query about controls")

@@ -82,6 +82,12 @@ def reverse(shards: State, directory: Directory, command: Reverse, *, time_ns: i
     return Refused(status.name.lower(), f"{status.meaning} (for the payee, who is to pay it back)")
 
 
+def state_of(ledger: Ledger, made_id: int) -> str:
+    """Return whether a reversing transfer is undecided, posted or failed."""
+    state = ledger.states_of(ids_of([made_id]))[0] if made_id < 2**128 else _UNUSED
+    return "undecided" if state == HELD else "posted" if state in (PLAIN, POSTED) else "failed"
+
+
 def _original(shards: State, text: str) -> Original | Refused:
     """Look up a transfer by its decimal id. Return a refusal if it can't be reversed here."""
     place = shards.place

@@ -3,12 +3,15 @@
 Checked by: tests/systems/payments/routes/test_controls.py
 """
 
+import asyncio
+from contextlib import suppress
 from http import HTTPStatus
-from typing import Annotated, Final
+from typing import Annotated, Final, cast
 
 import msgspec
 
 from ropewalk.core import Paged, page_of, page_type
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http import (
     CallOptions,
     EncodedRouter,
@@ -20,7 +23,7 @@ from ropewalk.http import (
     operations_of,
 )
 from ropewalk.runtime import Reply, ServiceHandle
-from ropewalk.storage import Seal
+from ropewalk.storage import STRONG, Seal
 from ropewalk.systems.payments.banks.addresses import shard_of
 from ropewalk.systems.payments.controls import messages as ask_for
 from ropewalk.systems.payments.controls.journal import entry_of, number_of
@@ -30,6 +33,8 @@ from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.routes.ledger_reads import find_transfers, homes_of, place_of
 from ropewalk.systems.payments.routes.ownership import BY_ROUTING
 from ropewalk.systems.payments.routes.requests import ACCOUNT, ROUTING, number
+from ropewalk.systems.payments.shards.coordinator import DECIDED
+from ropewalk.systems.payments.shards.messages import Decided
 from ropewalk.systems.payments.shards.statuses import ShardStatus
 
 _AGAINST: Final = ("frozen", "not_frozen", *[each.name.lower() for each in (*TransferStatus, *ShardStatus)])
@@ -49,6 +54,7 @@ _CONTROLS: Final = EncodedRouter(
     write_needs="operate",
 )
 _ACCOUNT: Final = "/institutions/{routing}/accounts/{number}"
+_POLL_S: Final = 0.01
 _Limit = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
 
@@ -110,7 +116,46 @@ async def _reverse(service: ServiceHandle, asked: Reversal, terms: CallOptions) 
     command = ask_for.Reverse(
         asked.who, asked.why, f"{transfer}", amount, asked.reference, from_suspense=asked.from_suspense
     )
-    return await _CONTROLS.submit(service, command, terms, partition=await _payee_of(service, transfer, terms))
+    shard = await _payee_of(service, transfer, terms)
+    if len(service.partitions) == 1:
+        return await _CONTROLS.submit(service, command, terms, partition=shard)
+    partition = service.partitions[shard]
+    last_event = (await partition.read_events(None)).last
+    reply = await _CONTROLS.submit(service, command, terms, partition=shard)
+    made_id = cast(ask_for.Controlled, reply.value).made_id
+    query = ask_for.encode(ask_for.GetReversalState(made_id))
+    while left_s := terms.left_s:
+        try:
+            answer = await partition.read(query, level=STRONG, deadline_s=left_s)
+        except Rejected:
+            # A node of an earlier release lacks the query, and can only report that the reversal has begun.
+            return reply
+        except NotAccepted:
+            pass
+        else:
+            state = msgspec.msgpack.decode(answer.answer)
+            if state == "posted":
+                return Reply(reply.value, reply.token.merged(partition.token(answer.position)))
+            if state == "failed":
+                raise await _failure(service, shard, made_id, after=last_event)
+        await asyncio.sleep(_POLL_S)
+    raise OutcomeUnknown(f"Transfer {made_id}, which sends the money back, is not decided yet.")
+
+
+async def _failure(service: ServiceHandle, shard: int, made_id: str, *, after: int) -> Problem:
+    """Describe a failed cross-shard reversal, with its reason if the decision follows the event `after`."""
+    partition, wanted = service.partitions[shard], (DECIDED, f"{int(made_id):032x}")
+    with suppress(Rejected, NotAccepted):
+        last = (await partition.read_events(None)).last
+        while after < last and (events := (await partition.read_events(after)).events):
+            for event in (each.event for each in events):
+                if (event.kind, event.subject) == wanted:
+                    code = int.from_bytes(msgspec.msgpack.decode(event.data, type=Decided).statuses, "little")
+                    status = ShardStatus(code) if code in set(ShardStatus) else TransferStatus(code)
+                    return Problem(HTTPStatus.CONFLICT, status.name.lower(), f"Not reversed. {status.meaning}")
+            after = events[-1].number
+    detail = "Not reversed: the payer's shard refused the money, or did not answer. Try again with a new request."
+    return Problem(HTTPStatus.CONFLICT, "not_reversed", detail)
 
 
 async def _payee_of(service: ServiceHandle, transfer: int, terms: CallOptions) -> int:

@@ -7,6 +7,7 @@ import pytest
 
 from ropewalk.systems.payments.service import payments_with
 from tests import patient_httpx as httpx
+from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
 from tests.systems.payments.processing.town import HARBOR, MEADOW
 
@@ -125,5 +126,28 @@ def test_what_cannot_be_is_refused_with_a_status() -> None:
             assert problem(await client.post(f"{account}%00/freeze", json=WHY))["status"] == 404
             for half in ({"routing": HARBOR}, {"number": "1"}):
                 assert problem(await client.get("/controls", params=half))["status"] == 400
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_reversal_is_answered_with_its_outcome(shards: int) -> None:
+    async def main() -> None:
+        async with client_of(led_elsewhere(payments_with(shards=shards))) as (client, _):
+            ids = []
+            for bank in (HARBOR, MEADOW):
+                await told(client, "/institutions", {"routing": bank, "name": bank})
+                await told(client, "/accounts", [{"routing": bank, "number": "1", "overdraft": True}])
+                ids.append((await client.get(f"/institutions/{bank}/accounts/1")).json()["ledger_id"])
+            assert await paid(client, 1, *ids) == "created"
+            payer, path = f"/institutions/{HARBOR}/accounts/1", "/ledger/transfers/1/reversal"
+            await told(client, f"{payer}/freeze", WHY)
+            body, key = WHY | {"reference": "A"}, {"idempotency-key": "once"}
+            first, retry = [await client.post(path, json=body, headers=key) for _ in range(2)]
+            assert (problem(first)["type"], retry.status_code) == ("urn:ropewalk:problem:credit_account_frozen", 409)
+            await told(client, f"{payer}/unfreeze", WHY)
+            await told(client, path, body)
+            assert (await client.get(payer)).json()["balance_cents"] == 0
 
     asyncio.run(main())
