@@ -73,6 +73,7 @@ _Handler = Callable[[ServiceHandle, HttpRequest], Awaitable[Response]]
 SCHEMAS: Final = "Ropewalk-Schemas"
 _GROUP: Final = "instant payments"
 _UETR: Final = Parameter("uetr", "UETR of a payment.", place="path")
+_BANK: Final = Parameter("bank", "Routing number of the bank to act for, if several payments have the UETR.")
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -235,8 +236,8 @@ def _operation(
     """Build an instant payments operation, adding the standard parameters for its HTTP method."""
     return Operation(
         method=method, path=path, summary=summary, handler=handler, body=body or {}, answer=answer,
-        parameters=(*parameters, *(LEVEL_PARAMETERS if method == "GET" else COMMAND_PARAMETERS)), group=_GROUP,
-        needs="read" if method == "GET" else "write", owner=BY_HANDLER,
+        parameters=(*parameters, _BANK, *(LEVEL_PARAMETERS if method == "GET" else COMMAND_PARAMETERS)),
+        group=_GROUP, needs="read" if method == "GET" else "write", owner=BY_HANDLER,
     )  # fmt: skip
 
 
@@ -250,8 +251,9 @@ async def _payments(service: ServiceHandle, body: _ListPayments, terms: CallOpti
     query = ask_for.ListPayments(body.status, body.limit)
     listed, token = await INSTANT.ask_all(service, query, terms, answer=list[PaymentView])
     # What two shards keep is shown as the debtor's has it.
-    views = sorted((view for views in listed for view in views), key=lambda view: view.direction != "in")
-    newest = sorted({view.uetr: view for view in views}.values(), key=lambda view: -view.taken_ns)
+    sent = {view.uetr for views in listed for view in views if view.direction == "out"}
+    shown = [view for views in listed for view in views if view.direction != "in" or view.uetr not in sent]
+    newest = sorted(shown, key=lambda view: -view.taken_ns)
     return Reply(newest[: query.limit], token)
 
 

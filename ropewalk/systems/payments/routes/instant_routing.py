@@ -142,7 +142,7 @@ async def shard_of(service: ServiceHandle, http: HttpRequest, uetr: str) -> int:
 
 
 async def _shard_of(service: ServiceHandle, http: HttpRequest, uetr: str) -> int | None:
-    if (bank := bank_of(verified_caller(http))) is not None:
+    if (bank := _acting_bank(http)) is not None:
         return None if await _own_payment(service, http, bank, uetr) is None else service.partition_of(bank)
     seen = await _directions(service, http, uetr)
     return next((shard for direction, shard in seen.items() if direction != "in"), seen.get("in", 0))
@@ -155,13 +155,21 @@ async def _shards_of(
     if isinstance(command, Take) and isinstance(command.message, CreditTransfer):
         ends = (command.message.debtor_agent, command.message.creditor_agent)
         return Shards(*(service.partition_of(agent.routing) for agent in ends))
-    if (bank := bank_of(verified_caller(http))) is not None:
+    if (bank := _acting_bank(http)) is not None:
         payment = await _own_payment(service, http, bank, uetr_of(command))
         return None if payment is None else _shards_of_bank(service, bank, command, payment)
     seen = await _directions(service, http, uetr_of(command))
     suited = [shard for direction, shard in seen.items() if direction != unsuited(command)]
     asked = suited[0] if suited else 0
     return Shards(asked, next((shard for shard in seen.values() if shard != asked), asked))
+
+
+def _acting_bank(http: HttpRequest) -> str | None:
+    """Return the bank that the caller is limited to, else the one that the query names, or None."""
+    own, named = bank_of(verified_caller(http)), http.query_params.get("bank") or None
+    if own is not None and named not in (None, own):
+        raise may_not(f"The caller is limited to {own}, and can't act for another bank.")
+    return named if own is None else own
 
 
 async def _own_payment(service: ServiceHandle, http: HttpRequest, bank: str, uetr: str) -> PaymentView | None:
@@ -185,7 +193,7 @@ def _shards_of_bank(
     if isinstance(command, Take) and isinstance(command.message, CancellationRequest):
         side, sender, other = "debtor's", other, sender
     if sender != bank:
-        raise may_not(f"Only the {side} bank of the payment may do this, and the caller is limited to {bank}.")
+        raise may_not(f"Only the {side} bank of the payment may do this, and the caller acts for {bank}.")
     return Shards(service.partition_of(bank), service.partition_of(other or bank))
 
 
@@ -201,21 +209,35 @@ def _answer_to_unknown(command: Take | Decide | DecideRecall) -> StatusReport | 
 
 
 async def _directions(service: ServiceHandle, http: HttpRequest, uetr: str) -> dict[str, int]:
-    """Return the shards that know a payment, keyed by its direction there: in, out or within."""
+    """Return the shards that know a payment, keyed by its direction there: in, out or within.
+
+    Shards don't share their UETRs, so several payments may have this one. A rejected one then gives way to the
+    others. Raises Problem (409) if several remain.
+    """
     if len(service.partitions) == 1:
         return {"within": 0}
 
-    async def seen_in(shard: int) -> str:
+    async def seen_in(shard: int) -> PaymentView | None:
         try:
             view, _ = await look(service, http, ask_for.GetPayment(uetr), kind=PaymentView, shard=shard)
         except Problem as problem:
             if problem.status is not HTTPStatus.NOT_FOUND:
                 raise
-            return ""
-        return view.direction
+            return None
+        return view
 
-    directions = await ask_each(service.partitions, seen_in)
-    return {direction: directions.index(direction) for direction in directions if direction}
+    views = {shard: view for shard, view in enumerate(await ask_each(service.partitions, seen_in)) if view}
+    debtors = [view for view in views.values() if view.direction != "in"]
+    banks = [view.debtor_routing for view in debtors if view.status != Status.REJECTED]
+    if len(banks) > 1:
+        detail = f"The banks {', '.join(banks)} each sent a payment with this UETR. Choose one with ?bank=ROUTING."
+        raise Problem(HTTPStatus.CONFLICT, "several", detail)
+    if banks and len(debtors) > 1:
+        views = {shard: view for shard, view in views.items() if view.status != Status.REJECTED}
+    directions: dict[str, int] = {}
+    for shard, view in views.items():
+        directions.setdefault(view.direction, shard)
+    return directions
 
 
 async def _by_now(

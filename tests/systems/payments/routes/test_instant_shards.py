@@ -177,3 +177,27 @@ def test_decisions_about_nothing_are_told_so() -> None:
         assert status(await sent(client, samples.recall())) == ("RJCR", ["NOOR"])
 
     ask(story)
+
+
+@pytest.mark.parametrize("is_first_paid", [True, False])
+def test_two_payments_with_one_uetr_are_not_taken_for_each_other(is_first_paid: bool) -> None:
+    async def story(client: httpx.AsyncClient, node: Node) -> None:
+        harbor, cordage = ach.HARBOR.routing_number, ach.CORDAGE.routing_number
+        for bank, number in [(cordage, "20000000"), *[(harbor, "20000001")] * is_first_paid]:
+            await client.post("/accounts", json=[{"routing": bank, "number": number, "overdraft": True}])
+        for bank, other in ((harbor, cordage), (cordage, harbor)):
+            await sent(client, samples.credit_transfer().replace(other.encode(), bank.encode()))
+        listed = (await client.get("/instant/payments")).json()
+        assert {each["debtor_routing"] for each in listed} == {harbor, cordage}
+        assert (await client.get(f"{PAYMENT}?bank={cordage}")).json()["debtor_routing"] == cordage
+        if not is_first_paid:
+            assert (await client.get(PAYMENT)).json()["status"] == "ACCC"
+            return
+        assert problem(await client.get(PAYMENT))["status"] == 409
+        message = {"content": samples.partial_return(), "headers": {"content-type": "application/xml"}}
+        assert problem(await client.post("/instant/messages", **message))["status"] == 409
+        await client.post(f"/instant/messages?bank={cordage}", **message)
+        listed = (await client.get("/instant/payments")).json()
+        assert [each["debtor_routing"] for each in listed if each["returned_cents"]] == [cordage]
+
+    ask(story)
