@@ -129,3 +129,22 @@ def test_rows_that_a_new_hook_refuses_are_named_until_they_are_corrected():
         assert "such as 41; 43." in machine_of(test).warnings[0]
         correct.call_sync()
         assert not machine_of(test).warnings
+
+
+@pytest.mark.parametrize(
+    ("lookup", "right", "wrong"),
+    [("get", 1.0, "1"), ("__contains__", 1, b"1"), ("find", None, "1"), ("tag", "a", ["a"]), ("code", "7", 7)],
+)
+def test_a_lookup_by_a_value_of_another_type_is_reported(caplog, lookup, right, wrong):
+    app, values = App("lookups"), [wrong, right]
+    table = app.table(msgspec.defstruct("Item", [("id", int), ("tags", list[str]), ("code", str | None)]))
+    indexes = {"tag": table.index(each="tags").find, "code": table.unique("code").get}
+
+    @app.query
+    def exists() -> bool:
+        return bool((indexes.get(lookup) or getattr(table, lookup))(values.pop()))
+
+    with app.test():
+        assert (exists.call_sync(), caplog.text) == (False, "")
+        assert not exists.call_sync()
+    assert f"a lookup by {type(wrong).__name__} finds nothing (" in caplog.text

@@ -21,6 +21,7 @@ import msgspec
 from ropewalk.app.errors import Refuse, user_line
 from ropewalk.app.rows.classes import needs_pydantic
 from ropewalk.app.rows.forms import ArrayForm, Form, OptionalForm, TupleForm
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.records import Forms, RecordForm, UnionForm
 from ropewalk.app.store.keys import END, descending, encode_key
 
@@ -114,6 +115,28 @@ def declared_field(row_type: type, name: str, is_descending: bool, *, of_element
     if of_elements:
         forms = [element for each in _alternatives(forms[0]) for element in each.inner]
     return RangeField(f"{row_type.__name__}.{name}", is_descending, _kinds_of_all(forms))
+
+
+class LookupCheck:
+    """A warning for lookups that can find nothing, because a value hasn't the type of its field."""
+
+    def __init__(self, row_type: type, names: Sequence[str], list_field: str | None = None) -> None:
+        self._row_type, self._names, self._list_field = row_type, names, list_field
+        self._checked: set[tuple[type, ...]] = set()
+
+    def __call__(self, values: Sequence[object]) -> None:
+        """Check valid key values, once for each combination of their types."""
+        if (types := tuple(map(type, values))) in self._checked:
+            return
+        self._checked.add(types)
+        for name, value in zip(self._names, values, strict=False):
+            field = declared_field(self._row_type, name, False, of_elements=name == self._list_field)
+            if field.kinds and (own := _BY_TAG.get(encode_key(value)[0])) and own not in field.kinds:
+                names = " or ".join(kind.name for kind in field.kinds)
+                warn_once(
+                    f"{field.label} has {names}, so a lookup by {type(value).__name__} finds nothing "
+                    f"({user_line()}). Convert the value."
+                )
 
 
 def is_list_field(row_type: type, name: str) -> bool:

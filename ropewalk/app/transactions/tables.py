@@ -16,7 +16,15 @@ from typing import Any, Generic, TypeVar
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.limits import PAGE_ROWS_MAX
 from ropewalk.app.rows.definitions import IndexDefinition, StoredTable, TableDefinition, shown
-from ropewalk.app.rows.ranges import FirstKey, KeyRange, RangeField, declared_field, is_list_field, key_range
+from ropewalk.app.rows.ranges import (
+    FirstKey,
+    KeyRange,
+    LookupCheck,
+    RangeField,
+    declared_field,
+    is_list_field,
+    key_range,
+)
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, encode_key, field_names
 from ropewalk.app.store.overlay import CommandOverlay, pages
 from ropewalk.app.transactions.expired_rows import evict, expired_keys, is_expired
@@ -47,6 +55,7 @@ class Table(Generic[R]):
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self._key_fields = len(definition.key)
+        self._check = LookupCheck(definition.row_type, definition.key)
         self._use = f"The table {definition.name} is used"
 
     def __repr__(self) -> str:
@@ -64,6 +73,8 @@ class Table(Generic[R]):
         """Return a row, or None."""
         transaction, table, encoded = self._locate(key)
         row: R | None = transaction.track(table, encoded).row
+        if row is None:
+            self._check_key(key)
         return None if self.definition.expires_by and is_expired(transaction, table, encoded) else row
 
     def __contains__(self, key: object) -> bool:
@@ -88,6 +99,7 @@ class Table(Generic[R]):
             start = b"".join(map(encode_key, prefix))
         except InvalidKey as error:
             refuse_key(definition, error)
+        self._check(prefix)
         return Rows(definition, None, start, start + END)
 
     def history(self, key: object, *, skip_unreadable: bool = False) -> Iterator[Version[R]]:
@@ -101,6 +113,7 @@ class Table(Generic[R]):
             raise AppUsageError(
                 f"{self.definition.name} keeps no history. Use app.table(…, history=timedelta(days=90))."
             )
+        self._check_key(key)
         return read_versions(transaction, table, encoded, skip_unreadable=skip_unreadable)
 
     def add(self, row: R) -> R:
@@ -233,7 +246,11 @@ class Table(Generic[R]):
             evict(transaction, table, key)
         return transaction, table, key
 
+    def _check_key(self, key: Any) -> None:
+        self._check((key,) if self._key_fields == 1 else key)
+
     def _not_found(self, key: object) -> Refuse:
+        self._check_key(key)
         values = key if isinstance(key, tuple) else [key]
         return Refuse("not_found", f"There is no {self.definition.name} {shown(values)}.", 404)
 
@@ -244,9 +261,11 @@ class Index(Generic[R]):
     def __init__(self, table: TableDefinition, definition: IndexDefinition) -> None:
         self._table = table
         self.definition = definition
+        names = [] if definition.key else [name for name, _ in definition.fields]
+        self._check = LookupCheck(table.row_type, names, definition.each)
         self._whole_lists = [
             (at, name)
-            for at, (name, _) in enumerate(() if definition.key else definition.fields)
+            for at, name in enumerate(names)
             if name != definition.each and is_list_field(table.row_type, name)
         ]
 
@@ -292,9 +311,11 @@ class Index(Generic[R]):
                     f"The index {self.definition.name} has whole lists. To find an element, use index(each={name!r})."
                 )
         try:
-            return self.definition.prefix(values, computed=self._computed_count(len(values)))
+            encoded = self.definition.prefix(values, computed=self._computed_count(len(values)))
         except InvalidKey as error:
             refuse_key(self._table, error)
+        self._check(values)
+        return encoded
 
     def _computed_count(self, given: int) -> int:
         """Return how many of a lookup's values are results of `key`. It matters only before a descending field."""
