@@ -23,7 +23,7 @@ import msgspec
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
-from ropewalk.app.cross_partition.start_checks import check_in_transit
+from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_senders
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import Job, QueuedFunction, cancel_job, is_job_id, scheduled_call, scheduled_job
@@ -131,6 +131,7 @@ class App:
         self._backend: Backend | None = None
         self._connections: list[Backend] = []
         self._is_mounted = False
+        self._other_apps: list[Service] = []
         self._features: list[Callable[[Service], Service]] = []
         self._nodes: list[Backend] = []
         """The backends of the nodes that run this app in this process, as under `ropewalk serve`."""
@@ -821,17 +822,21 @@ class App:
         store = open_store(shelf, "app", StoreSizes(row_cache_bytes=ROW_CACHE_BYTES))
         return AppMachine(self.code, store, place, now_ns=now_ns)
 
-    async def _check_start(self, partitions: Sequence[Partition], engine: Engine) -> None:
+    async def _check_start(
+        self, partitions: Sequence[Partition], engine: Engine, running: Sequence[Partition]
+    ) -> None:
         partitions = [each for each in partitions if not cast(AppMachine, each.machine).topology.is_dormant]
         if not partitions:
             # The stored parameters are in the replicas, and the nodes that have them check.
             return
-        check_in_transit([cast(AppMachine, each.machine) for each in partitions])
+        machines = [cast(AppMachine, each.machine) for each in partitions]
+        senders = await partitions_of_senders(machines, self._other_apps, running, engine)
+        check_in_transit(machines, senders)
         # Also for an app without jobs, which may have had some. Others don't import the queue.
         if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
             from ropewalk.app.background.job_deploys import check_start
 
-            await check_start(self.code, partitions, engine)
+            await check_start(self.code, partitions, engine, senders)
 
     def _check_together(self, others: "Sequence[App | Service]") -> None:
         if not isinstance(others, Sequence) or not all(isinstance(each, App | Service) for each in others):
@@ -841,6 +846,7 @@ class App:
 
     def _note_colocated(self, services: Sequence[Service]) -> None:
         self.code.colocated = {each.name: code for each in services if (code := APP_CODE.of(each)) is not None}
+        self._other_apps = [each for each in services if each.name != self.name and each.name in self.code.colocated]
 
     @contextmanager
     def _running_on(self, node: "Node") -> Iterator[None]:

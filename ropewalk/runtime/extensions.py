@@ -138,10 +138,12 @@ Its parent's other logs must be able to rebuild it, or have sent it messages: th
 FALLBACK_OPERATIONS: Final = ExtensionKey[Sequence[Operation]]("ropewalk.fallback_operations", default=())
 """Default operations. A service's own operation with the same method and path replaces one."""
 
-START_CHECK: Final = ExtensionKey[Callable[[Any, Any], Awaitable[None]] | None]("ropewalk.start_check", default=None)
+START_CHECK: Final = ExtensionKey[Callable[[Any, Any, Any], Awaitable[None]] | None](
+    "ropewalk.start_check", default=None
+)
 """A function that is awaited with a service's recovered partitions and the engine, before they take any request.
 
-It raises Rejected to refuse the start.
+Its third argument has the other services' partitions that already run here. It raises Rejected to refuse the start.
 """
 
 QUERY_RUNNER: Final = ExtensionKey[Callable[[Any, Any], Any] | None]("ropewalk.query_runner", default=None)

@@ -199,7 +199,8 @@ class ReplicaSet:
         # The workers' supervisor has had the whole node checked.
         if self._worker is None and (check_start := START_CHECK.of(service)) is not None:
             active = [each for each in partitions if each.identity.partition < count_of(view.partitioning)]
-            await check_start([each.partition for each in active], self._engine)
+            running = [each.partition for each in self.local.values()]
+            await check_start([each.partition for each in active], self._engine, running)
         if partitions:
             self._new_services.update(NEW_COMPANIONS.of(service)([each.partition for each in partitions]))
         # Before they lead: an app writes its schema at once, which is no sign of an earlier run.

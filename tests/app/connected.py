@@ -69,3 +69,8 @@ def remind(customer: str, at: datetime) -> None:
 
 
 reminders = [app.command(remind) for app in (sales, points)]
+
+
+@sales.query
+def receipts() -> dict[str, list[int]]:
+    return {each.id: each.entries for each in sold.all()}

@@ -2,7 +2,9 @@
 
 import asyncio
 from contextlib import ExitStack
+from dataclasses import dataclass
 from datetime import datetime, timedelta
+from enum import IntEnum
 
 import msgspec
 import pytest
@@ -15,14 +17,30 @@ from ropewalk.app.messages import Call
 from ropewalk.app.serving.workers import open_worker
 from ropewalk.app.transactions.inbox import INBOX
 from ropewalk.cli.main import main as cli
-from ropewalk.core.machine import NO_ID, Request
+from ropewalk.core.machine import NO_ID, Batch, Received, Request
 from ropewalk.core.mailbox import Delivery, Envelope
 from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.node import open_nodes
+from ropewalk.runtime.restore import restore
 from ropewalk.runtime.service import Companion
 from ropewalk.testing.virtual_time import run_virtual
-from tests.app.connected import letters, mail, plan, points, post, reminders, sales, sell, unplan
+from tests.app.connected import (
+    Journal,
+    append,
+    letters,
+    mail,
+    plan,
+    points,
+    post,
+    receipts,
+    reminders,
+    sales,
+    sell,
+    unplan,
+)
+from tests.app.partitions.club import delay_mail
 from tests.cli.running import running
 from tests.events.webhooks.shop import Pay
 from tests.runtime.partition.test_leader import seconds_pass
@@ -256,3 +274,166 @@ def test_a_service_s_event_counts_as_waiting_until_its_handler_has_run():
             await wait_for_inbox(node)
 
     run_virtual(main())
+
+
+@dataclass
+class Seat:
+    id: int
+    number: int
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.slow)])
+def test_events_keep_their_order_while_a_handler_waits_for_an_index(partitions, count):
+    shop = App("shop")
+
+    @shop.command
+    def publish(subject: str, numbers: list[int]) -> None:
+        for number in numbers:
+            shop.publish("sold", subject, number)
+
+    def version(is_indexed):
+        app = App("audit")
+        seats, journals = app.table(Seat), app.table(Journal)
+        index = seats.unique("number") if is_indexed else None
+
+        @app.command
+        def put(id: int, number: int) -> None:
+            seats.put(Seat(id, number))
+
+        @app.subscribe(shop, "sold")
+        def record(subject: str, number: int) -> None:
+            if subject != "local":
+                list(seats)
+            if number == 1:
+                index.get(0)
+            append(journals, subject, number)
+
+        return app, journals, put
+
+    (old, _, put_old), (new, journals, put) = version(False), version(True)
+    with old.test(together=[shop], partitions=partitions) as test:
+        put_old.call_sync(1, 0), put_old.call_sync(2, 0)
+        test.restart(new)
+        for subject in "local", "remote":
+            publish.call_sync(subject, list(range(count)))
+        publish.call_sync("unhindered", [7])
+        test.restart()
+        for subject in "local", "remote":
+            publish.call_sync(subject, [count])
+        test.advance(seconds=2)
+        assert [each.entries for each in test.rows(journals)] == [[0], [0], [7]]
+        put.call_sync(2, 2)
+        test.advance(seconds=12)
+        assert [each.entries for each in test.rows(journals)] == [*[list(range(count + 1))] * 2, [7]]
+
+
+def test_a_command_that_a_leader_of_an_old_release_has_logged_is_a_dead_letter_on_new_nodes_too():
+    with mail.test() as test:
+        machine, messages = test._partitions[0].machine, [Received("sales/0", STORED_MESSAGE)]
+        [failure] = machine.apply(Batch(9, 10**18, (), messages, version=1)).failures
+        assert failure.error == "TypeError: mail is an app, and takes no messages from services."
+        assert not machine.queue_head
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["command", "job"])
+@pytest.mark.parametrize("order", [1, -1], ids=["sender first", "receiver first"])
+def test_a_deploy_checks_the_calls_in_another_app_s_outbox(tmp_path, monkeypatch, kind, order):
+    received, unreachable = [], ["depot/0", "depot-jobs/0"]
+
+    def version(names):
+        shop, depot, speeds = App("shop", partitions=2), App("depot"), IntEnum("Speed", names)
+
+        @getattr(depot, kind)
+        def ship(speed: speeds) -> None:
+            received.append(speed.name)
+
+        @shop.command
+        def buy() -> None:
+            ship.enqueue(speeds.SLOW)
+
+        first, second = [shop, depot][::order]
+        return first.open(f"sqlite:{tmp_path}", together=[second]), buy
+
+    async def main():
+        delay_mail(monkeypatch, unreachable=unreachable)
+        opening, buy = version("SLOW FAST")
+        async with opening:
+            await buy.using(deadline_s=60).call()
+        unreachable.clear()
+        with pytest.raises(Rejected, match="depot can't start"):
+            async with version("FAST SLOW")[0]:
+                pass
+        async with version("SLOW FAST AIR")[0], asyncio.timeout(120):
+            while not received:
+                await pause()
+        assert received == ["SLOW"]
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_a_purge_waits_for_events_and_commands_between_apps_and_erases_them(tmp_path, monkeypatch, partitions):
+    shop, audit, received = App("shop", partitions=partitions), App("audit", partitions=partitions), set()
+    unreachable = ["audit/0"]
+
+    @shop.command
+    def leave(name: str) -> None:
+        shop.publish("left", name)
+        note.enqueue(name)
+
+    @audit.command
+    def note(name: str) -> None:
+        received.add(f"command {name}")
+
+    @audit.subscribe(shop, "left")
+    def record(name: str) -> None:
+        received.add(f"event {name}")
+
+    def files():
+        return [each for each in tmp_path.rglob("*") if each.is_file() and b"forget-me" in each.read_bytes()]
+
+    async def main():
+        delay_mail(monkeypatch, unreachable=unreachable)
+        async with shop.open(f"sqlite:{tmp_path}", together=[audit]) as node, asyncio.timeout(120):
+            await leave.using(deadline_s=60).call("forget-me")
+            assert files()
+            with monkeypatch.context() as patch:
+                patch.setattr("ropewalk.app.cross_partition.purge.PATIENCE_S", 0)
+                with pytest.raises(NotAccepted, match="has not received the messages"):
+                    await node.cluster.purger.purge(before_ns=None)
+            unreachable.clear()
+            await node.cluster.purger.purge(before_ns=None)
+            assert (received, files()) == ({"command forget-me", "event forget-me"}, [])
+            await leave.using(deadline_s=60).call("ada")
+            while len(received) < 4:
+                await pause()
+
+    asyncio.run(main())
+
+
+@pytest.mark.slow
+def test_a_backup_under_load_restores_each_event_and_command_once(tmp_path):
+    async def copy(node, url):
+        async with open_backup(node) as backup:
+            await restore(backup.frames(), engine := open_engine(url), on_part=len)
+        await engine.close()
+
+    async def main():
+        async with (
+            sales.open(f"sqlite:{tmp_path}/old", together=[points, mail], partitions=2) as node,
+            asyncio.TaskGroup() as tasks,
+        ):
+            await sell_round(0)
+            copying, euros = tasks.create_task(copy(node, f"sqlite:{tmp_path}/new")), 0
+            while not copying.done():
+                await sell_round(euros := euros + 1)
+        async with sales.open(f"sqlite:{tmp_path}/new", together=[points, mail]):
+            await sell_round(-1)
+            expected = await receipts.using(deadline_s=60).call()
+            assert all(entries[0] == 0 for entries in expected.values())
+            await expect(expected)
+
+    asyncio.run(main())

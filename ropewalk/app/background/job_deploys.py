@@ -66,7 +66,9 @@ _JOBS_PER_RUN: Final = 10
 """How many jobs take as long to validate as one workflow's run."""
 
 
-async def check_start(code: Registry, partitions: Sequence[Partition], engine: Engine) -> None:
+async def check_start(
+    code: Registry, partitions: Sequence[Partition], engine: Engine, senders: Sequence[Partition] = ()
+) -> None:
     """Raise Rejected if the code can't run a waiting job or run of an app with these recovered partitions."""
     name = partitions[0].machine.name
     try:
@@ -80,7 +82,7 @@ async def check_start(code: Registry, partitions: Sequence[Partition], engine: E
         # If this lasts, the log's own recovery reports it.
         LOG.warning("%s can't check its waiting jobs against this code: %s", name, error)
     else:
-        check_jobs(code, partitions, queue, journal)
+        check_jobs(code, partitions, queue, journal, senders)
 
 
 async def recovered_queue(engine: Engine, app_name: str) -> list[JobMachine]:
@@ -116,10 +118,14 @@ async def recovered_journal(engine: Engine, app_name: str) -> Machine:
 
 
 def check_jobs(
-    code: Registry, partitions: Sequence[Partition], queue: Sequence[JobMachine] | None, journal: Machine | None
+    code: Registry,
+    partitions: Sequence[Partition],
+    queue: Sequence[JobMachine] | None,
+    journal: Machine | None,
+    senders: Sequence[Partition] = (),
 ) -> None:
     """Raise Rejected with the `job_problems`, if there are any."""
-    if found := job_problems(code, partitions, queue, journal):
+    if found := job_problems(code, partitions, queue, journal, senders=senders):
         name = partitions[0].machine.name
         raise Rejected(f"{name} can't start on its stored data. Nothing was changed. {' '.join(found)}")
 
@@ -130,15 +136,19 @@ def job_problems(
     queue: Sequence[JobMachine] | None,
     journal: Machine | None = None,
     *,
+    senders: Sequence[Partition] = (),
     checked_max: int = JOBS_CHECKED_MAX,
 ) -> list[str]:
-    """Return why the code can't run jobs or runs that have not ended, once for each name."""
+    """Return why the code can't run jobs or runs that have not ended, once for each name.
+
+    `senders` are the partitions of other apps, whose outboxes count too.
+    """
     found, app_name = [], partitions[0].machine.name
     schema = cast(AppMachine, partitions[0].machine).schema
     if queue is not None:
         sent = [
             each
-            for each in _in_transit(partitions, queue_log(app_name), messages.Command)
+            for each in _in_transit([*partitions, *senders], queue_log(app_name), messages.Command)
             if isinstance(each, messages.Enqueue)
         ]
         owners = {name: each for each in queue for name in each.unended_counts()}
@@ -158,7 +168,9 @@ def job_problems(
     if journal is not None and (suspects := _suspects(code, partitions, "workflow")):
         starts = [
             each
-            for each in _in_transit(partitions, journal_log(app_name), Start | StartWithOptions | Answer | Operate)
+            for each in _in_transit(
+                [*partitions, *senders], journal_log(app_name), Start | StartWithOptions | Answer | Operate
+            )
             if isinstance(each, Start)
         ]
         runs = list(islice(_unended_runs(journal, _changed_tables(code, partitions), code), checked_max + 1))

@@ -71,11 +71,7 @@ def problems(
                 f"The stored table {name} has rows, but the app doesn't define it. If its class was renamed, use "
                 f"app.table(…, name={name!r}). To delete the rows, use App(…, dropped=[{name!r}])."
             )
-    if reads_rows and any(
-        code.signatures.get(name) != text or TypeChanges(name, stored, code)
-        for name, text in stored.commands.items()
-        if name.isidentifier()
-    ):
+    if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
         found += queue_problems(code, store, stored)
     return found or list(order_problems(stored, code)) or list(_skipped_upgrades(stored, code, place))
 
@@ -274,6 +270,15 @@ def _moved(by_path: Mapping[str, Any], definition: TableDefinition) -> dict[str,
     """Return the descriptions of stored fields under their new names, without the dropped ones."""
     moved = {renamed_path(path, definition.renamed): each for path, each in by_path.items()}
     return {path: each for path, each in moved.items() if not _is_within(path, definition.dropped)}
+
+
+def changed_functions(stored: Schema, code: Registry) -> list[str]:
+    """Return the keys in `Schema.commands` of the functions that are gone, or whose parameters have changed."""
+    return [
+        name
+        for name, text in stored.commands.items()
+        if code.signatures.get(name) != text or TypeChanges(name, stored, code)
+    ]
 
 
 def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]:
