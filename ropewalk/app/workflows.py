@@ -25,7 +25,7 @@ from ropewalk.app.calls.functions import Options
 from ropewalk.app.calls.member_order import with_order
 from ropewalk.app.calls.step_results import is_stamped, upgraded
 from ropewalk.app.embedded import request_id_for
-from ropewalk.app.errors import AppUsageError, Refuse, line_of
+from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import (
     ON_ITS_WAY,
     AnswerCall,
@@ -40,6 +40,7 @@ from ropewalk.app.jobs import (
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.rows.forms import MappingForm
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import send_in_order
@@ -125,6 +126,12 @@ class Workflow(QueuedFunction[P, R]):
         """
         transaction = self._transaction_for("answer", "answer workflows")
         self._check_options("`answer`")
+        if not self.code.has_run_name(id):
+            # No refusal, since an administrator can start a run under any id.
+            warn_once(
+                f"{self.name}.answer got an id that `enqueue` and `start` never return ({user_line()}), so the "
+                "answer is probably lost. Pass the run's id, not its key."
+            )
         _send(
             self.app_name,
             transaction,

@@ -1,14 +1,15 @@
 """A part of a class or value that has no effect is reported, and only administrators skip validators."""
 
 from collections import deque
-from typing import Annotated
+from decimal import Decimal
+from typing import Annotated, Any
 
 import msgspec
 import pytest
 import sqlmodel
 from pydantic import AfterValidator, BaseModel
 
-from ropewalk import App
+from ropewalk import App, Flow
 from ropewalk.app import Stored
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.ignored import warn_once
@@ -148,3 +149,45 @@ def test_a_lookup_by_a_value_of_another_type_is_reported(caplog, lookup, right, 
         assert (exists.call_sync(), caplog.text) == (False, "")
         assert not exists.call_sync()
     assert f"a lookup by {type(wrong).__name__} finds nothing (" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("hint", "result", "warns"),
+    [
+        (Any, Decimal(1), True),
+        (dict, {"a": Decimal(1)}, True),
+        (Decimal, Decimal(1), False),
+        (Any, {"b": [1], "a": None}, False),
+    ],
+)
+def test_a_step_result_that_loses_its_type_is_reported(caplog, hint, result, warns):
+    app = App("fees")
+
+    async def fee() -> hint:
+        return result
+
+    @app.workflow
+    async def charge(flow: Flow) -> None:
+        await flow.do(fee)
+
+    with app.test():
+        charge.call_sync()
+    assert ("Annotate its return type" in caplog.text) == warns
+
+
+def test_an_answer_to_a_key_instead_of_an_id_is_reported(caplog):
+    app = App("approvals")
+
+    @app.workflow
+    async def approval(flow: Flow) -> None:
+        await flow.wait("approve", timeout_s=60)
+
+    @app.command
+    def approve(id: str) -> None:
+        approval.answer(id, "approve", True)
+
+    with app.test():
+        approve.call_sync(approval.using(key="a").start_sync().id)
+        assert not caplog.text
+        approve.call_sync("a")
+    assert "not its key" in caplog.text

@@ -32,8 +32,11 @@ from ropewalk.app.messages import value_in
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, Codec, reason_of, to_json
+from ropewalk.app.rows.forms import same
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.layouts import DeclaredField, layout_of
 from ropewalk.app.rows.origins import copy_of
+from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.row_copies import UPGRADES, RowCopies
 from ropewalk.app.workflows import Workflow
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
@@ -175,9 +178,14 @@ class _PlainStep:
     async def _attempt(self, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]) -> bytes:
         args, kwargs = copy_of(arguments)
         try:
-            return recorded(
-                codec, _encoded(codec.encode_whole, await self._function(*args, **kwargs), self._function)
-            )
+            result = await self._function(*args, **kwargs)
+            json = _encoded(codec.encode_whole, result, self._function)
+            if _has_untyped_parts(codec) and not same(codec.decode_whole(json), result):
+                warn_once(
+                    f"The step {self._function.__name__} ({line_of(self._function)}) returns a value that its "
+                    "workflow gets as JSON data, such as text for a Decimal. Annotate its return type, without Any."
+                )
+            return recorded(codec, json)
         except (AssertionError, AppUsageError) as error:
             _report(error)
             raise
@@ -215,6 +223,13 @@ def _result_codec(function: Callable[..., Any], code: Registry) -> ResultCodec:
     except (NameError, TypeError) as error:
         mistake = f"The result of the step {function.__name__} can't be stored: {error}."
         raise AppUsageError(mistake, where=line_of(function)) from error
+
+
+@lru_cache(4_096)
+def _has_untyped_parts(results: ResultCodec) -> bool:
+    with suppress(TypeError):
+        return any(isinstance(each, AnyForm) for each in results.codec.exact.forms)
+    return False
 
 
 def _encoded(encode: Callable[[Any], bytes], result: object, function: Callable[..., Any]) -> bytes:
