@@ -302,6 +302,8 @@ def _summary(counts: Imported) -> str:
     words = f"Imported {counts.imported:,} row{'s' * (counts.imported != 1)}."
     if counts.already_imported:
         words += f" Skipped {counts.already_imported:,} that an earlier run with this name has imported."
+        if not counts.imported:
+            words += " To send them again, use another --name."
     if counts.refused:
         words += f" Refused {counts.refused:,}: correct them in this file, and run the command again."
     return words
