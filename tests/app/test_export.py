@@ -3,6 +3,7 @@
 import json
 import sqlite3
 from contextlib import closing
+from decimal import Decimal
 
 import pytest
 from click.testing import CliRunner
@@ -90,6 +91,19 @@ def test_exported_cells_stay_text_and_are_imported_as_they_were(url, tmp_path):
 def test_a_schema_check_says_what_a_deploy_would_do(url, code, exit_code, message):
     done = run("schema", "check", f"tests.app.shop:{code}", "--url", url)
     assert (done.exit_code, message in done.output) == (exit_code, True), done.output
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_schema_check_counts_the_values_that_an_upgrade_overwrites(partitions):
+    def truncate(row):
+        return row | {"balance": row["balance"].partition(".")[0]}
+
+    old, new = (shop.shop(partitions=partitions, upgrade=each) for each in (None, truncate))
+    with old.test() as test:
+        for name, balance in ("ada", "1.50"), ("ben", "2"), ("cy", "0.25"):
+            old.code.functions["register"].call_sync(name, name, Decimal(balance))
+        changes = rehearse(AppCopy("shop", 0, test._machines), new.code, partitions=partitions).changes
+    assert changes[1:] == ["The upgrade overwrites `balance` in 2 of 3 rows of Customer."]
 
 
 def stored(rows, *apps):

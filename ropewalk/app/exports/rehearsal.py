@@ -3,7 +3,9 @@
 Checked by: tests/app/test_export.py
 """
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from heapq import merge
 from itertools import islice, pairwise
 
@@ -15,7 +17,7 @@ from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
-from ropewalk.app.rows.definitions import StoredIndex, StoredTable
+from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.sharding.placement import owner_of
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Overlay, Readable
@@ -51,6 +53,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     changes: list[str] = []
     problems: list[str] = []
     schemas = [migrations.reconciled(each.schema, code, each.store) for each in copy.machines]
+    overwritten = [each for table in code.tables.values() for each in _overwritten_fields(copy, table, schemas)]
     for machine, needed in zip(copy.machines, schemas, strict=True):
         changes += _changes(machine, needed)
         problems += _problems(machine, needed, code, _WithReferencedRows(machine, copy, needed))
@@ -59,6 +62,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
         problems += _duplicates_between(
             copy, [StoredTable(definition, each.tables[definition.name]) for each in schemas]
         )
+    changes += overwritten
     return Rehearsal(would_start=True, problems=list(dict.fromkeys(problems)), changes=list(dict.fromkeys(changes)))
 
 
@@ -123,6 +127,25 @@ def _changes(machine: AppMachine, needed: Schema) -> Iterator[str]:
     for name in sorted(stored.keys() - needed.tables):
         has_rows = int(machine.store.get(COUNTS + prefix_of(stored[name].number)) or 0) > 0
         yield f"The table {name} is deleted{' with its rows' if has_rows else ''}."
+
+
+def _overwritten_fields(copy: AppCopy, definition: TableDefinition, schemas: Sequence[Schema]) -> Iterator[str]:
+    """Count the rows in which a table's `upgrade` changes each existing field."""
+    rows, changed = 0, Counter[str]()
+    for machine, schema in zip(copy.machines, schemas, strict=True):
+        table = StoredTable(definition, schema.tables[definition.name])
+        if table.schema.backfill is None or not table.schema.backfill.upgrade:
+            continue
+        for key, stored in machine.store.items(table.prefix, table.prefix + END):
+            if owner_of(key[PREFIX_BYTES:], machine.place.partitioning) == machine.place.partition:
+                rows += 1
+                # `_problems` reports a row on which the upgrade fails.
+                with suppress(Exception):
+                    old, new = table.renamed_fields(stored), msgspec.json.decode(table.json_of(stored))
+                    changed.update(name for name in old if new.get(name, old[name]) != old[name])
+    history = ", and in their history" if schemas and schemas[0].tables[definition.name].history else ""
+    for name, count in sorted(changed.items()):
+        yield f"The upgrade overwrites `{name}` in {count:,} of {rows:,} rows of {definition.name}{history}."
 
 
 def _unreadable_versions(machine: AppMachine, needed: Schema) -> Iterator[str]:
