@@ -227,6 +227,7 @@ def test_a_bank_acts_only_on_its_own_side_of_an_instant_payment(tmp_path, shards
             await net.ok(MEADOW, "PUT", f"/institutions/{MEADOW}/accounts/2/instant-policy", json={"arrivals": "ask"})
             assert await outcome(HARBOR, samples.credit_transfer(), **payment) == ("PDNG", [])
             assert await seen_by_stranger() == while_absent
+            assert (await net.send(CAPSTAN, "GET", f"{PAYMENT}?bank={HARBOR}")).status_code == 403
             inbox = await net.ok(MEADOW, "GET", "/instant/payments?status=PDNG")
             assert [each["uetr"] for each in inbox] == [samples.UETR]
             for path in (f"{PAYMENT}/decision", f"{PAYMENT}/recall/decision"):
