@@ -29,7 +29,7 @@ from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import Job, QueuedFunction, cancel_job, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX, ROW_CACHE_BYTES
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.registry import JOB_BACKEND, Registry
+from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
@@ -44,6 +44,7 @@ from ropewalk.app.transactions.table_options import OnDelete, References, add_co
 from ropewalk.app.transactions.tables import Table, check_fields
 from ropewalk.app.transactions.transaction import current
 from ropewalk.app.workflows import Workflow, cancel_run
+from ropewalk.console.pages.extension import CONSOLE_EXTENSION, ConsoleExtension
 from ropewalk.coordination.jobs.messages import ScheduleSettings
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import encode_value
@@ -62,7 +63,6 @@ from ropewalk.runtime.extensions import (
     QUERY_RUNNER,
     START_CHECK,
     WHILE_OPEN,
-    ExtensionKey,
     extend,
 )
 from ropewalk.runtime.online_split import SPLITTER
@@ -97,10 +97,6 @@ class _JobDecorator(Protocol):
     def __call__(self, function: Callable[P, Coroutine[Any, Any, R]], /) -> Job[P, R]: ...
     @overload
     def __call__(self, function: Callable[P, R], /) -> Job[P, R]: ...
-
-
-APP_CODE: Final = ExtensionKey[Registry | None]("ropewalk.app_code", default=None)
-"""The tables and functions of the app that a service runs, or None if the service is not an app."""
 
 
 class App:
@@ -619,7 +615,7 @@ class App:
 
         self._check_types()
         APP_CONTENTION[self.name] = self.code.contention
-        private = {field for table in self.code.tables.values() for field in table.private}
+        private = {field for table in self.code.tables.values() for field in table.private_names}
         operations = operations_of(self.code)
         operations += [*batch_operations(self.code), *call_batch_operations(self.code, operations)]
         service = msgspec.structs.replace(self._sized(partitions), private=private, operations=operations)
@@ -628,6 +624,7 @@ class App:
             START_CHECK.to(self._check_start),
             QUERY_RUNNER.to(QueryCoordinator),
             APP_CODE.to(self.code),
+            CONSOLE_EXTENSION.to(_console_extension),
             SPLITTER.to(partial(AppSplitter, self.code)),
             BEFORE_PURGE.to((wait_for_deliveries,)),
             DURING_PURGE.to((partial(wait_before_purge, self.code), wait_for_releases, erase_deleted)),
@@ -900,6 +897,12 @@ def check_subscriptions(services: Sequence[Service]) -> None:
     for name, code in present.items():
         if code is not None:
             code.check_sources(name, present)
+
+
+def _console_extension() -> ConsoleExtension:
+    from ropewalk.app.console.extension import EXTENSION
+
+    return EXTENSION
 
 
 def _names(given: str | Collection[str]) -> list[str]:

@@ -3,7 +3,7 @@
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,11 +14,13 @@ from ropewalk.app.rows.fingerprints import behavior_of, parameter_types
 from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
+from ropewalk.runtime.extensions import ExtensionKey
 
 if TYPE_CHECKING:
     from ropewalk.app.calls.event_handlers import EventSource
     from ropewalk.app.workflows import Workflow
     from ropewalk.coordination.jobs.schedules import Schedule
+    from ropewalk.runtime.node import Node
 
 JOB_BACKEND: Final[ContextVar[tuple["Registry", Backend | None] | None]] = ContextVar("ropewalk_job", default=None)
 """In a job that a node runs: its app's definitions, and the backend that reaches that node.
@@ -166,3 +168,12 @@ def _parameters(function: QueuedFunction[Any, Any]) -> str:
     if directives := function.arguments.rows.directives:
         fields["$migrations"] = f"{_checksum(directives)} required"
     return json.dumps(fields, sort_keys=True)
+
+
+APP_CODE: Final = ExtensionKey[Registry | None]("ropewalk.app_code", default=None)
+"""The tables and functions of the app that a service runs, or None if the service is not an app."""
+
+
+def apps_among(nodes: Mapping[str, "Node"]) -> dict[str, Registry]:
+    """Return the code of the services that are apps, by name."""
+    return {name: code for name, node in nodes.items() if (code := APP_CODE.of(node.service)) is not None}

@@ -18,8 +18,9 @@ import click
 import msgspec
 
 import ropewalk
-from ropewalk.app.application import APP_CODE, App, check_subscriptions
+from ropewalk.app.application import App, check_subscriptions
 from ropewalk.app.errors import AppUsageError
+from ropewalk.app.registry import APP_CODE
 from ropewalk.cli.foreground import ServeOptions, run_services
 from ropewalk.cli.local_sites import placed_at, sited
 from ropewalk.cli.nodes import clustered

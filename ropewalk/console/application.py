@@ -25,7 +25,7 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from ropewalk.console import actions as acting
-from ropewalk.console import login, repairs
+from ropewalk.console import login
 from ropewalk.console.access import Access, Entered, new_token
 from ropewalk.console.discovery import Sources
 from ropewalk.console.formatting import hours
@@ -54,10 +54,10 @@ from ropewalk.console.pages import (
     search,
     services,
     systems,
-    tables,
     traces,
     users,
 )
+from ropewalk.console.pages.extension import extensions_of
 from ropewalk.console.pages.request import Asked, Desk, Page
 from ropewalk.console.permissions import PAGE_NEEDS
 from ropewalk.console.service import open_own
@@ -77,11 +77,19 @@ LOG = logging.getLogger("ropewalk")
 
 CONSOLE_VARIABLE: Final = "ROPEWALK_CONSOLE"
 
+
+async def _without_app(_: Desk, asked: Asked) -> Shown:
+    """Stand in for a page that an app would register."""
+    if asked.path or asked.query:
+        raise not_found("No app runs here.")
+    return Shown("Apps", [], [Section("head", heading("Apps", lead="No app runs here."), "whole")], "-")
+
+
 PAGES: Final[Mapping[str, Page]] = {
     "": overview.show,
     "services": services.show,
-    "tables": tables.show,
-    "timers": tables.show_timers,
+    "tables": _without_app,
+    "timers": _without_app,
     "jobs": jobs.show,
     "sagas": sagas.show,
     "locks": locks.show,
@@ -93,7 +101,7 @@ PAGES: Final[Mapping[str, Page]] = {
     "users": users.show,
     "find": search.show,
     "act": acting.show,
-    "repair": repairs.show,
+    "repair": _without_app,
 }
 
 _FILES: Final = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
@@ -121,6 +129,10 @@ class Console:
         self._access = access
         self.key = key
         self._name = ", ".join(desk.sources.nodes)
+        extensions = extensions_of(desk)
+        added = {place: page for each in extensions for place, page in each.pages.items()}
+        self._pages = {place: added.get(place, page) for place, page in PAGES.items()}
+        self._forms = {place: form for each in extensions for place, form in each.forms.items() if place in PAGES}
         self._streams = Streams(self._rendered, access.visitor)
 
     def operations(self) -> Sequence[Operation]:
@@ -208,7 +220,7 @@ class Console:
             return _again(request)
         if place == "sign-in":
             return await self._shown(login.sign_in_page(asked), asked, is_plain=not asked.entered.may_look)
-        page = PAGES.get(place)
+        page = self._pages.get(place)
         if page is None:
             raise not_found(f"The console has no page {path_of(request)}.")
         shown = await page(self._desk, asked)
@@ -224,8 +236,8 @@ class Console:
         """Handle a form submission."""
         form = await form_of(request, REPAIR_FORM_BYTES_MAX if place == "repair" else FORM_BYTES_MAX)
         match place, asked.path:
-            case "repair", _:
-                result = await repairs.do(self._desk, asked, form)
+            case _ if place in self._forms:
+                result = await self._forms[place](self._desk, asked, form)
                 return _redirect(result) if isinstance(result, str) else await self._shown(result, asked)
             case "act", _:
                 return _redirect(await acting.do(self._desk, asked, form))
@@ -284,7 +296,11 @@ class Console:
             hours(facts.picture.time_ns),
             asked.entered.needs_no_login,
             self._desk.sources.unused_places(has_events=any(node.has_events for node in facts.picture.nodes))
-            | {each for each, _ in PLACES if not permissions.may_open(caller, each)},
+            | {
+                each
+                for each, _ in PLACES
+                if self._pages[each] is _without_app or not permissions.may_open(caller, each)
+            },
         )
 
     async def _live(self, _: object, request: Request) -> Response:
@@ -310,7 +326,7 @@ class Console:
             raise not_found("There is no such page.")
         asked = Asked(rest, fields_of(query), Entered(entered.visitor, caller=entered.caller))
         self._desk.permissions.check(entered.caller, place, rest, asked.query)
-        shown = await PAGES[place](self._desk, asked)
+        shown = await self._pages[place](self._desk, asked)
         return Rendered(shown.title, menu(shown.place, await self._around(asked)), shown.sections)
 
 
@@ -331,6 +347,8 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
             node.record_action = None if own is None else partial(_record_action, own)
         watch = Monitor(first.cluster, folder=folder, own=own)
         desk = Desk(Sources(nodes), watch, Traces(first.cluster, access=first.access), own)
+        for extension in extensions_of(desk):
+            extension.start(desk)
         key = new_token() if worker is None else worker.secret
         access = Access(own, cookie=f"ropewalk-{'-'.join(nodes)}", key=key, guard=guard)
         async with background_tasks(watch.run()), AsyncExitStack() as stack:

@@ -11,10 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.application import APP_CODE
 from ropewalk.console.cached_reads import WAIT_S, Reads
 from ropewalk.console.limits import ROWS_PAGE
-from ropewalk.console.masking import private_names
 from ropewalk.coordination.jobs.client import SUFFIX as JOBS
 from ropewalk.coordination.jobs.messages import Query as JobQuery
 from ropewalk.coordination.jobs.routing import QueueRouter
@@ -196,16 +194,12 @@ class Sources:
         for node in self.services.values():
             family = together({node.name: node})
             private = frozenset().union(*(each.service.private for each in family.values()))
-            if code := APP_CODE.of(node.service):
-                private = private.union(*map(private_names, code.tables.values()))
             for name in family:
                 self.private[name] = self.private.get(name, frozenset()) | private
         for companion in (*self._beside(JOBS).values(), *self._beside(WORKFLOWS).values()):
             # A job's `per` is the value of an argument, which may be private.
             self.private[companion.name] |= {"per"}
         self.locks = {name: node for name, node in self.services.items() if name == COORDINATION}
-        self.app_code = {name: code for name, node in self.services.items() if (code := APP_CODE.of(node.service))}
-        self.apps = {name: self.services[name] for name in self.app_code}
 
     async def ask_jobs(self, service: str, query: JobQuery, kind: object) -> Any:
         """Query a service's job queues in all their partitions, or use the cached results."""
@@ -225,8 +219,6 @@ class Sources:
             replicas = [each for node in self.services.values() for each in node.local_replicas]
             has_events = any(each.partition.feed.last for each in replicas)
         uses = {
-            "tables": self.apps,
-            "timers": self.apps,
             "jobs": self.jobs,
             "sagas": self.sagas,
             "locks": self.locks,

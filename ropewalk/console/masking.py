@@ -9,8 +9,6 @@ from typing import Final
 
 import msgspec
 
-from ropewalk.app.rows.definitions import TableDefinition
-
 HIDDEN: Final = "••••"
 
 _SECRET: Final = re.compile(
@@ -77,14 +75,6 @@ def without_cards(value: object) -> object:
 def is_secret(name: str) -> bool:
     """Return True if a field of this name is never shown: `password`, `apiKey`, `card-number`."""
     return _SECRET.search(_WORDS.sub("_", name).lower()) is not None
-
-
-def private_names(table: TableDefinition) -> set[str]:
-    """Return a table's private fields, with the names under which they are encoded now or were before a rename."""
-    row = table.row_type
-    encoded = zip(getattr(row, "__struct_encode_fields__", ()), getattr(row, "__struct_fields__", ()), strict=True)
-    private = {*table.private, *(path.rpartition(".")[2] for path in table.secret_paths)}
-    return {*private, *[other for other, name in (*encoded, *table.renamed.items()) if name in private]}
 
 
 def _text_of(key: object) -> str:

@@ -19,10 +19,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ropewalk.app.machine import AppMachine
 from ropewalk.console.cluster import SLOT_S, SLOTS, NodeNote, PartitionNote, Picture, changes_of, merge_worker_notes
 from ropewalk.console.limits import GONE_S, SILENT_S
-from ropewalk.console.load import ProcessLoad
 from ropewalk.console.messages import GetSeen, Seen, Tell
 from ropewalk.errors import RopewalkError
 from ropewalk.host.system import now_ns
@@ -38,8 +36,6 @@ from ropewalk.storage.read_levels import ANY_STALENESS, STRONG
 LOG = logging.getLogger("ropewalk")
 
 _ABOUT: Final = "console"
-_LOAD: Final = "console-load"
-"""A topic of its own, since its reports have keys, and every viewer of the console may see a `NodeNote`."""
 
 _CPU_SLOTS: Final = 6
 _FRESH_S: Final = 0.4
@@ -92,7 +88,6 @@ class Monitor:
         self._looking = asyncio.Lock()
         cluster.note(_ABOUT, lambda _: msgspec.msgpack.encode(self.note()))
         self._cpu = deque([(monotonic(), thread_time())], maxlen=_CPU_SLOTS)
-        cluster.note(_LOAD, lambda app: msgspec.msgpack.encode(self._load(app.decode())))
 
     async def run(self) -> None:
         """Collect metrics and record cluster changes for as long as the node runs."""
@@ -178,26 +173,18 @@ class Monitor:
             contention=contention_samples(),
         )
 
-    async def loads(self, app: str) -> list[ProcessLoad]:
-        """Return the reports on an app's load of all processes that answer."""
+    async def gather(self, topic: str, question: bytes) -> Sequence[bytes]:
+        """Return the reports on a topic of all processes that answer in time."""
         reports: Sequence[bytes] = ()
         with suppress(RopewalkError, TimeoutError):
             async with asyncio.timeout(_ANSWER_S):
-                reports = await self._cluster.notes(_LOAD, app.encode())
-        return [msgspec.msgpack.decode(each, type=ProcessLoad) for each in reports] or [self._load(app)]
+                reports = await self._cluster.notes(topic, question)
+        return reports
 
-    def _load(self, app: str) -> ProcessLoad:
-        cluster, (since_s, used_s) = self._cluster, self._cpu[0]
-        replicas = [each for each in cluster.partitions.values() if each.identity.service == app]
-        machines = [each.partition.machine for each in replicas]
-        return ProcessLoad(
-            cluster.name,
-            cluster.node_name,
-            min(1.0, (thread_time() - used_s) / max(SLOT_S, monotonic() - since_s)),
-            cluster.is_drained,
-            [each.identity.partition for each in replicas if each.leads],
-            [each.meter.report() for each in machines if isinstance(each, AppMachine)],
-        )
+    def cpu_share(self) -> float:
+        """Return the share of a core that this process's event loop has used lately."""
+        since_s, used_s = self._cpu[0]
+        return min(1.0, (thread_time() - used_s) / max(SLOT_S, monotonic() - since_s))
 
     def _disk(self) -> tuple[int, int]:
         """Return the total and free bytes of this node's data disk, or zeros if they are unknown."""

@@ -9,8 +9,8 @@ import pytest
 
 from ropewalk import App
 from ropewalk.app.calls.load import KeyRuns, LoadMeter, ReplicaLoad
+from ropewalk.app.console.split_advice import ProcessLoad, load_of
 from ropewalk.app.store.keys import encode_key
-from ropewalk.console.load import ProcessLoad, load_of
 from ropewalk.host.system import now_ns
 from tests.access.test_console import HTML, consoled
 

@@ -13,11 +13,11 @@ import pytest
 from pydantic import AfterValidator, BaseModel, Field, model_validator
 
 from ropewalk import App, open_engine
+from ropewalk.app.console.row_edits import unmasked
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.execution.repairs import REPAIR
 from ropewalk.app.store.keys import encode_key
 from ropewalk.console.masking import HIDDEN, masked
-from ropewalk.console.row_edits import unmasked
 from tests.access import test_console as guarded
 from tests.app.bank import KINDS
 from tests.app.test_history import books

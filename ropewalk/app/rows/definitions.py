@@ -161,6 +161,16 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
         return {path for path, form in self.codec.paths if path and hasattr(form.cls, "get_secret_value")}
 
     @property
+    def private_names(self) -> set[str]:
+        """The private and secret fields, also by the names under which they are encoded, or were before a rename."""
+        row = self.row_type
+        encoded = zip(
+            getattr(row, "__struct_encode_fields__", ()), getattr(row, "__struct_fields__", ()), strict=True
+        )
+        private = {*self.private, *(path.rpartition(".")[2] for path in self.secret_paths)}
+        return {*private, *[other for other, name in (*encoded, *self.renamed.items()) if name in private]}
+
+    @property
     def unique_validators(self) -> dict[str, str]:
         """A checksum of the validators of each field in the key or in a unique index."""
         unique = {*self.key, *(name for index in self.indexes if index.is_unique for name, _ in index.fields)}

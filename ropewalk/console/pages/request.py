@@ -46,8 +46,8 @@ class Desk:
         self._facts: Facts | None = None
         self.cursors: dict[str, bytes] = {}
         """The latest cursors of tables with private fields, by the random names that links have instead."""
-        self._cluster = next(iter(sources.nodes.values())).cluster
-        self._cluster.note(_CURSORS, lambda name: self.cursors.get(name.decode(), b""))
+        self.cluster = next(iter(sources.nodes.values())).cluster
+        self.cluster.note(_CURSORS, lambda name: self.cursors.get(name.decode(), b""))
         self.latest: dict[tuple[str, str], tuple[tuple[int, ...], Shown]] = {}
         """Cached pages of the newest events by service and key, with the day and last event numbers of each."""
 
@@ -70,7 +70,7 @@ class Desk:
         """Return one of the `cursors`. Another worker or node may have served the page that links to it."""
         if name in self.cursors:
             return self.cursors[name]
-        return next(filter(None, await self._cluster.notes(_CURSORS, name.encode())), None)
+        return next(filter(None, await self.cluster.notes(_CURSORS, name.encode())), None)
 
     def keep_latest(self, about: tuple[str, str], through: tuple[int, ...], page: Shown) -> None:
         """Cache a page of the newest events for all its viewers, until newer events arrive."""

@@ -8,11 +8,11 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from ropewalk.app.admin.table_views import row_page
 from ropewalk.console.cached_reads import WAIT_S
 from ropewalk.console.layout import Section, Shown, heading
 from ropewalk.console.markup import el, joined, link
 from ropewalk.console.pages.events import has_recent_events
+from ropewalk.console.pages.extension import extensions_of
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.console.pages.traces import TRACE_ID
 from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
@@ -72,10 +72,9 @@ async def _found(desk: Desk, id_: str, caller: Caller | None) -> AsyncIterator[F
             and await _has_key(node, id_)
         ):
             yield Found(f"Key {id_} of {name}", link("events", service=name, key=id_))
-    for name, node in desk.sources.apps.items():
-        for table in desk.sources.app_code[name].tables:
-            if (await row_page(node, table, "", [id_], start=b"", limit=1)).rows:
-                yield Found(f"{table} {id_} of {name}", link("tables", name, table, v0=id_))
+    for extension in extensions_of(desk):
+        async for description, address in extension.search(desk, id_):
+            yield Found(description, address)
 
 
 async def _has_key(node: Node, key: str) -> bool:

@@ -5,16 +5,13 @@ Checked by: tests/console/test_pages.py
 
 from collections.abc import Sequence
 
-import msgspec
-
 from ropewalk.console.charts import strands
 from ropewalk.console.cluster import BEHIND_RECORDS, Copy, PartitionView
 from ropewalk.console.formatting import number, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
-from ropewalk.console.pages.contention import contention_of, contention_table
-from ropewalk.console.pages.load import app_load, keys_section, load_section
+from ropewalk.console.pages.extension import CONSOLE_EXTENSION
 from ropewalk.console.pages.overview import services_table
 from ropewalk.console.pages.request import Asked, Desk, more
 from ropewalk.http.problems import not_found
@@ -57,16 +54,10 @@ async def show(desk: Desk, asked: Asked) -> Shown:
             links,
         ]
     )
-    sections = [Section("partitions", body, "whole")]
-    if name not in desk.sources.app_code:
-        return Shown(name, service, sections, "services")
-    load = await app_load(desk, asked, name)
-    data = {**msgspec.structs.asdict(service), "load": load}
-    sections += [Section("load", load_section(load), "whole"), Section("keys", keys_section(load), "whole")]
-    if len(service.partitions) > 1:
-        data["functions"] = contention_of(picture, name, desk.sources.app_code[name])
-        sections.append(Section("functions", contention_table(data["functions"]), "whole"))
-    return Shown(name, data, sections, "services")
+    page = Shown(name, service, [Section("partitions", body, "whole")], "services")
+    node = desk.sources.services.get(name)
+    extension = None if node is None else CONSOLE_EXTENSION.of(node.service)
+    return page if extension is None else await extension().service_page(desk, asked, page)
 
 
 def _row(partition: PartitionView) -> Sequence[Child]:

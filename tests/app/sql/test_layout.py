@@ -13,7 +13,7 @@ from ropewalk.app.sql.layout import KEY, ColumnType, Misfit, layout_of
 from ropewalk.app.sql.values import CONVERTERS, RowConverter
 from ropewalk.app.store.keys import encode_key
 from ropewalk.app.store.schema import GENERATION_BYTES
-from ropewalk.console.masking import masked, private_names
+from ropewalk.console.masking import masked
 
 
 class Dsn(SecretStr):
@@ -61,7 +61,7 @@ def define(monkeypatch):
 def test_a_secret_of_any_class_is_neither_mirrored_nor_shown(define, kind, value):
     definition, layout = define(int, kind)
     assert list(layout.columns) == ["id"]
-    assert "77" not in str(masked({"value": value}, private_names(definition)))
+    assert "77" not in str(masked({"value": value}, definition.private_names))
 
 
 @pytest.mark.parametrize(("kind", "key"), [(int | str, KEY), (UUID | str, KEY), (str | None, "id")])

@@ -13,6 +13,8 @@ import msgspec
 
 from ropewalk.app.admin.repair_calls import send_repair
 from ropewalk.app.admin.table_views import row_history
+from ropewalk.app.console.row_edits import unmasked
+from ropewalk.app.console.rows import RowView, is_admin, open_row
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.repairs import Repair, row_changed
 from ropewalk.app.limits import ROW_BYTES_MAX
@@ -22,8 +24,6 @@ from ropewalk.console.machine import NOT_SIGNED_IN
 from ropewalk.console.markup import Child, el, link
 from ropewalk.console.masking import HIDDEN, masked_text
 from ropewalk.console.pages.request import Asked, Desk
-from ropewalk.console.pages.rows import RowView, is_admin, open_row
-from ropewalk.console.row_edits import unmasked
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.http.problems import Problem, not_found
 

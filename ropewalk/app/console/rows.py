@@ -10,6 +10,7 @@ import msgspec
 
 from ropewalk.app.admin.table_views import RowHistory, row_history
 from ropewalk.app.execution.repairs import REPAIR
+from ropewalk.app.registry import apps_among
 from ropewalk.app.rows.classes import RowClass
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.forms import same, without_tags
@@ -21,7 +22,7 @@ from ropewalk.console.formatting import DASH, lasting
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
-from ropewalk.console.masking import HIDDEN, masked, private_names
+from ropewalk.console.masking import HIDDEN, masked
 from ropewalk.console.messages import Role
 from ropewalk.console.pages.request import Asked, Desk, ask_link
 from ropewalk.http.problems import not_found
@@ -54,7 +55,7 @@ class RowView(NamedTuple):
 
     def shown(self, version: StoredVersion) -> dict[str, Any]:
         """Return a version's fields, with secrets masked."""
-        fields, private = _fields_of(version), private_names(self.definition)
+        fields, private = _fields_of(version), self.definition.private_names
         shown = cast("dict[str, Any]", masked(fields, private))
         if version.is_unreadable and private:
             # The upgrade that it has missed may have moved these to a private field.
@@ -75,9 +76,9 @@ class RowView(NamedTuple):
 async def open_row(desk: Desk, asked: Asked) -> RowView:
     """Read the row that the first three segments of a path name. Raises Problem (404) if they are invalid."""
     app, name, text = path = tuple(asked.path[:3])
-    if app not in desk.sources.apps or name not in (tables := desk.sources.app_code[app].tables):
+    if (code := apps_among(desk.sources.services).get(app)) is None or name not in (tables := code.tables):
         raise not_found("There is no such table.")
-    node, key = desk.sources.apps[app], await desk.cursor_in(text) or b""
+    node, key = desk.sources.services[app], await desk.cursor_in(text) or b""
     try:
         first_value(key)
     except (ValueError, RecursionError):
@@ -88,7 +89,7 @@ async def open_row(desk: Desk, asked: Asked) -> RowView:
 def row_address(desk: Desk, app: str, definition: TableDefinition, key: bytes, row: Mapping[str, Any] | None) -> str:
     """Return the address of a row's page. It has the key only if the console would show that."""
     values = {name: (row or {}).get(name) for name in _key_names(definition)}
-    is_public = row is not None and masked(values, private_names(definition)) == values
+    is_public = row is not None and masked(values, definition.private_names) == values
     return link("tables", app, definition.name, key.hex() if is_public else desk.hidden_name(key))
 
 

@@ -9,15 +9,15 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.admin.table_views import DELETED, TableSize, keyed_row_page, row_page, table_sizes, timer_page
-from ropewalk.app.registry import Registry
+from ropewalk.app.console.rows import cell, row_address, show_row
+from ropewalk.app.registry import Registry, apps_among
 from ropewalk.app.rows.definitions import IndexDefinition
 from ropewalk.console.formatting import DASH, clock, lasting, number, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
-from ropewalk.console.masking import is_secret, masked, private_names
+from ropewalk.console.masking import is_secret, masked
 from ropewalk.console.pages.request import Asked, Desk, line_of
-from ropewalk.console.pages.rows import cell, row_address, show_row
 from ropewalk.http.problems import not_found
 from ropewalk.runtime.node import Node
 
@@ -43,7 +43,7 @@ async def show(desk: Desk, asked: Asked) -> Shown:
 
 async def show_timers(desk: Desk, asked: Asked) -> Shown:
     """Return the page of an app's enqueued commands, the earliest first."""
-    name = asked.get("app") or next(iter(desk.sources.apps), "")
+    name = asked.get("app") or next(iter(apps_among(desk.sources.services)), "")
     now_ns = (await desk.watch.look()).time_ns
     node, _ = _app(desk, name)
     private = desk.sources.private[name]
@@ -54,7 +54,7 @@ async def show_timers(desk: Desk, asked: Asked) -> Shown:
         for each in timers
     ]
     found = table(("Command", "Due, UTC", "State", "Arguments"), rows, caption="Timers")
-    apps = _tabs({each: link("timers", app=each) for each in desk.sources.apps}, name)
+    apps = _tabs({each: link("timers", app=each) for each in apps_among(desk.sources.services)}, name)
     lead = f"The commands that {name} has enqueued, the earliest first."
     after = cursor and cursor.hex()
     pages = _pages(asked, link("timers", app=name), after and link("timers", app=name, after=after))
@@ -66,15 +66,15 @@ async def show_timers(desk: Desk, asked: Asked) -> Shown:
 
 
 def _app(desk: Desk, name: str) -> tuple[Node, Registry]:
-    if name not in desk.sources.apps:
-        raise not_found(f"No app {name!r} runs here." if name else "No app runs here.")
-    return desk.sources.apps[name], desk.sources.app_code[name]
+    if name not in apps_among(desk.sources.services):
+        raise not_found(f"No app {name!r} runs here.")
+    return desk.sources.services[name], apps_among(desk.sources.services)[name]
 
 
 async def _listing(desk: Desk) -> Shown:
     data: list[object] = []
-    sections = [Section("head", heading("Tables", lead=None if desk.sources.apps else "No app runs here."), "whole")]
-    for place, app in enumerate(desk.sources.apps):
+    sections = [Section("head", heading("Tables"), "whole")]
+    for place, app in enumerate(apps_among(desk.sources.services)):
         node, code = _app(desk, app)
         sizes, rows = await table_sizes(node), list[Sequence[Child]]()
         for name, definition in code.tables.items():
@@ -115,10 +115,10 @@ async def _rows(desk: Desk, asked: Asked, node: Node, code: Registry) -> Shown:
         (rows, cursor), keys = await keyed_row_page(node, name, chosen, texts, start=start, limit=ROWS_PAGE)
         if texts and size.has_history and not (rows or chosen):
             is_deleted = bool((await row_page(node, name, DELETED, texts, start=b"", limit=1)).rows)
-        has_secrets = bool(private_names(definition)) or any(map(is_secret, definition.fields))
+        has_secrets = bool(definition.private_names) or any(map(is_secret, definition.fields))
         after = cursor and (desk.hidden_name(cursor) if has_secrets else cursor.hex())
     links = [row_address(desk, asked.path[0], definition, *each) for each in zip(keys, rows, strict=True)]
-    private = private_names(definition)
+    private = definition.private_names
     rows = [cast("dict[str, Any] | None", masked(row, private)) for row in rows]
     nothing = (
         "This index is still being built."

@@ -8,11 +8,13 @@ Checked by: tests/console/test_load.py
 from functools import partial
 
 from ropewalk.app.calls.load import KeyRuns
+from ropewalk.app.console.load_reports import gather_reports
+from ropewalk.app.console.split_advice import AppLoad, KeyLoad, load_of
+from ropewalk.app.registry import apps_among
 from ropewalk.app.store.keys import InvalidKey, decode_key
 from ropewalk.console.formatting import DASH, number
 from ropewalk.console.layout import table
 from ropewalk.console.limits import ROWS_PAGE
-from ropewalk.console.load import AppLoad, KeyLoad, load_of
 from ropewalk.console.markup import Child, Markup, el, joined
 from ropewalk.console.masking import HIDDEN, is_secret, masked_text
 from ropewalk.console.pages.request import Asked, Desk
@@ -20,9 +22,9 @@ from ropewalk.console.pages.request import Asked, Desk
 
 async def app_load(desk: Desk, asked: Asked, app: str) -> AppLoad:
     """Return an app's load, with the keys that the caller may see."""
-    node, sees_keys = desk.sources.apps[app], desk.permissions.may_open(asked.entered.caller, "tables")
+    node, sees_keys = desk.sources.services[app], desk.permissions.may_open(asked.entered.caller, "tables")
     return load_of(
-        await desk.watch.loads(app),
+        await gather_reports(desk, app),
         app=app,
         count=len(node.partitions),
         url=node.cluster.url or "URL",
@@ -63,7 +65,7 @@ def keys_section(load: AppLoad) -> Markup:
 
 
 def _text_of(desk: Desk, app: str, key: KeyRuns) -> str | None:
-    tables = desk.sources.app_code[app].tables
+    tables = apps_among(desk.sources.services)[app].tables
     # An argument that is no row's key may be anything, such as a password.
     if not key.tables or not key.tables <= tables.keys():
         return None
