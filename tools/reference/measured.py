@@ -176,6 +176,7 @@ class _Measure(msgspec.Struct):
     ratios: dict[str, float]
     row: str
     processor: str = ""
+    commit: str = ""
 
 
 class _Machine(msgspec.Struct):
@@ -230,7 +231,11 @@ def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
     rows = [row for row in subject.rows.split() if any(each.row == row for each in measures)]
     lines = [_line(each) for row in rows for each in measures if each.row == row]
     figures = table(("what", "measured", "compared with"), lines)
-    return f"## {subject.title}\n\n{subject.method}\n\n{figures}\nRows: {', '.join(f'`{row}`' for row in rows)}.\n"
+    commits, groups = {each.row: each.commit for each in measures}, dict[str, list[str]]()
+    for row in rows:
+        groups.setdefault(commits[row] or "an earlier commit", []).append(f"`{row}`")
+    origins = "; ".join(f"{', '.join(names)} at {commit}" for commit, names in groups.items())
+    return f"## {subject.title}\n\n{subject.method}\n\n{figures}\nRows: {origins}.\n"
 
 
 def _read(results: Path) -> _Results:
