@@ -1,6 +1,6 @@
 """Choose, build and prove distributed systems.
 
-This package exports what a first service needs. Each feature exports the rest of the public API from its own package.
+This package exports what a first app or service needs. Each feature has the rest in its own package.
 """
 
 from typing import TYPE_CHECKING

@@ -164,7 +164,7 @@ def test_help_lists_the_working_systems_and_warns_of_the_others(site: Path) -> N
     ran = ropewalk(site, "--help")
     listed = [line.split()[0] for line in ran.stdout.partition("Systems:\n")[2].partition("\n\n")[0].splitlines()]
     assert (ran.returncode, listed) == (0, sorted([*BUILT_IN, "hollow"]))
-    assert "Run a service of your own." in ran.stdout
+    assert "Run your app or service." in ran.stdout
     warnings = ("has the name media", "`ropewalk serve` exists", "torn in two", "expected System, got type")
     assert [ran.stderr.count(each) for each in warnings] == [1, 1, 1, 1], ran.stderr
 

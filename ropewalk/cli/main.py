@@ -18,7 +18,7 @@ INTERRUPTED: Final = 128 + signal.SIGINT
 TASKS: Final[dict[str, CommandTable]] = {
     "Start here": {
         "demo": ("ropewalk.cli.demo:demo", "See the systems work; start with `demo story`."),
-        "serve": ("ropewalk.cli.serve:serve", "Run a service of your own."),
+        "serve": ("ropewalk.cli.serve:serve", "Run your app or service."),
         "console": ("ropewalk.console.cli:console", "Invite people to the console of a running node."),
         "sql": ("ropewalk.app.cli.sql_command:sql", "Query an app's tables with SQL."),
         "up": ("ropewalk.cli.up:up", "Run a system that comes with Ropewalk."),

@@ -334,9 +334,9 @@ def serve(
     site: str,
     peers: tuple[str, ...],
 ) -> None:
-    """Run a service of your own over HTTP, until Ctrl-C.
+    """Run your app or service over HTTP, until Ctrl-C.
 
-    MODULE is a Python module, as it is imported, and SERVICE a ropewalk.Service in it: for example shop:orders.
+    MODULE is a Python module, as it is imported, and SERVICE an App or a Service in it: for example shop:app.
 
     Several services run in one process and share the port. The paths of each then begin with its name, as in
     /orders/commands/Buy.
