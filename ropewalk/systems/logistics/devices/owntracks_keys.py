@@ -20,16 +20,20 @@ from ropewalk.http import bad_request
 
 VARIABLE: Final = "ROPEWALK_OWNTRACKS_KEYS"
 _KEY_BYTES: Final = 32
+_TOPIC_CHARS_MAX: Final = 512
 
 
 def decrypt(data: str, topic: str) -> bytes:
     """Decrypt a payload with the key of the topic's longest prefix. Raises Problem (400) if that fails."""
-    keys, prefix = configured_keys(), topic
+    keys = configured_keys()
+    # Each step copies the prefix, and a message can name a topic of any length.
+    prefix = topic[: _TOPIC_CHARS_MAX + 1]
     while prefix and prefix not in keys:
         prefix = prefix.rpartition("/")[0]
     key = keys.get(prefix or "*")
     if key is None:
-        raise bad_request(f"The message is encrypted, and {VARIABLE} has no key for {topic or '*'!r}. Add its key.")
+        shown = topic[:_TOPIC_CHARS_MAX] or "*"
+        raise bad_request(f"The message is encrypted, and {VARIABLE} has no key for {shown!r}. Add its key.")
     from nacl.exceptions import CryptoError
     from nacl.secret import SecretBox
 
@@ -52,6 +56,8 @@ def _parse(text: str) -> Mapping[str, bytes]:
     except (msgspec.DecodeError, UnicodeError):
         raise Rejected(f'Invalid {VARIABLE}. Use JSON like {{"owntracks/jane": "KEY", "*": "KEY"}}.') from None
     for topic, key in keys.items():
+        if len(topic) > _TOPIC_CHARS_MAX:
+            raise Rejected(f"A topic in {VARIABLE} has more than {_TOPIC_CHARS_MAX} characters. Use a prefix of it.")
         if not 1 <= len(key.encode()) <= _KEY_BYTES:
             raise Rejected(f"The key of {topic!r} in {VARIABLE} must have 1 to {_KEY_BYTES} bytes.")
     if keys and find_spec("nacl") is None:

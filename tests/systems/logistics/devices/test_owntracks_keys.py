@@ -7,9 +7,10 @@ from base64 import b64encode
 import pytest
 
 from ropewalk.errors import Rejected
+from ropewalk.http import Problem
 from ropewalk.net.mqtt.packets import Publish
 from ropewalk.systems.logistics.devices.mqtt import keep_in
-from ropewalk.systems.logistics.devices.owntracks_keys import VARIABLE
+from ropewalk.systems.logistics.devices.owntracks_keys import VARIABLE, decrypt
 from ropewalk.systems.logistics.service import logistics_with
 from tests.runtime.served import client_of
 
@@ -36,7 +37,14 @@ def test_messages_are_decrypted_over_mqtt_and_http(monkeypatch: pytest.MonkeyPat
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("keys", ["s3cret", '{"*": ""}', json.dumps({"*": "s3cret" * 6})])
+def test_only_the_start_of_a_huge_topic_is_searched_and_quoted() -> None:
+    with pytest.raises(Problem, match=r"no key for '/{512}'"):
+        decrypt("", "/" * 200_000)
+
+
+@pytest.mark.parametrize(
+    "keys", ["s3cret", '{"*": ""}', json.dumps({"*": "s3cret" * 6}), json.dumps({"a" * 513: "s3cret"})]
+)
 def test_invalid_keys_stop_the_start_and_are_not_shown(keys: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv(VARIABLE, keys)
     with pytest.raises(Rejected, match=VARIABLE) as raised:
