@@ -63,11 +63,9 @@ class ConsentScreen:
         return denying
 
     async def count_hidden(self, type_: str, *, limit: int) -> int | None:
-        """Count the hidden resources of a type, starting from the consents. Return None from `limit` of them."""
+        """Count the hidden resources of a type. Return None from `limit` consents or indirect records to check."""
         store, hidden, after = self._store, set[int](), 0
         if type_ in (BINARY, EVENT) or store.count(_CONSENTS, limit=limit) == limit:
-            return None
-        if store.count([IndexRange(INDIRECT, type_, f"{type_}\0")], limit=1):
             return None
         while numbers := store.numbers(_CONSENTS, after=after, limit=_AT_ONCE):
             for patient in await self._denying(each for hit in store.read(numbers) for each in patients_of(hit)):
@@ -75,6 +73,16 @@ class ConsentScreen:
                 hidden.update(store.having(records, (type_, "")))
                 await asyncio.sleep(0)
             after = numbers[-1]
+        if not any(self._denies.values()):
+            return 0
+        indirect, after = [IndexRange(INDIRECT, type_, f"{type_}\0")], 0
+        if store.count(indirect, limit=limit) == limit:
+            return None
+        while numbers := store.numbers(indirect, after=after, limit=_AT_ONCE):
+            by_key = {hit.key: hit.number for hit in store.read(numbers)}
+            hidden.update(by_key[key] for key in await self._caller.denied([*by_key]))
+            after = numbers[-1]
+            await asyncio.sleep(0)
         return len(hidden)
 
     async def audit(self) -> None:

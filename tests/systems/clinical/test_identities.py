@@ -135,3 +135,27 @@ async def test_records_of_version_4_replay_unchanged_and_are_protected_after_the
     async with open_site(engine=engine) as site:
         assert await site.keys("Observation", Ropewalk_Who=NURSE) == []
         assert [await status(site, each) for each in ("Observation/1", "Binary/attached")] == [403, 403]
+
+
+async def test_a_large_type_keeps_its_total_if_records_name_patients_indirectly(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("ropewalk.systems.clinical.search._COUNTED_MAX", 4)
+    async with open_site() as site:
+        for each in (
+            patient(identifier=[MRN]),
+            consent(denies=NURSE),
+            observation("both", performer=[{"identifier": {"value": "9"}}]),
+            observation("indirect", subject={"identifier": MRN}),
+            observation("other", subject={"identifier": {"value": "18"}}),
+            *(observation(f"{n}", subject=to("Patient/2")) for n in range(3)),
+        ):
+            await site.put(each)
+
+        async def totals(query: str = "") -> list[int | None]:
+            path = f"Observation?_count=1{query}"
+            return [(await site.get(path, Ropewalk_Who=who)).get("total") for who in (DOCTOR, NURSE)]
+
+        assert await totals() == [6, 4]
+        await site.put(observation("fourth", subject={"identifier": MRN}))
+        assert (await totals(), await totals("&_total=accurate")) == ([7, None], [7, 4])
