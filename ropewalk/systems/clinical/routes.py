@@ -35,7 +35,7 @@ from ropewalk.systems.clinical.messages import ABSENT, KEEP_REFERENCES, Change, 
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, refused
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, no_path, operation
 from ropewalk.systems.clinical.resources import change_of, first_ms, json_of, resource_in
-from ropewalk.systems.clinical.versions import Versions, version_id
+from ropewalk.systems.clinical.versions import Versions, unpacked, version_id
 
 ID: Final = re.compile(r"[A-Za-z0-9.-]{1,64}")
 _ETAG: Final = re.compile(r'(?:W/)?"([^"]+)"')
@@ -185,7 +185,7 @@ async def written(
 
     The caller is refused if a consent denies access to the resources in `found`.
     """
-    check_references(caller, change)
+    await check_references(caller, change)
     told, token = await caller.tell(Write(caller.asked, (change,), tuple(found), tries_again))
     [versions], [is_new] = told.versions, told.are_new
     headers = [_etag(versions), _modified(versions)]
@@ -200,13 +200,19 @@ async def written(
     return fhir_response(json_of(with_content(versions, change)), status=status, headers=headers, token=token)
 
 
-def check_references(caller: FhirRequest, change: Change) -> None:
-    """Raise Refused if a change would store a conditional reference as text, unless the caller asks for that."""
+async def check_references(caller: FhirRequest, change: Change) -> None:
+    """Raise Refused if a change would add a conditional reference as text, unless the caller asks for that."""
     if b"?" not in change.content or change.key.startswith("Bundle/") or keeps_references(caller.http):
         return
-    if reference := next(filter(is_conditional, references_of(change.content)), ""):
+    added = [*filter(is_conditional, references_of(change.content))]
+    # Otherwise the answer would confirm a guess about a record that the caller may not read.
+    if added and not await caller.hidden([change.key]) and not await caller.denied([change.key]):
+        versions = await caller.versions_of(change.key)
+        stored = {each for version in versions for each in references_of(unpacked(version.content))}
+        added = [each for each in added if each not in stored]
+    if added:
         text = (
-            f"The reference {reference[:200]} is a search, which only a transaction's POST or PUT resolves. Send "
+            f"The reference {added[0][:200]} is a search, which only a transaction's POST or PUT resolves. Send "
             f"one, or use a type and an id. To store the text as it is, send `Prefer: {KEEP_REFERENCES}`."
         )
         raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)

@@ -276,7 +276,7 @@ async def _change(caller: FhirRequest, entry: Resource, number: int, target: Tar
     renamed = links.seen_from(entry.get("fullUrl", ""))
     if request["method"] == "PATCH":
         change = await patch_of(caller, key, value_in(_patch_in(entry["resource"])), seen, renamed=renamed)
-        check_references(caller, change)
+        await check_references(caller, change)
         return change
     resource = await stored_apart(caller, entry["resource"])
     try:

@@ -7,7 +7,7 @@ from http import HTTPStatus
 import pytest
 
 from ropewalk.systems.clinical.links import relinked
-from tests.systems.clinical.sites import Json, observation, open_site, patient
+from tests.systems.clinical.sites import Json, consent, observation, open_site, patient
 
 THERE = "https://lab.example/fhir"
 URN = "urn:uuid:00000000-0000-4000-8000-000000000001"
@@ -102,3 +102,17 @@ async def test_a_conditional_reference_outside_a_transaction_is_refused() -> Non
             [answer] = (await site.ask("POST", "/fhir", batch, Prefer=prefer)).json()["entry"]
             assert answer["response"]["status"].startswith(status)
         await site.put(batch | {"id": "stored"})
+
+
+@pytest.mark.anyio
+async def test_a_record_with_a_stored_conditional_reference_can_be_changed() -> None:
+    resource = observation("1") | {"performer": [{"reference": "Practitioner?identifier=17"}]}
+    async with open_site() as site:
+        await site.put(resource, Prefer="conditional-references=keep")
+        await site.put(resource | {"status": "amended"})
+        await site.ask("PATCH", "/fhir/Observation/1", {"status": "cancelled"})
+        assert (await site.get("Observation/1"))["status"] == "cancelled"
+        await site.refused(422, "PATCH", "Observation/1", {"subject": {"reference": "Patient?identifier=17"}})
+        # Success would confirm a guess about a record that the caller may not read.
+        await site.put(consent(denies="Practitioner/nurse"))
+        await site.refused(422, "PUT", "Observation/1", resource, Ropewalk_Who="Practitioner/nurse")
