@@ -1,7 +1,7 @@
 """Anchors, by which a subscriber recognizes its source's log after a restore or a new start has reused the numbers.
 
-An anchor is an event's number, followed by `ANCHOR_BITS` bits of a checksum of its time, kind and subject. So anchors
-grow as cursors do, and a mailbox stores the newest one like a cursor, under a second sender that has no messages.
+An anchor is an event's number, followed by `ANCHOR_BITS` bits of a checksum of its time. So anchors grow as cursors
+do, and a mailbox stores the newest one like a cursor, under a second sender that has no messages.
 
 Not given:  a check once the anchor's event is no longer retained; one replaced log in a million passes by chance.
 Checked by: tests/events/test_subscriptions.py
@@ -18,8 +18,8 @@ from ropewalk.http.problems import Problem
 
 
 def anchor_of(event: EventView) -> int:
-    """Return an event's anchor. It leaves out the data, which has other types over HTTP."""
-    checksum = crc32(f"{event.time_ns} {event.kind} {event.subject}".encode())
+    """Return an event's anchor. It leaves out the content, which a replay by a newer program may change."""
+    checksum = crc32(f"{event.time_ns}".encode())
     return event.number << ANCHOR_BITS | checksum % 2**ANCHOR_BITS
 
 
