@@ -42,6 +42,10 @@ class AppTables(Protocol):
         """Return True if the named app is on the same nodes."""
         ...
 
+    def has_run_name(self, id_: object) -> bool:
+        """Return True if an id begins with the name of a job, workflow or schedule."""
+        ...
+
     @property
     def schema_version(self) -> SchemaVersion:
         """This code's entry for the history of schemas."""
