@@ -17,7 +17,7 @@ _PRAGMAS: Final = ("table_info", "table_xinfo", "table_list", "index_list", "ind
 _PROGRESS_STEPS: Final = 100_000
 """SQLite's instructions between two calls into Python, which notice Ctrl-C: a few milliseconds."""
 
-_QUOTED: Final = re.compile(r"""'[^']*'|"[^"]*"|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.DOTALL)
+_QUOTED: Final = re.compile(r"""'[^']*'|(?:"[^"]*")+|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 _FRAME_WITHOUT_ROW: Final = re.compile(
     r"\bexclude\b|\bfilter\s*\(|\bpreceding\s+and\s+[^,]*?\bpreceding\b|\bfollowing\s+and\b", re.IGNORECASE
 )
@@ -57,6 +57,7 @@ def open_answer(file: Path | Mapping[str, Path], statement: str) -> Iterator[Sql
             with closing(database.execute(statement)) as cursor:
                 if cursor.description is None:
                     raise Rejected("This is not a query. Use SELECT.")
+                warning = f"{_quoting_warning(database, statement)} {warning}".strip()
                 rows = (list(map(arithmetic.exact, row)) for row in cursor)
                 yield SqlAnswer([each[0] for each in cursor.description], rows, warning)
     except (sqlite3.Error, UnicodeEncodeError) as error:
@@ -78,6 +79,22 @@ def tables_query(apps: Sequence[str]) -> str:
         f"FROM {_literal(app)}.sqlite_master WHERE type = 'table' AND name NOT GLOB '_ropewalk_*'"
         for app, prefix in prefixes.items()
     )
+
+
+def _quoting_warning(database: sqlite3.Connection, statement: str) -> str:
+    """Return a warning if SQLite reads a name in double quotes as text, which it does if no column has it."""
+
+    def in_backticks(match: re.Match[str]) -> str:
+        name = match[0][1:-1].replace('""', '"').replace("`", "``")
+        return f"`{name}`" if match[0][0] == '"' else match[0]
+
+    if (strict := _QUOTED.sub(in_backticks, statement)) == statement:
+        return ""
+    try:
+        database.execute(strict if re.match(r"(?i)\s*explain\b", strict) else f"EXPLAIN {strict}").close()
+    except sqlite3.Error as error:
+        return f"Warning: {error}. SQLite reads it as text. Correct the name, or put text in single quotes."
+    return ""
 
 
 def _attach(database: sqlite3.Connection, urls: Mapping[str, str]) -> None:

@@ -72,3 +72,12 @@ def test_writes_and_mistakes_are_refused(ask, tmp_path, statement, message):
 def test_statements_end_only_at_real_semicolons():
     assert split_statements("select ';';; -- a;\n") == (["select ';'"], "")
     assert split_statements("select 1; select") == (["select 1"], " select")
+
+
+@pytest.mark.parametrize(
+    ("condition", "warns"), [('"marks" >= 50', True), ('"mark" >= 50', False), ('"a""`b"', False), ("'\"x\"'", False)]
+)
+def test_a_quoted_name_that_is_no_column_is_reported(tmp_path, condition, warns):
+    (file := tmp_path / "empty.db").touch()
+    with open_answer(file, f'select * from (select 1 as mark, 2 as [a"`b]) where {condition}') as answer:
+        assert answer.warning.startswith("Warning: no such column: marks") == bool(answer.warning) == warns
