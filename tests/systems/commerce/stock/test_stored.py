@@ -1,4 +1,4 @@
-"""The log and the values of the stock's machine version 3 are read as they were stored."""
+"""The log and the values of the stock's machine versions 3 and 4 are read as they were stored."""
 
 from pathlib import Path
 
@@ -18,6 +18,12 @@ def test_a_stored_stocktake_subtracts_the_owed_units_and_the_later_sale() -> Non
     replay(Path(__file__).parent / "stored" / "version-3.txt", machine)
     roses = decode_value(machine.read(encode_value("irose")), Item)
     assert (roses.on_hand, roses.claimed) == (8 - 1 - 2, 2)
+
+
+def test_a_stored_sale_of_version_4_is_kept_after_200_days() -> None:
+    machine = stock_of().machine(MemorySegmentStore(), PartitionId("stock"))
+    replay(Path(__file__).parent / "stored" / "version-4.txt", machine)
+    assert machine.read(encode_value(GetReservation("a"))) != encode_value(None)
 
 
 def test_a_stored_note_is_read_whole() -> None:
