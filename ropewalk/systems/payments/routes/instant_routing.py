@@ -230,7 +230,10 @@ async def _directions(service: ServiceHandle, http: HttpRequest, uetr: str) -> d
     debtors = [view for view in views.values() if view.direction != "in"]
     banks = [view.debtor_routing for view in debtors if view.status != Status.REJECTED]
     if len(banks) > 1:
-        detail = f"The banks {', '.join(banks)} each sent a payment with this UETR. Choose one with ?bank=ROUTING."
+        detail = (
+            f"The banks {', '.join(banks)} each sent a payment with this UETR. Name the bank that you act for with "
+            "?bank=ROUTING: for a return or a decision, the creditor's."
+        )
         raise Problem(HTTPStatus.CONFLICT, "several", detail)
     if banks and len(debtors) > 1:
         views = {shard: view for shard, view in views.items() if view.status != Status.REJECTED}
