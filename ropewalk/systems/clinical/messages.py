@@ -14,8 +14,8 @@ WHY: Final = "Ropewalk-Why"
 CONSISTENCY: Final = "Ropewalk-Consistency"
 """The header with which a request asks to be `strong` across sites."""
 
-KEEP_REFERENCES: Final = "conditional-references=keep"
-"""The preference with which a write outside a transaction stores conditional references as text."""
+REFUSE_REFERENCES: Final = "conditional-references=refuse"
+"""The preference with which a write outside a transaction is refused instead of storing a conditional reference."""
 
 BEHIND_TAG: Final = "urn:ropewalk:behind"
 """The system of the tag on a bundle that may lack changes of other sites."""

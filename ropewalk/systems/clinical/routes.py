@@ -31,7 +31,7 @@ from ropewalk.systems.clinical.fhir.subsets import WHOLE, Part, part_of, part_wa
 from ropewalk.systems.clinical.large_files import large_response, resource_sent
 from ropewalk.systems.clinical.limits import PAGE_DEFAULT, PAGE_MAX
 from ropewalk.systems.clinical.links import is_conditional, references_of
-from ropewalk.systems.clinical.messages import ABSENT, KEEP_REFERENCES, Change, Found, Look, LookBack, Write
+from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, Change, Found, Look, LookBack, Write
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, refused
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, no_path, operation
 from ropewalk.systems.clinical.resources import change_of, first_ms, json_of, resource_in
@@ -201,8 +201,8 @@ async def written(
 
 
 async def check_references(caller: FhirRequest, change: Change) -> None:
-    """Raise Refused if a change would add a conditional reference as text, unless the caller asks for that."""
-    if b"?" not in change.content or change.key.startswith("Bundle/") or keeps_references(caller.http):
+    """Raise Refused if a change would add a conditional reference as text, and the caller asks for this check."""
+    if b"?" not in change.content or change.key.startswith("Bundle/") or not refuses_references(caller.http):
         return
     added = [*filter(is_conditional, references_of(change.content))]
     # Otherwise the answer would confirm a guess about a record that the caller may not read.
@@ -213,14 +213,14 @@ async def check_references(caller: FhirRequest, change: Change) -> None:
     if added:
         text = (
             f"The reference {added[0][:200]} is a search, which only a transaction's POST or PUT resolves. Send "
-            f"one, or use a type and an id. To store the text as it is, send `Prefer: {KEEP_REFERENCES}`."
+            "one, or use a type and an id."
         )
         raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
 
 
-def keeps_references(http: HttpRequest) -> bool:
-    """Return True if a request asks to store conditional references as text."""
-    return KEEP_REFERENCES in (header(http, b"prefer") or "")
+def refuses_references(http: HttpRequest) -> bool:
+    """Return True if a request asks not to store conditional references as text."""
+    return REFUSE_REFERENCES in (header(http, b"prefer") or "")
 
 
 async def deleted(caller: FhirRequest, change: Change) -> Response:

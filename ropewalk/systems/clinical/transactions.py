@@ -35,12 +35,12 @@ from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.large_files import stored_apart
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX
 from ropewalk.systems.clinical.links import BundleLinks, references_of, urls_of
-from ropewalk.systems.clinical.messages import ABSENT, KEEP_REFERENCES, Change, Write, Written
+from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, Change, Write, Written
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, outcome_response, refused
 from ropewalk.systems.clinical.patches import TRIES_MAX, check_repeatable, patch_of
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, note, operation
 from ropewalk.systems.clinical.resources import change_of, json_of
-from ropewalk.systems.clinical.routes import check_references, etag_in, keeps_references, preference, with_content
+from ropewalk.systems.clinical.routes import check_references, etag_in, preference, refuses_references, with_content
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.transaction_targets import Resolver, Target
 from ropewalk.systems.clinical.versions import instant, packed, version_id
@@ -333,7 +333,7 @@ def _as_http(caller: FhirRequest, entry: Resource) -> HttpRequest:
     request, scope = entry["request"], caller.http.scope
     headers = [each for each in scope["headers"] if each[0] in _OWN_HEADERS or each[0] in FORWARDING_HEADERS]
     headers += [(header, request[name].encode()) for name, header in _CONDITIONS if name in request]
-    headers += [(b"prefer", KEEP_REFERENCES.encode())] if keeps_references(caller.http) else []
+    headers += [(b"prefer", REFUSE_REFERENCES.encode())] if refuses_references(caller.http) else []
     resource = entry.get("resource", {})
     body = write(resource) if resource else b""
     if request["method"] == "PATCH" and type(resource) is dict and resource.get("resourceType") == BINARY:

@@ -54,7 +54,7 @@ async def test_a_consent_hides_records_however_they_name_the_patient(order: int)
     ]
     async with open_site() as site:
         for each in [*hidden, *shown, patient(identifier=[MRN]), consent(denies=NURSE)][::order]:
-            await site.put(each, Prefer="conditional-references=keep")
+            await site.put(each)
         await site.put(patient(), Ropewalk_Who=NURSE)
         for path in [f"Observation/{each['id']}{rest}" for each in hidden for rest in ("", "/_history")]:
             assert (await status(site, path), await status(site, path, DOCTOR)) == (403, 200), path

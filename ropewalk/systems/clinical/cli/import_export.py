@@ -62,7 +62,6 @@ from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.primitives import FORMATS
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
 from ropewalk.systems.clinical.links import BundleLinks, relinked
-from ropewalk.systems.clinical.messages import KEEP_REFERENCES
 from ropewalk.systems.clinical.resources import first_ms
 from ropewalk.systems.clinical.versions import is_version_id
 
@@ -195,7 +194,7 @@ def load(
     All others are loaded.
     """
     with (
-        open_command_client(url, headers={**terms(who, why), "Prefer": KEEP_REFERENCES}) as client,
+        open_command_client(url, headers=terms(who, why)) as client,
         ThreadPoolExecutor(_AT_ONCE) as pool,
         TemporaryFile() as spool,
         _progress(len(files), quiet=as_json) as show,
