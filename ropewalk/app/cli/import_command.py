@@ -281,13 +281,15 @@ class _Import:
         return f"{digest.hex()}.{self._seen[digest]}"
 
     def _results(self, commands: Sequence[object]) -> list[dict[str, Any]]:
-        ends_s = time.monotonic() + _PATIENCE_S
+        ends_s, reason = time.monotonic() + _PATIENCE_S, ""
         while True:
             try:
                 return list(self._client.post("/commands", commands, _RESULTS)["results"])
             except NotDone as error:
                 if isinstance(error, NoService) or time.monotonic() > ends_s:
                     raise
+                if reason != (reason := error.message):
+                    _warn(f"Retrying after line {self.line}: {reason}")
             time.sleep(0.5)
 
     def _refuse(self, row: Row, code: str, detail: str) -> None:

@@ -243,7 +243,10 @@ async def _send(
         if refused := refusal_in(problem):
             return refused
         if "unknown_path" in problem.more:
-            advice = "Check the URL, and that the server runs this version of the app."
+            advice = (
+                "Check the URL, and that the server runs this version of the app. If it serves several apps, the URL "
+                "ends with the app's name."
+            )
             raise Rejected(f"The server has no {request.path}. {advice}") from None
         raise
     except OutcomeUnknown as error:
