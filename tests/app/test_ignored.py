@@ -191,3 +191,19 @@ def test_an_answer_to_a_key_instead_of_an_id_is_reported(caplog):
         assert not caplog.text
         approve.call_sync("a")
     assert "not its key" in caplog.text
+
+
+@pytest.mark.parametrize("home", ["student", "course"])
+def test_events_of_one_subject_in_several_partitions_are_reported(caplog, home):
+    app = App("courses")
+
+    @app.command(partition_by=home)
+    def enrol(student: str, course: str) -> None:
+        app.publish("enrolled", student)
+
+    with app.test(partitions=2) as test:
+        for course in "abcdefgh":
+            enrol.call_sync("ada", course)
+        test.split(partitions=8)
+        enrol.call_sync("ada", "a")
+    assert ("in either order" in caplog.text) == (home == "course")
