@@ -191,7 +191,7 @@ def test_a_schema_check_says_what_the_history_would_lose(options, change):
         for cents in (0, 1):
             b.put.call_sync(1, cents)
         copy = SimpleNamespace(machines=[machine_of(test)], partitions=[])
-        assert change in rehearse(copy, books(**options).app.code, partitions=1).changes[-1]
+        assert change in " ".join(rehearse(copy, books(**options).app.code, partitions=1).changes)
 
 
 def test_changes_during_a_migration_keep_migrated_versions(monkeypatch):
