@@ -3,6 +3,7 @@
 Checked by: tests/systems/media/test_playback_routes.py, test_players.py
 """
 
+import gzip
 from functools import cache
 from pathlib import Path
 from typing import Final
@@ -41,4 +42,4 @@ def main_playlist_of(title: Title) -> str:
 @cache
 def library() -> bytes:
     """Return hls.js, with which the page plays."""
-    return (_FOLDER / "hls.js" / "hls.min.js").read_bytes()
+    return gzip.decompress((_FOLDER / "hls.js" / "hls.min.js.gz").read_bytes())
