@@ -222,6 +222,8 @@ def measured_page() -> str:
         "the median of several rounds, and the two sides of a ratio are from one run. Every write was synced to disk "
         "before it was answered, by the peers too.\n\n"
         f"Machine: {on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}."
+        " It is virtual, and its speed has varied more than twofold between days. So don't compare the rates of rows "
+        "from different commits."
         + (f" Figures with a † are from another processor: {', '.join(others)}." if others else "")
     )
     return "\n".join([f"{begin}\n", *(_section(each, results.measures) for each in SUBJECTS)])
