@@ -5,7 +5,7 @@ is applied on each of its partition's replicas, so it costs the same on nine nod
 A size fits if the average process and the busiest one have room, with one node of a cluster down.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
-are rounded benchmark results, which `ASSUMPTIONS` lists for the user.
+are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them.
 
 Checked by: tests/advice/test_sizing.py
 """
@@ -18,19 +18,19 @@ from ropewalk.advice.profile import TYPICAL, Profile
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.core.placement import REPLICAS
 
-REQUEST_MS: Final = 0.1
+REQUEST_MS: Final = 0.06
 """Processor time for one HTTP request: that of the benchmark row `counters`, less its command."""
 
-FORWARD_MS: Final = 0.14
-"""Processor time to forward a call, half of it in each process. From the row `app-costs`."""
+FORWARD_MS: Final = 0.125
+"""Processor time to forward a call alone, half of it in each process. From a profile, and not doubled."""
 
 LOG_MS: Final = 0.07
 """Processor time of three NATS servers for one write. From the row `app-costs`."""
 
-APP_CODE_MS: Final = 0.15
+APP_CODE_MS: Final = 0.24
 """Processor time of an app's command that changes two Pydantic rows, beyond a counter's. From the row `app-costs`."""
 
-STORE_MS: Final = 0.02
+STORE_MS: Final = 0.04
 """The part of that which followers repeat: they store the rows, and run none of the app's code."""
 
 PLANNED_USE: Final = 0.7

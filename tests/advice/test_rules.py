@@ -202,7 +202,7 @@ def test_advice_says_what_ropewalk_does_not_do_yet(answers: dict[str, Any], lack
         ({"write_pause_s": 3_600}, "sqlite:, which"),
         ({"write_pause_s": 60}, "nats://, with 3 copies on NATS servers."),
         (
-            {"writes_per_s": 9_000, "reads_per_s": 0, "write_pause_s": 60},
+            {"writes_per_s": 7_000, "reads_per_s": 0, "write_pause_s": 60},
             "nats://, with 3 copies and 5 partitions on",
         ),
         ({"write_regions": 3, "write_pause_s": 60}, "nats://, with 3 copies on NATS servers at each of 3 sites."),
