@@ -117,7 +117,8 @@ def test_a_checkpoint_writes_only_what_changed(tmp_path, on_disk):
         before = files(tmp_path)
         async with opened(shop(on_disk), tmp_path) as node:
             await node.call(Order("c77"))
-        assert files(tmp_path) <= before
+        # Changes that the last snapshot held inline may now need a file. The whole state has 100 kB.
+        assert sum(each.stat().st_size for each in files(tmp_path) - before) < 2_000
 
     asyncio.run(main())
 
