@@ -85,6 +85,8 @@ async def fill(service, folder):
             await node.call(Fill("", first, first + 500, remind=True))
         for number in range(30):
             await node.call(Order(f"c{number}"), request_id=f"order-{number}")
+        # A node writes no last snapshot if it stops during another.
+        await node.replicas[0].checkpoints.wait_saved()
         return node.replicas[0].partition.machine.digest()
 
 
@@ -117,8 +119,7 @@ def test_a_checkpoint_writes_only_what_changed(tmp_path, on_disk):
         before = files(tmp_path)
         async with opened(shop(on_disk), tmp_path) as node:
             await node.call(Order("c77"))
-        # Changes that the last snapshot held inline may now need a file. The whole state has 100 kB.
-        assert sum(each.stat().st_size for each in files(tmp_path) - before) < 2_000
+        assert files(tmp_path) <= before
 
     asyncio.run(main())
 
