@@ -86,7 +86,7 @@ async def fill(service, folder):
         for number in range(30):
             await node.call(Order(f"c{number}"), request_id=f"order-{number}")
         # A node writes no last snapshot if it stops during another.
-        await node.replicas[0].checkpoints.wait_saved()
+        await node.replicas[0].replica.checkpoints.wait_saved()
         return node.replicas[0].partition.machine.digest()
 
 
