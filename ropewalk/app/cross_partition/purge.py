@@ -1,4 +1,4 @@
-"""What a purge waits for, because it can quote a deleted row: messages in outboxes, and stored locks.
+"""A purge waits for undelivered messages and stored locks, because they can contain data of a deleted row.
 
     prepare    all earlier messages arrive, and with them the deletions that callers were told of
     rewrite    the locks that they asked for end, and their grants arrive

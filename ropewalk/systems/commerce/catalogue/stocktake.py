@@ -89,7 +89,7 @@ class _Row(msgspec.Struct, frozen=True, gc=False):
     committed: int | None = None
     """The sold units that `units` leaves out. None if the file gives available units, which leave out all."""
     expected: int | None = None
-    """What `units` would be by `On hand (current)`, in a file that also has `On hand (new)`."""
+    """The units according to `On hand (current)`, if the file also has `On hand (new)`."""
 
 
 async def take_stock(
