@@ -53,6 +53,7 @@ from ropewalk.core.machine import Event
 from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.system import now_ns
 from ropewalk.host.watchdog import stop_watchdog
@@ -514,7 +515,7 @@ class App:
 
     def invariant(self, function: F) -> F:
         """Define a check of the tables, which asserts or returns False. Tests and `ropewalk prove` run it."""
-        if inspect.iscoroutinefunction(function) or inspect.signature(function).parameters:
+        if inspect.iscoroutinefunction(function) or signature_of(function).parameters:
             raise AppUsageError("An invariant is a plain function without parameters.", where=line_of(function))
         self.code.invariants.append(function)
         return function
@@ -742,12 +743,13 @@ class App:
 
         return lifespan
 
-    def router(self, *functions: Function[Any, Any], **options: Any) -> "APIRouter":
+    def router(self, *functions: Function[Any, Any], get: bool = True, **options: Any) -> "APIRouter":
         """Return a FastAPI router for these commands and queries, at the paths of `ropewalk serve`.
 
         `options` are those of `APIRouter`, such as `prefix`, `tags` and `dependencies`. `needs` and `owner` are
         checked for the `Caller` that a dependency sets as `request.state.caller`. Without one, they are checked for
         the request's credential if the app was opened with a strict `access=` folder, and otherwise not at all.
+        With `get=False` queries answer only POST, and so can't be live.
         """
         from ropewalk.app.serving.fastapi_routes import router_of
 
@@ -756,7 +758,7 @@ class App:
             raise AppUsageError(f"List commands and queries of {self.name}, without `using`: `app.router(f, g)`.")
         if internal := [each.name for each in functions if isinstance(each, Command) and each.is_internal]:
             raise AppUsageError(f"{internal[0]} is internal, so it can't have a route. Leave it out.")
-        return router_of(functions, self._opened, **options)
+        return router_of(functions, self._opened, get=get, **options)
 
     def asgi(self, *, allow: "Allow | None" = None, imports: bool = False) -> "ASGIApp":
         """Return an ASGI application with the console, health, metrics, backup and webhooks, to mount at any prefix.

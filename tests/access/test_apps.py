@@ -132,6 +132,35 @@ def test_a_wrong_rule_is_refused_at_the_definition(rules: dict, mistake: str) ->
         App("credits").command(**rules)(move)
 
 
+def routed_statuses(c: SimpleNamespace, router, *requests: str) -> list[int]:
+    api = FastAPI()
+    api.include_router(router)
+
+    async def main() -> list[int]:
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://bank.example") as http:
+            return [(await http.request(*each.split())).status_code for each in requests]
+
+    with c.app.test():
+        return asyncio.run(main())
+
+
+@pytest.mark.parametrize(("caller", "status"), [("ada", 403), ({"name": "ada"}, 403), (None, 401)])
+def test_a_caller_of_another_type_disables_no_rule(caller, status: int) -> None:
+    def sign_in(request: Request) -> None:
+        request.state.caller = caller
+
+    c = credits()
+    router = c.app.router(c.move, c.close, c.me, c.authors, dependencies=[Depends(sign_in)])
+    requests = "POST /commands/move", "POST /commands/close", "GET /queries/me", "GET /queries/authors"
+    assert routed_statuses(c, router, *requests) == [status, status, status, 200]
+
+
+def test_a_router_without_get_answers_queries_only_by_post() -> None:
+    c = credits()
+    router = c.app.router(c.authors, get=False)
+    assert routed_statuses(c, router, "GET /queries/authors", "POST /queries/authors") == [405, 200]
+
+
 @pytest.mark.parametrize("strict", ["true", "false"])
 def test_every_worker_guards_the_mount_and_with_a_strict_folder_the_router(tmp_path, strict: str) -> None:
     folder = access_folder(tmp_path / "acc", strict=strict)

@@ -41,6 +41,7 @@ from ropewalk.app.transactions.transaction import CURRENT, Transaction, current
 from ropewalk.core.callers import ROLES_WITH, Caller, Permission
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.partitioning import Partitioning, partition_of
+from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.arguments import as_priority, as_request_id, check_deadline, check_level
@@ -245,7 +246,7 @@ class Function(Generic[P, R]):
     # The signature as a request and a reply.
 
     def _signature_of(self, function: Callable[..., Any]) -> inspect.Signature:
-        return inspect.signature(function)
+        return signature_of(function)
 
     def as_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> "StepCall[R]":
         """Give `Flow.do` the result's type. An app's `flow` makes the step itself, so only another one calls this."""
@@ -319,6 +320,11 @@ class Function(Generic[P, R]):
                 self._pending.clear()
             self._pending[canonical] = arguments
         return Call(self.name, canonical, "" if self.partition_by is None else self.partition_key(arguments))
+
+    @property
+    def is_restricted(self) -> bool:
+        """True if the definition limits who may call it."""
+        return bool(self.owner) or self._needs not in (None, "public")
 
     def check_caller(self, caller: Caller, call: Call) -> None:
         """Raise Problem (401 or 403) unless the caller has the permission, and owns what the arguments name."""

@@ -39,7 +39,7 @@ from ropewalk.app.serving.url_arguments import ALL_AS_JSON, arguments_in_url
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.errors import RopewalkError
-from ropewalk.http.authorization import VERIFIED, check_permission
+from ropewalk.http.authorization import VERIFIED, check_permission, may_not, not_signed_in
 from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.openapi import COMPONENT, Document, reachable
 from ropewalk.http.problems import MEDIA_TYPE, Problem, bad_request
@@ -57,11 +57,13 @@ from ropewalk.observability.metrics import access_refused
 from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, Parameter
 
 
-def router_of(functions: Sequence[Function[Any, Any]], backend: Callable[[], Backend], **options: Any) -> APIRouter:
+def router_of(
+    functions: Sequence[Function[Any, Any]], backend: Callable[[], Backend], *, get: bool = True, **options: Any
+) -> APIRouter:
     """Return a router with the routes of each function. `options` are those of `APIRouter`."""
     router = APIRouter(**options)
     components: Document = {}
-    queries = [each for each in functions if not isinstance(each, Command)]
+    queries = [each for each in functions if get and not isinstance(each, Command)]
     for method, function in [*(("POST", each) for each in functions), *(("GET", each) for each in queries)]:
         is_get = method == "GET"
         router.add_api_route(
@@ -80,6 +82,7 @@ def _endpoint(
     function: Function[Any, Any], backend: Callable[[], Backend], *, is_get: bool
 ) -> Callable[..., Awaitable[Response]]:
     is_command = isinstance(function, Command)
+    is_restricted = function.is_restricted
 
     async def endpoint(request: Request, response: Response) -> Response:
         try:
@@ -89,6 +92,8 @@ def _endpoint(
             opened, caller = backend(), _caller_of(request)
             if caller is None and isinstance(opened, EmbeddedBackend) and opened.is_guarded:
                 caller = await _verified_caller(opened, function, request)
+            if caller is None and is_restricted:
+                _check_no_other_caller(function, request)
             body, deadline_s = await _body_of(request), deadline_s_of(request)
             call = function.call_from(_url_arguments(function, request, body) if is_get else body or b"{}")
             if caller is not None:
@@ -146,6 +151,18 @@ def _caller_of(request: Request) -> Caller | None:
     """Return the `Caller` that a dependency has set as `request.state.caller`, or None."""
     caller = request.scope.get("state", {}).get("caller")
     return caller if isinstance(caller, Caller) else None
+
+
+def _check_no_other_caller(function: Function[Any, Any], request: Request) -> None:
+    """Raise Problem if `request.state.caller` is set, but not to a `Caller` whose rights could be checked."""
+    if "caller" not in (state := request.scope.get("state", {})):
+        return
+    if state["caller"] is None:
+        raise not_signed_in()
+    raise may_not(
+        f"{function.name} has `owner` or `needs`, but `request.state.caller` is a {type(state['caller']).__name__}. "
+        "Set it to a `ropewalk.access.Caller`."
+    )
 
 
 async def _verified_caller(backend: EmbeddedBackend, function: Function[Any, Any], request: Request) -> Caller | None:
