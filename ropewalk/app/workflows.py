@@ -66,6 +66,7 @@ from ropewalk.core.json_layouts import are_equal
 from ropewalk.core.machine import NO_ID, Message
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.refusals import Refused
+from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Failed, NotAccepted
 from ropewalk.runtime.handles import ServiceHandle
 
@@ -98,7 +99,7 @@ class Workflow(QueuedFunction[P, R]):
     noun = "workflow"
 
     def _signature_of(self, function: Callable[..., Any]) -> inspect.Signature:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
         parameters = [*signature.parameters.values()]
         mistake = ""
         if not inspect.iscoroutinefunction(inspect.unwrap(function)):

@@ -25,12 +25,14 @@ from typing import Any, Final, get_args
 
 import msgspec
 
+from ropewalk.core.signatures import annotations_of
+
 _CONSTANTS: Final = (type(None), int, float, str, bytes, Decimal, date, time, timedelta, Enum, re.Pattern, range)
 _INSTALLED: Final = (sysconfig.get_path("purelib"), sysconfig.get_path("platlib"))
 _OTHER_SITES: Final = re.compile(r"/(site|dist)-packages/")
 """Libraries outside this environment's own folder, as with `pip install --user` or --system-site-packages."""
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+|\b__(mp_)?main__\.")
-_FIELDS: Final = ("__annotations__", "__struct_defaults__", "__struct_encode_fields__", "__pydantic_fields__")
+_FIELDS: Final = ("__struct_defaults__", "__struct_encode_fields__", "__pydantic_fields__")
 """The class attributes that describe the fields of dataclasses, structs and Pydantic models."""
 
 
@@ -78,11 +80,11 @@ class _Walk:
         """Yield the contents of one of the user's functions or classes."""
         yield from _parts(value)
         if isinstance(value, FunctionType):
-            yield from (value.__code__, value.__defaults__, value.__kwdefaults__, value.__annotations__)
+            yield from (value.__code__, value.__defaults__, value.__kwdefaults__, annotations_of(value))
             yield from self._named(namespace=value.__globals__, names=sorted({*_names_in(value.__code__)}), inside=())
             return
         yield value.__bases__
-        yield [getattr(value, name, None) for name in _FIELDS]
+        yield [annotations_of(value), *(getattr(value, name, None) for name in _FIELDS)]
         for name, member in vars(value).items():
             # Libraries keep their caches under names with an underscore.
             if not name.startswith("_") or isinstance(member, FunctionType | classmethod | staticmethod):

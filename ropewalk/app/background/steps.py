@@ -45,6 +45,7 @@ from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
 from ropewalk.coordination.workflows.flow import Call, Child, Flow, GaveUp, this_step
 from ropewalk.core.json_layouts import Layout, spellings
+from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
 
 MISTAKES: Final[ContextVar[list[BaseException] | None]] = ContextVar("ropewalk_workflow_mistakes", default=None)
@@ -161,7 +162,7 @@ class _PlainStep:
         code = cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
         name, codec = self._function.__name__, _result_codec(self._function, code)
         try:
-            inspect.signature(self._function).bind(*args, **kwargs)
+            signature_of(self._function).bind(*args, **kwargs)
             fingerprint = _fingerprint(_untyped_json([dict(enumerate(args)), kwargs]))
         except INVALID as error:
             raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error

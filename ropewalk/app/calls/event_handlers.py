@@ -3,7 +3,6 @@
 Checked by: tests/app/test_connected.py
 """
 
-import inspect
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final
@@ -16,6 +15,7 @@ from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.sharding.routing import hinted_rule
 from ropewalk.app.transactions.inbox import InboxEntry
 from ropewalk.app.transactions.queue import moment_of
+from ropewalk.core.signatures import signature_of
 from ropewalk.events.messages import ReceivedEvent
 
 _ATTRIBUTES: Final = ("kind", "time", "trace")
@@ -32,7 +32,7 @@ class EventSource(msgspec.Struct, frozen=True):
 
 def check_handler(function: Callable[..., Any]) -> None:
     """Raise AppUsageError unless an event can supply a function's parameters."""
-    parameters = inspect.signature(function).parameters
+    parameters = signature_of(function).parameters
     named = {name for name, each in parameters.items() if each.kind is each.KEYWORD_ONLY}
     if len(parameters) - len(named) not in (1, 2) or not named.issubset(_ATTRIBUTES):
         mistake = "A handler takes the event's subject, and optionally its data. After `*` it may take"

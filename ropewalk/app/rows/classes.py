@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from copy import copy
 from functools import cached_property, lru_cache
-from typing import Any, Final, TypeVar, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Any, Final, TypeVar, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 import msgspec
 
@@ -178,7 +178,7 @@ def needs_pydantic(hint: Any) -> bool:
 
 def parts(hint: Any, seen: list[Any]) -> Iterator[Any]:
     """Yield a type and all that it is made of, except the fields of Pydantic models."""
-    if any(hint is each for each in seen):
+    if hint is Union or any(hint is each for each in seen):
         return
     seen.append(hint)
     yield hint

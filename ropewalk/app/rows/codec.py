@@ -289,7 +289,7 @@ class RowCodec:
         """Decode a row, and prefer the members of its unions that it had when it was stored."""
         new: dict[tuple[Form, Form], int] = {
             (union, member): sum(
-                each.cls.__name__ not in classes[path] for inner, each in by_path(member, path) if inner == path
+                each.class_name not in classes[path] for inner, each in by_path(member, path) if inner == path
             )
             for path, union in self.paths
             if isinstance(union, UnionForm) and path in classes

@@ -117,7 +117,7 @@ def field_types(codec: RowCodec) -> FieldTypes:
             enums.setdefault(path, {}).update(members)
             own.add("enum")
         elif not isinstance(form, OptionalForm | UnionForm):
-            own.add("text bytes" if isinstance(form, TextBytesForm) else form.cls.__name__)
+            own.add("text bytes" if isinstance(form, TextBytesForm) else form.class_name)
         elif len(form.inner) > 1:
             own.add(f"union of {len(form.inner)}")
     return FieldTypes({path: sorted(each) for path, each in sorted(types.items()) if path}, enums)
@@ -127,7 +127,7 @@ def class_names(codec: RowCodec) -> dict[str, list[str]]:
     """Return the names of the types at each path. Unlike `field_types`, they change when a class is renamed."""
     names: dict[str, set[str]] = {}
     for path, form in codec.paths:
-        names.setdefault(path, set()).add(form.cls.__name__)
+        names.setdefault(path, set()).add(form.class_name)
     return {path: sorted(each) for path, each in sorted(names.items()) if path}
 
 
@@ -168,7 +168,7 @@ def parameter_types(codecs: Mapping[str, Codec]) -> ParameterTypes:
             for inner, form in codec.exact.paths:
                 if not isinstance(form, OptionalForm | UnionForm):
                     path = f"{name}.{inner}".removesuffix(".")
-                    types.classes[path] = sorted({*types.classes.get(path, ()), form.cls.__name__})
+                    types.classes[path] = sorted({*types.classes.get(path, ()), form.class_name})
     return types
 
 

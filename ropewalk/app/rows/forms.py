@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
+from types import UnionType
 from typing import Any, Final
 from uuid import UUID
 from zoneinfo import ZoneInfo
@@ -45,7 +46,9 @@ class Form:
 
     def __init__(self, cls: Any, *inner: "Form") -> None:
         self.cls, self.inner = cls, inner
-        self.name: str = cls.__name__ + (f"[{','.join(each.name for each in inner)}]" if inner else "")
+        # Names are stored, and Python 3.14 has renamed this class.
+        self.class_name: str = "UnionType" if cls is UnionType else cls.__name__
+        self.name: str = self.class_name + (f"[{','.join(each.name for each in inner)}]" if inner else "")
 
     def encode(self, value: Any) -> Any:
         """Return a value as JSON data."""

@@ -27,6 +27,7 @@ from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.state import JSON, Entry, What, as_json
 from ropewalk.core.codec import checksum, decode_value, encode_value
+from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected, described, sentence
 
 _UNWRITABLE: Final = (ValueError, TypeError, OverflowError, AttributeError, RecursionError)
@@ -90,7 +91,7 @@ def workflow_of(function: Function | Workflow) -> Workflow:
     name = getattr(function, "__name__", repr(function))
     if not (inspect.iscoroutinefunction(function) and hasattr(function, "__name__")):
         raise Rejected(f"{name} can't be a workflow. Define it with `async def`.")
-    parameters = list(inspect.signature(function).parameters)
+    parameters = list(signature_of(function).parameters)
     if len(parameters) != 2:
         raise Rejected(f"{name} can't be a workflow. Give it two parameters: the flow, and the input.")
     return Workflow(name, function, _hints(function).get(parameters[1], object))

@@ -1,0 +1,61 @@
+"""Each supported Python runs the annotations that are usual for it, and stores the same bytes."""
+
+import sys
+from dataclasses import dataclass
+from types import ModuleType
+
+from ropewalk import App
+from ropewalk.app.rows.fingerprints import class_names
+from ropewalk.runtime.code_fingerprint import code_fingerprint
+
+LATE_NAMES = """
+from dataclasses import dataclass
+from ropewalk import App, Flow
+
+app = App("tree")
+
+def copied(node: "OnlyForTypeCheckers"):
+    return node
+
+@app.command
+def plant(node: "Node | None" = None) -> "Node | None":
+    return node and nodes.add(copied(node))
+
+@app.workflow
+async def grow(flow: Flow, node: "Node") -> "Node":
+    return await flow.do(plant, node)
+
+@dataclass
+class Node:
+    id: int
+    next: "Node | None" = None
+
+nodes = app.table(Node)
+"""
+
+
+def test_annotations_may_name_classes_that_are_defined_later(monkeypatch) -> None:
+    source = LATE_NAMES
+    if sys.version_info >= (3, 14):
+        source = source.replace('"tree"', "'tree'").replace('"', "")
+    monkeypatch.setitem(sys.modules, "tree", tree := ModuleType("tree"))
+    exec(source, vars(tree))
+    node = tree.Node(1, tree.Node(2))
+    with tree.app.test() as test:
+        assert tree.plant.call_sync() is None
+        tree.grow.start_sync(node)
+        assert test.rows(tree.nodes) == [node]
+    assert code_fingerprint(tree.copied) != code_fingerprint(tree.Node)
+
+
+def test_the_stored_name_of_a_union_is_the_same_on_every_python() -> None:
+    @dataclass
+    class Series:
+        id: int
+        values: list[int] | tuple[int | None, ...]
+
+    app = App("series")
+    app.table(Series)
+    codec = app.code.tables["Series"].codec
+    assert b"UnionType[int]" in codec.dump(Series(1, (1,)))
+    assert "UnionType" in class_names(codec)["values"]
