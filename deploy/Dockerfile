@@ -1,17 +1,21 @@
 # An image of a service: build it in the root of a clone, with the service's module in SERVICE.
 #     docker build --file deploy/Dockerfile --build-arg SERVICE=examples/first_service.py --tag seats .
+# SERVICE may be a folder. REQUIREMENTS then names a file in it that lists the service's own packages.
 FROM python:3.11-slim
 WORKDIR /srv/ropewalk
 COPY constraints.txt pyproject.toml README.md LICENSE SECURITY.md ./
 COPY ropewalk ropewalk
 COPY tools/stubs_hook.py tools/stubs_hook.py
 COPY examples/story examples/story
+ARG EXTRAS=fast,nats,s3
 # The versions that the tests run with, without their checksums: the package itself has none.
 RUN sed -e '/^ /d' -e 's/ \\$//' constraints.txt > versions.txt \
-    && pip install --no-cache-dir --constraint versions.txt '.[fast,nats]'
+    && pip install --no-cache-dir --constraint versions.txt ".[${EXTRAS}]"
 ARG SERVICE
 WORKDIR /srv/service
 COPY ${SERVICE} ./
-RUN useradd --uid 1000 ropewalk && install --directory --owner ropewalk /var/lib/ropewalk
+ARG REQUIREMENTS
+RUN if [ -n "${REQUIREMENTS}" ]; then pip install --no-cache-dir --requirement "${REQUIREMENTS}"; fi \
+    && useradd --uid 1000 ropewalk && install --directory --owner ropewalk /var/lib/ropewalk
 USER 1000
 ENTRYPOINT ["ropewalk", "serve", "--host", "0.0.0.0"]

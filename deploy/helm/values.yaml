@@ -7,6 +7,23 @@ service: first_service:seats
 # The number of partitions for an app's new data. With 0, that is one, and existing data keeps its own number.
 partitions: 0
 
+# The archive for point-in-time recovery: s3://BUCKET/PREFIX, or a folder in extraVolumeMounts that all pods share.
+# S3 takes its AWS_ variables from extraEnv or extraEnvFrom, or the role of serviceAccountName.
+archive: ""
+# How far back it can restore, such as 7d; empty for 30d.
+archiveKeep: ""
+
+# More arguments of `ropewalk serve`, such as [--no-work].
+extraArgs: []
+
+# These are added to the node's container, and written as in Kubernetes:
+#     extraEnv: [{ name: AWS_REGION, value: eu-west-1 }]
+#     extraEnvFrom: [{ secretRef: { name: seats-env } }]
+extraEnv: []
+extraEnvFrom: []
+extraVolumes: []
+extraVolumeMounts: []
+
 # 3 or 5, each with a NATS server and on its own machine. Each log has three copies, and each partition is on three nodes.
 # Before you go from 5 to 3, see "Remove a machine" in docs/guides/runbook.md.
 nodes: 3
@@ -16,6 +33,9 @@ nodes: 3
 # auto: true if a Secret is named below. Otherwise an upgrade keeps what runs, and an installation is secured if one of
 # the two Secrets exists. `helm template` can't see the cluster, so there it means true.
 access: auto
+
+# true: refuse an installation or upgrade that would be open, or whose Secrets don't exist yet.
+requireSecrets: false
 
 # The Secrets with the nodes' access folder and with the certificate of NATS; empty for RELEASE-access and RELEASE-nats.
 # Create them before the installation. For the release `seats` with three nodes:
@@ -50,3 +70,18 @@ livenessTimeoutSeconds: 120
 
 resources: {}
 natsResources: {}
+
+# required: each pod has its own machine. preferred: pods share a machine if they must, and then fail together.
+# A podAntiAffinity in `affinity` replaces this rule.
+antiAffinity: required
+
+# The pods' fields of these names.
+affinity: {}
+nodeSelector: {}
+tolerations: []
+topologySpreadConstraints: []
+priorityClassName: ""
+serviceAccountName: ""
+imagePullSecrets: []
+
+podAnnotations: {}

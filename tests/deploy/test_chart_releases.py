@@ -77,6 +77,7 @@ def own_cache(tmp_path, monkeypatch) -> None:
         pytest.param({}, "", False, id="the installation of 0.2.0"),
         pytest.param(SECRETS, "", True, id="the installation of 0.3.0"),
         pytest.param({"secrets/seats-nats": {}}, "", True, id="a forgotten Secret"),
+        pytest.param(SECRETS, "requireSecrets=true", True, id="required Secrets"),
         pytest.param({}, "accessSecret=later", True, id="a named Secret"),
         pytest.param(OPEN | RUNNING | SECRETS, "", False, id="an upgrade from 0.2.0"),
         pytest.param(SECURED | RUNNING, "", True, id="an upgrade from 0.3.0 whose Secrets are lost"),
@@ -95,6 +96,8 @@ def test_a_release_is_wholly_open_or_wholly_secured(tmp_path, objects, values, i
     [
         (OPEN | RUNNING, "access=true", "kubectl delete statefulset seats"),
         (SECURED, "access=false", "release that is secured"),
+        ({}, "requireSecrets=true", "has no Secret seats-access"),
+        (OPEN | RUNNING | SECRETS, "requireSecrets=true", "would have no access control"),
         ({}, "access=flase", "true, false or auto"),
     ],
 )

@@ -28,6 +28,19 @@ Charts 0.2.0 (open) and 0.3.0 (secured) were installed by the same command, so o
     {{- $secured = or (lookup "v1" "Secret" $namespace (include "accessSecret" .)) (lookup "v1" "Secret" $namespace (include "natsSecret" .)) }}
   {{- end }}
 {{- end }}
+{{- $required := .Values.requireSecrets | default false | toString }}
+{{- if not (has $required (list "true" "false")) }}
+{{- fail "requireSecrets must be true or false" }}
+{{- else if eq $required "true" }}
+  {{- range $name := compact (list (include "accessSecret" .) (include "natsSecret" .) .Values.tlsSecret) }}
+    {{- if and (lookup "v1" "ConfigMap" $namespace "") (not (lookup "v1" "Secret" $namespace $name)) }}
+    {{- fail (printf "requireSecrets is set, and the namespace %s has no Secret %s. The chart's values.yaml shows how to create it." $namespace $name) }}
+    {{- end }}
+  {{- end }}
+  {{- if not $secured }}
+  {{- fail "requireSecrets is set, and this release would have no access control. Set access=true." }}
+  {{- end }}
+{{- end }}
 {{- if and $secured $installed (not $wasSecured) (lookup "apps/v1" "StatefulSet" $namespace .Release.Name) }}
 {{- fail (printf "A secured NATS server can't join open ones. Stop all pods, which keeps their volumes, and upgrade again: kubectl delete statefulset %s --namespace %s --cascade=foreground" .Release.Name $namespace) }}
 {{- end }}

@@ -1,6 +1,9 @@
 {{- if not (has (int .Values.nodes) (list 3 5)) }}
 {{- fail "nodes must be 3 or 5" }}
 {{- end }}
+{{- if and .Values.archiveKeep (not .Values.archive) }}
+{{- fail "archiveKeep needs archive" }}
+{{- end }}
 {{- $secured := include "secured" . }}
 {{- $scheme := empty $secured | ternary "http" "https" }}
 {{- /* After `helm upgrade --reuse-values`, the values that an older chart lacked are missing. */}}
@@ -22,6 +25,9 @@ spec:
       labels: {{- include "labels" . | nindent 8 }}
       annotations:
         checksum/nats: {{ include "natsConf" . | sha256sum }}
+        {{- with .Values.podAnnotations }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
     spec:
       # The node's preStop, 330 s in which it answers what it has accepted, and 30 s for its NATS server.
       terminationGracePeriodSeconds: {{ add $preStop 360 }}
@@ -31,17 +37,19 @@ spec:
         runAsUser: 1000
         runAsGroup: 1000
         fsGroup: 1000
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "labels" . | nindent 18 }}
+        seccompProfile: { type: RuntimeDefault }
+      affinity: {{- include "affinity" . | nindent 8 }}
+      {{- range $field := list "nodeSelector" "tolerations" "topologySpreadConstraints" "priorityClassName" "serviceAccountName" "imagePullSecrets" }}
+      {{- with get $.Values $field }}
+      {{ $field }}: {{ toJson . }}
+      {{- end }}
+      {{- end }}
       initContainers:
         # It starts before the node and stops after it.
         - name: nats
           image: {{ .Values.natsImage }}
           restartPolicy: Always
+          securityContext: {{ include "containerSecurity" . }}
           args:
             - --config=/etc/nats/nats.conf
             - --name=$(POD)
@@ -74,6 +82,7 @@ spec:
       containers:
         - name: node
           image: {{ .Values.image }}
+          securityContext: {{ include "containerSecurity" . }}
           args:
             - {{ .Values.service }}
             - --port=8080
@@ -84,12 +93,28 @@ spec:
             - --access=/etc/ropewalk/access
             {{- end }}
             - --engine=nats://127.0.0.1,{{ include "servers" (dict "root" . "before" "" "behind" "") }}?folder=/var/lib/ropewalk/node&name=$(POD)&monitor={{ if $secured }}https://127.0.0.1:8222&tls_name=nats&tls_ca=/etc/ropewalk/nats/ca.pem&tls_cert=/etc/ropewalk/nats/tls.pem{{ else }}127.0.0.1:8222{{ end }}
+            {{- if .Values.archive }}
+            - {{ printf "--archive=%s" (include "archive" .) | quote }}
+            {{- end }}
+            {{- with .Values.archiveKeep }}
+            - {{ printf "--archive-keep=%v" . | quote }}
+            {{- end }}
+            {{- /* toString would write 1000000 as 1e+06. */}}
+            {{- range .Values.extraArgs }}
+            - {{ kindIs "string" . | ternary . (toJson .) | quote }}
+            {{- end }}
           env:
             - name: POD
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             # The node checks its own liveness. A livenessProbe would kill it during a long command that is allowed.
             - name: ROPEWALK_LIVENESS_TIMEOUT
               value: {{ .Values.livenessTimeoutSeconds | default 0 | toString | quote }}
+            {{- with .Values.extraEnv }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          {{- with .Values.extraEnvFrom }}
+          envFrom: {{- toYaml . | nindent 12 }}
+          {{- end }}
           ports:
             - { name: {{ $scheme }}, containerPort: 8080 }
           # Kubernetes sends SIGTERM while proxies still route to the pod, and the node then closes its port at once.
@@ -106,6 +131,9 @@ spec:
             {{- if $secured }}
             - { name: access, mountPath: /etc/ropewalk/access, readOnly: true }
             - { name: nats-tls, mountPath: /etc/ropewalk/nats, readOnly: true }
+            {{- end }}
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
         - name: config
@@ -126,6 +154,9 @@ spec:
           {{- end }}
         - name: nats-tls
           secret: { secretName: {{ include "natsSecret" . }}, defaultMode: 288 }
+        {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
   volumeClaimTemplates:
     {{- range $name := list "logs" "snapshots" }}
