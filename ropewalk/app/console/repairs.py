@@ -29,7 +29,7 @@ from ropewalk.http.problems import Problem, not_found
 
 _KINDS: Final = {
     "edit": ("Save", "edited", f"A value that you leave as it is shown, such as {HIDDEN}, stays as it is stored."),
-    "delete": ("Delete", "deleted", "Rows that refer to it stay."),
+    "delete": ("Delete", "deleted", "Rows that refer to it with a cascade are deleted too."),
     "revert": ("Revert", "reverted", "The earlier values become a new version."),
 }
 """Each repair's button, past participle and explanation."""
@@ -77,7 +77,7 @@ class _RepairForm:
         undoing = "" if view.history.keep_ns else " This table keeps no history, so this can't be undone."
         self.act = Act(
             f"{self.kind.capitalize()} {{title}}?",
-            f"{explanation} No event is published, and no other row changes.{undoing}",
+            f"{explanation} No event is published.{undoing}",
             button,
             (),
             lambda _: link("tables", *view.path),
