@@ -20,6 +20,7 @@ from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.live.feed import subscribe
 from ropewalk.app.messages import Call
 from ropewalk.core.callers import Caller
+from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import Request
 from ropewalk.core.vector_clock import VectorClock
@@ -78,9 +79,15 @@ class EmbeddedBackend:
         if asyncio.get_running_loop() is not self._loop:
             self._check_process()
             return await _on(self._loop, self.call_with_token(function, call, options))
-        request_id = request_id_for(options)
+        request_id, earlier = request_id_for(options), None
+        if options.key is not None and options.caller is not None:
+            earlier = function.earlier_id(
+                options.caller, lambda each: request_id_for(Options(options.key, caller=each))
+            )
         reply, token = await retrying(
-            lambda left_s: send(self.node, function, call, options, request_id=request_id, deadline_s=left_s),
+            lambda left_s: send(
+                self.node, function, call, options, request_id=request_id, deadline_s=left_s, earlier=earlier
+            ),
             deadline_s=options.deadline_s,
         )
         return reply, str(token)
@@ -167,6 +174,7 @@ async def send(
     *,
     request_id: bytes,
     deadline_s: float,
+    earlier: EarlierId | None = None,
 ) -> tuple[bytes, VectorClock]:
     """Make one attempt of a call, follow it through a split, and return its encoded reply and its token."""
     ends_s, level, rerouter = asyncio.get_running_loop().time() + deadline_s, options.level, None
@@ -174,7 +182,9 @@ async def send(
         partition = partition_for(node, function, call)
         if isinstance(function, Command):
             request = attributed(Request(request_id, msgspec.msgpack.encode(call)), options.caller)
-            answers = await partition.submit([request], deadline_s=deadline_s, priority=options.priority)
+            answers = await partition.submit(
+                [rekeyed(request, earlier)], deadline_s=deadline_s, priority=options.priority
+            )
             reply, position = answers.replies[0] or KEY_REUSED, answers.position
         elif isinstance(function, QueuedFunction):
             return await function.send(node, call, options, deadline_s=deadline_s), VectorClock()

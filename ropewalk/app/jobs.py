@@ -35,7 +35,7 @@ from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import owner_of_run, random_run_id, send_in_order
 from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, JOB_DATA_BYTES_MAX, JOB_ID_CHARS_MAX, TRIES_MAX
-from ropewalk.coordination.jobs.messages import CancelJobs, Enqueue, JobState, JobView, QueueSettings, Reply
+from ropewalk.coordination.jobs.messages import CancelJobs, Enqueue, GetJob, JobState, JobView, QueueSettings, Reply
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import checksum
 from ropewalk.core.json_layouts import ROOT
@@ -174,6 +174,28 @@ class QueuedFunction(Function[P, R], ABC):
         """Make one attempt of a call, and return the encoded reply."""
 
     @abstractmethod
+    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
+        """Return the arguments of one of this function's runs as JSON, or None if it is unknown."""
+
+    def id_for(self, options: Options) -> str:
+        """Return the id of the run that a start with these options makes."""
+        return run_id(self.name, options)
+
+    async def earlier_run(self, node: ServiceHandle, json: bytes, options: Options, *, deadline_s: float) -> bytes:
+        """Return the reply to a limited caller's start if it has a run under its name alone, or else no bytes.
+
+        A run doesn't see its caller, and its arguments decide who may read it. So an equal one is the caller's own.
+        """
+        if options.key is None or options.caller is None or not options.caller.has_earlier_keys:
+            return b""
+        id_ = self.id_for(replace(options, caller=Caller(options.caller.name)))
+        stored = await self.stored_arguments(node, id_, deadline_s=deadline_s)
+        if stored is None or not self.arguments.is_retry_of(stored, json):
+            return b""
+        has_newer = await self.stored_arguments(node, self.id_for(options), deadline_s=deadline_s) is not None
+        return b"" if has_newer else messages.RESULT + to_json(id_)
+
+    @abstractmethod
     def failure(self, id_: str, error: str) -> Failed:
         """Return the exception for a run that has failed."""
 
@@ -294,6 +316,8 @@ class Job(QueuedFunction[P, R]):
         if (size := len(arguments)) > JOB_DATA_BYTES_MAX:
             detail = f"The arguments of {self.name} have {size} bytes, over the limit of {JOB_DATA_BYTES_MAX}."
             raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
+        if options.key is not None and size < JOB_DATA_BYTES_MAX:
+            arguments = self.arguments.with_given_nulls(arguments)
         due_ns = 0
         if options.after is not None:
             due_ns = now_ns + nanoseconds(options.after)
@@ -304,7 +328,7 @@ class Job(QueuedFunction[P, R]):
         if layout and self.arguments.is_canonical(arguments) and not layout[ROOT].defaults:
             layout = ()
         return Enqueue(
-            id_ or run_id(self.name, options), self.name, arguments, self._lane_of(call), priority,
+            id_ or self.id_for(options), self.name, arguments, self._lane_of(call), priority,
             min(max(0, due_ns), 2**63 - 1), self.settings, layout=tuple(layout),
         )  # fmt: skip
 
@@ -331,7 +355,10 @@ class Job(QueuedFunction[P, R]):
                 return self.unknown_reply()
             return self.outcome_reply(view)
         command = self.enqueue_command(call, options, now_ns=now_ns())
-        return start_reply(command, await client.submit(node, command, deadline_s=deadline_s))
+        if earlier := await self.earlier_run(node, call.arguments, options, deadline_s=deadline_s):
+            return earlier
+        reply = await client.submit(node, command, deadline_s=deadline_s)
+        return await self._start_reply(node, command, reply, deadline_s)
 
     async def send_all(
         self, node: ServiceHandle, starts: Sequence[tuple[Call, Options]], *, deadline_s: float
@@ -341,7 +368,31 @@ class Job(QueuedFunction[P, R]):
 
         time_ns = now_ns()
         commands = [self.enqueue_command(call, options, now_ns=time_ns) for call, options in starts]
-        return list(map(start_reply, commands, await client.submit_all(node, commands, deadline_s=deadline_s)))
+        replies = [b""] * len(starts)
+        if any(options.caller is not None and options.caller.has_earlier_keys for _, options in starts):
+            replies = await asyncio.gather(
+                *(self.earlier_run(node, call.arguments, options, deadline_s=deadline_s) for call, options in starts)
+            )
+        if new := {at: commands[at] for at, reply in enumerate(replies) if not reply}:
+            answers = await client.submit_all(node, [*new.values()], deadline_s=deadline_s)
+            for at, answer in zip(new, answers, strict=True):
+                replies[at] = await self._start_reply(node, new[at], answer, deadline_s)
+        return replies
+
+    async def _start_reply(self, node: ServiceHandle, command: Enqueue, reply: Reply, deadline_s: float) -> bytes:
+        if isinstance(reply, Refused) and reply.reason == "id_used":
+            # The queue lacks the code that tells how an earlier release spelled these arguments.
+            stored = await self.stored_arguments(node, command.id, deadline_s=deadline_s)
+            if stored is not None and self.arguments.is_retry_of(stored, command.arguments):
+                return messages.RESULT + to_json(command.id)
+        return start_reply(command, reply)
+
+    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
+        """Return the arguments of one of this job's runs as JSON, or None if it is unknown."""
+        from ropewalk.coordination.jobs import client
+
+        view: JobView | None = await client.read(node, GetJob(id_, self.name), JobView | None, deadline_s=deadline_s)
+        return None if view is None or view.queue != self.name else view.arguments
 
     def outcome_reply(self, view: JobView | None) -> bytes:
         """Encode a job's state as the reply to a `ResultCall`."""

@@ -35,7 +35,6 @@ from ropewalk.app.jobs import (
     ResultCall,
     RunOutcome,
     has_arrived,
-    run_id,
 )
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
@@ -62,7 +61,6 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.state import TIME_MAX_NS, State, What, as_json
 from ropewalk.core.codec import checksum, encode_message, encode_value
-from ropewalk.core.json_layouts import are_equal
 from ropewalk.core.machine import NO_ID, Message
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.refusals import Refused
@@ -167,9 +165,7 @@ class Workflow(QueuedFunction[P, R]):
         if isinstance(call, AnswerCall):
             given = msgspec.json.decode(call.arguments, type=AnswerRun)
             return Answer(given.id, given.name, self._storable(given.value), getattr(options.caller, "name", ""))
-        id_ = run_id(self.name, options)
-        if len(id_) > RUN_ID_CHARS_MAX or "/" in id_:
-            id_ = f"{self.name}:{checksum(id_.encode()).hex()}"
+        id_ = self.id_for(options)
         if (options.after, options.at, options.job_priority) == (None, None, None):
             return Start(id_, self.name, self.input_of(call))
         after_ns, at_ns = (
@@ -177,6 +173,11 @@ class Workflow(QueuedFunction[P, R]):
             for each in (options.after, None if options.at is None else options.at - EPOCH)
         )
         return StartWithOptions(id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0)
+
+    def id_for(self, options: Options) -> str:
+        """Return the id of the run that a start with these options makes."""
+        id_ = super().id_for(options)
+        return f"{self.name}:{checksum(id_.encode()).hex()}" if len(id_) > RUN_ID_CHARS_MAX or "/" in id_ else id_
 
     def input_of(self, call: Call) -> object:
         """Return a call's arguments as a run's input. Raises Refuse if they can't be stored."""
@@ -186,7 +187,7 @@ class Workflow(QueuedFunction[P, R]):
     def is_started_by(self, view: View | None, command: Start) -> bool:
         """Return True if a run has the input of this start, in another spelling."""
         is_own = view is not None and self.has_run(view.summary)
-        return is_own and are_equal(to_json(cast(View, view).input), to_json(command.input), self.arguments.layout)
+        return is_own and self.arguments.is_retry_of(to_json(cast(View, view).input), to_json(command.input))
 
     def _storable(self, data: object) -> object:
         try:
@@ -232,12 +233,27 @@ class Workflow(QueuedFunction[P, R]):
                 page = await ask_as(journal, query, JournalPage | None) if query else None
                 return self.summary_reply(summary, page)
         command = self.command_of(call, options)
+        if (
+            isinstance(command, Start)
+            and options.caller is not None
+            and (earlier := await self.earlier_run(node, to_json(command.input), options, deadline_s=deadline_s))
+        ):
+            return earlier
         request_id = request_id_for(options) if isinstance(command, Answer) else NO_ID
         reply: object = await call_companion(journal, command, CallOptions(request_id, deadline_s))
         if isinstance(reply, Refused) and isinstance(command, Start):
             view = await ask_as(journal, GetRun(command.id), View | None)
             reply = None if self.is_started_by(view, command) else reply
         return command_reply(command, reply)
+
+    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
+        """Return the input of one of this workflow's runs as JSON, or None if it is unknown."""
+        from ropewalk.coordination.workflows.client import SUFFIX
+        from ropewalk.http.companions import ask_as, companion_of
+
+        journal = companion_of(node, SUFFIX, made_by="with_workflows")
+        view = await ask_as(journal, GetRun(id_), View | None, deadline_s=deadline_s)
+        return to_json(view.input) if view is not None and self.has_run(view.summary) else None
 
     def has_run(self, summary: Summary | None) -> bool:
         """Return True if this is the summary of one of this workflow's runs."""

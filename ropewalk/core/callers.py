@@ -74,6 +74,11 @@ class Caller(msgspec.Struct, frozen=True, omit_defaults=True):
             return self.name
         return self.name + "".join([f"\n{kind}={value}" for kind, value in sorted(self.only.items())])
 
+    @property
+    def has_earlier_keys(self) -> bool:
+        """True if its keys may have been stored under its name alone: see `ropewalk.core.earlier_ids`."""
+        return bool(self.only) and not self.shares_keys
+
     def may(self, permission: Permission) -> bool:
         """Return True if one of the caller's roles has this permission."""
         return permission == "public" or not ROLES_WITH[permission].isdisjoint(self.roles)

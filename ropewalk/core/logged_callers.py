@@ -52,7 +52,7 @@ def split_callers(requests: Sequence[Request]) -> tuple[Sequence[Request], Seque
 def join_callers(requests: Sequence[Request], notes: Sequence[Note]) -> Sequence[Request]:
     """Return a record's requests with the callers that its notes name."""
     for note in notes:
-        if type(note) is Callers:
+        if isinstance(note, Callers):
             callers = note.distinct
             return [
                 AttributedRequest(each.id, each.command, callers[number - 1]) if number else each

@@ -25,11 +25,12 @@ from typing import Final, Protocol, cast, runtime_checkable
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum
+from ropewalk.core.earlier_ids import RekeyedRequest
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, AttributedRequest, Received, Request
 from ropewalk.core.mailbox import Evaluated, Mailbox, Retention
-from ropewalk.core.reply_store import ReplyStore, entry_for, reply_in
+from ropewalk.core.reply_store import ReplyStore, entry_for, is_purged, reply_in
 
 REUSED: Final = b"\xc1reused"
 """The recorded reply to a request whose id was used with another command."""
@@ -94,6 +95,10 @@ class Evaluation(Protocol):
 
     def spellings(self, command: bytes) -> Iterable[bytes]:
         """Return equal forms of a command, of which earlier code may have stored a checksum."""
+        ...
+
+    def withheld(self, reply: bytes | None) -> bytes | None:
+        """Return the refusal in place of a reply that may be another tenant's, or None if that changed nothing."""
         ...
 
     def reply(self, reply: bytes) -> None:
@@ -226,6 +231,9 @@ class Proposal:
                 if request_id != NO_ID and (request_id in own or request_id in unapplied or request_id in stored):
                     evaluation.reply(self._reply_to_retry(request, summary))
                     request_id = NO_ID
+                elif type(request) is RekeyedRequest and (earlier := self._earlier_reply(request)) is not None:
+                    evaluation.reply(earlier)
+                    request_id = NO_ID
                 else:
                     if last is not None:
                         follower = self.waiting.follower_of(last)
@@ -276,6 +284,16 @@ class Proposal:
     def note(self) -> Evaluated:
         """Return the record's note with all results."""
         return Evaluated(self.evaluation.encoded())
+
+    def _earlier_reply(self, request: RekeyedRequest) -> bytes | None:
+        """Return the reply that follows from a request's earlier id, or None if the request is to run."""
+        if (entry := _entry_of(self._own, self._unapplied, self._replies, request.earlier.id)) is None:
+            return None
+        if is_purged(entry):
+            return self.evaluation.withheld(None)
+        if (reply := reply_to_retry(self.evaluation, request.command, entry)) == REUSED:
+            return None
+        return reply if request.earlier.names_owner else self.evaluation.withheld(reply)
 
     def _reply_to_retry(self, request: Request, summary: bytes) -> bytes:
         entry = _entry_of(self._own, self._unapplied, self._replies, request.id) or b""

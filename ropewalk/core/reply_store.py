@@ -251,6 +251,11 @@ def entry_for(command: bytes, reply: bytes) -> bytes:
     return checksum(command)[:_COMMAND_BYTES] + reply
 
 
+def is_purged(entry: bytes) -> bool:
+    """Return True if an entry has lost its command's checksum and its reply."""
+    return entry == _PURGED
+
+
 def reply_in(entry: bytes, command: bytes) -> Reply:
     """Return the reply in an entry, or None if it is purged or another command's."""
     return entry[_COMMAND_BYTES:] if entry.startswith(checksum(command)[:_COMMAND_BYTES]) else None

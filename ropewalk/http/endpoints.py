@@ -180,6 +180,7 @@ def operation_of(offer: Endpoint[Any, Any], *, body: object = None) -> Operation
     is_signed = changes and has_who(offer.body)
     read_verified = _reader_without_who(offer) if is_signed and offer.reads is None else read
     owner_fields = _owner_fields(offer)
+    names_owner = bool(offer.owner) and IN_HANDLER not in offer.owner.values()
     is_users = not (is_built_in(offer.body) and is_built_in(offer.give))
 
     async def handle(service: ServiceHandle, http: HttpRequest) -> Response:
@@ -193,7 +194,7 @@ def operation_of(offer: Endpoint[Any, Any], *, body: object = None) -> Operation
             body = signed_by(body, caller) if is_signed else body
         deadline_s = deadline_s_of(http)
         terms = CallOptions(
-            request_id_of(http) if has_key else NO_ID,
+            request_id_of(http, names_owner=names_owner) if has_key else NO_ID,
             deadline_s,
             level_of(http) if has_level else STRONG,
             priority_of(http, usual=offer.priority) if has_priority else offer.priority,

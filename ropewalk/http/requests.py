@@ -6,6 +6,7 @@ Checked by: tests/http/test_edge.py
 import asyncio
 import re
 from collections.abc import AsyncIterator, Collection
+from contextvars import ContextVar
 from difflib import get_close_matches
 from http import HTTPStatus
 from itertools import islice
@@ -18,6 +19,7 @@ from starlette.types import Message, Scope
 
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
+from ropewalk.core.earlier_ids import EarlierId
 from ropewalk.core.limits import COMMAND_BYTES_MAX, DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.vector_clock import VectorClock
@@ -153,15 +155,24 @@ def _converted_query(query: dict[str, str], kind: type[T]) -> T:
         raise bad_request(f"Invalid query parameters: {error}") from error
 
 
-def request_id_of(request: Request) -> bytes:
+EARLIER_ID: Final[ContextVar[EarlierId | None]] = ContextVar("ropewalk_earlier_id", default=None)
+"""The earlier form of the last limited caller's `request_id_of`, which handlers pass on as plain bytes."""
+
+
+def request_id_of(request: Request, *, names_owner: bool = False) -> bytes:
     """Return the request id for the Idempotency-Key, or `NO_ID` without one.
 
-    Under access control each caller has its own keys. Raises Problem (400) if invalid.
+    Under access control each caller has its own keys. `names_owner` says that no other tenant can send an equal
+    command. Raises Problem (400) if invalid.
     """
     key = key_of(request)
     if key is None:
         return bytes(request.scope.get(REQUEST_ID, NO_ID))
-    return _request_id(key.encode(), request.scope.get(VERIFIED))
+    caller = request.scope.get(VERIFIED)
+    request_id = _request_id(key.encode(), caller)
+    if caller is not None and caller.has_earlier_keys:
+        EARLIER_ID.set(EarlierId(_request_id(key.encode(), Caller(caller.name)), request_id, names_owner))
+    return request_id
 
 
 def request_id_for(value: bytes, caller: Caller | None) -> bytes:

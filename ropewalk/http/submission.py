@@ -7,11 +7,12 @@ from collections.abc import Sequence
 from http import HTTPStatus
 
 from ropewalk.core.callers import Caller
+from ropewalk.core.earlier_ids import rekeyed
 from ropewalk.core.machine import AttributedRequest, Request
 from ropewalk.core.site_messages import REFUSED, check_seen
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.http.problems import Problem
-from ropewalk.http.requests import ABOUT_KEYS
+from ropewalk.http.requests import ABOUT_KEYS, EARLIER_ID
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.arguments import as_request_id
 from ropewalk.runtime.handles import ServiceHandle
@@ -34,6 +35,8 @@ async def submit_requests(
     there = service.partitions[partition]
     if caller is not None:
         requests = [AttributedRequest(each.id, each.command, caller) for each in requests]
+    if (earlier := EARLIER_ID.get()) is not None:
+        requests = [rekeyed(each, earlier) for each in requests]
     answers = await there.submit(requests, deadline_s=deadline_s, priority=priority)
     return checked_reply(answers.replies[-1], requests[-1].id), there.token(answers.position)
 

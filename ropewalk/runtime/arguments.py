@@ -18,6 +18,7 @@ import msgspec
 
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum, decode_value, encode_message
+from ropewalk.core.earlier_ids import RekeyedRequest
 from ropewalk.core.logged_callers import logged
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.core.mailbox import Delivery
@@ -135,6 +136,8 @@ def _request(given: object) -> Request:
         if not isinstance(command, _BUFFERS):
             raise invalid("command", command, "bytes in a Request, or give a struct to `call`")
         id_, command = as_request_id(id_), bytes(command)
+    if type(given) is RekeyedRequest:
+        return RekeyedRequest(id_, command, as_logged_caller(given.caller)[0], given.earlier)
     return Request(id_, command) if caller is None else AttributedRequest(id_, command, as_logged_caller(caller)[0])
 
 

@@ -11,8 +11,9 @@ from typing import Final
 import msgspec
 
 from ropewalk.core.chain import Position
+from ropewalk.core.earlier_ids import ForwardedCallers
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.core.mailbox import Callers, Delivery
+from ropewalk.core.mailbox import Delivery
 from ropewalk.net.resilience.admission import Priority
 
 ID_BYTES: Final = 16
@@ -48,7 +49,7 @@ class Submit(LeaderRequest, frozen=True):
 class SubmitAs(Submit, frozen=True):
     """A submit request with callers. It has its own tag, so that a leader that would drop them refuses it."""
 
-    callers: Sequence[Callers] = ()
+    callers: Sequence[ForwardedCallers] = ()
 
 
 class SubmitBatch(LeaderRequest, frozen=True):
@@ -70,7 +71,7 @@ class SubmitEach(LeaderRequest, frozen=True):
     """
 
     requests: Sequence[Request]
-    callers: Sequence[Callers]
+    callers: Sequence[ForwardedCallers]
     deadline_s: float
     priority: Priority
     id: bytes

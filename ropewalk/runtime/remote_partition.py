@@ -24,9 +24,9 @@ from opentelemetry import trace
 
 from ropewalk import errors
 from ropewalk.core.chain import START, Position
+from ropewalk.core.earlier_ids import split_forwarded
 from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, EVENTS_READ_MAX
-from ropewalk.core.logged_callers import split_callers
 from ropewalk.core.machine import Request
 from ropewalk.core.mailbox import Delivery
 from ropewalk.core.vector_clock import VectorClock
@@ -170,7 +170,7 @@ class RemotePartition:
             if not (numbers := [number for number in part if not futures[number].done()]):
                 return
             CALLER.set(None)
-            plain, callers = split_callers([requests[number] for number in numbers])
+            plain, callers = split_forwarded([requests[number] for number in numbers])
             batch = wire.SubmitEach(plain, callers, deadline_s, priority, self._new_id(), [*self._acknowledged])
             self._acknowledged.clear()
             outcomes, call_ids, retries = await self._send_each(leader, batch), None, []
@@ -586,7 +586,7 @@ class RemotePartition:
 def _submission(
     requests: Sequence[Request], deadline_s: float, priority: Priority, span: bytes, call_id: bytes, leader: bytes
 ) -> wire.Submit:
-    requests, callers = split_callers(requests)
+    requests, callers = split_forwarded(requests)
     fields = requests, deadline_s, priority, span, call_id, leader
     return wire.SubmitAs(*fields, callers=callers) if callers else wire.Submit(*fields)
 

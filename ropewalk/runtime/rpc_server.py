@@ -19,7 +19,7 @@ import msgspec
 from opentelemetry import trace
 
 from ropewalk import errors
-from ropewalk.core.logged_callers import join_callers
+from ropewalk.core.earlier_ids import join_forwarded
 from ropewalk.core.machine import Request
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.io_timeouts import IoTimer
@@ -183,7 +183,7 @@ class RpcServer:
         if self._deposed_s is not None:
             return self._not_leading()
         response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        connection, requests = ClientConnection(), join_callers(batch.requests, batch.callers)
+        connection, requests = ClientConnection(), join_forwarded(batch.requests, batch.callers)
         with connection.behind(CALLER.get()):
             self._outcomes[batch.id] = cast(LocalPartition, self._partition).enqueue_each_here(
                 requests, [connection] * len(requests), deadline_s=batch.deadline_s, priority=batch.priority
@@ -326,7 +326,7 @@ class RpcServer:
 
 
 def _requests_of(call: wire.Submit) -> Sequence[Request]:
-    return join_callers(call.requests, call.callers) if isinstance(call, wire.SubmitAs) else call.requests
+    return join_forwarded(call.requests, call.callers) if isinstance(call, wire.SubmitAs) else call.requests
 
 
 async def _answered(partition: PartitionHandle, asked: wire.LeaderRequest) -> object:

@@ -32,7 +32,7 @@ from ropewalk.app.rows.origins import all_rows, marks_of
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.transactions.row_copies import STAMP_REQUEST, UPGRADES, AppTables, RowCopies
 from ropewalk.app.transactions.transaction import Transaction
-from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
+from ropewalk.core.json_layouts import Layout, LayoutNode, are_equal, decode_exactly
 from ropewalk.errors import described
 
 VALIDATED: Final = "$validated"
@@ -40,6 +40,7 @@ VALIDATED: Final = "$validated"
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
 _IN_PLACE: Final = Raw(b"null")
+_GIVEN_NULLS: Final = b" "
 _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
 """A JSON number that may have more digits than a float keeps."""
 
@@ -189,6 +190,31 @@ class Arguments:
             value = self._codecs[name].exact.load_exact(bytes(raw))
             given[name] = Raw(_without_unset(bytes(given[name]), value, also_derived=True))
         return _SORTED.encode(given)
+
+    def with_all_fields(self, json: bytes) -> bytes:
+        """Return an object as Python callers sent it in 0.3.0, with the unset fields of its models."""
+        if not self._has_classes:
+            return json
+        # The app's validators may raise anything.
+        with suppress(Exception):
+            given, values = self._members(json), self.decode(json)
+            for name, value in values.items():
+                codec = self._codecs[name]
+                # A lossy serializer would make different calls equal.
+                if codec.has_models and same(codec.load(whole := codec.dump(value)), value):
+                    given[name] = Raw(whole)
+            return _SORTED.encode({name: given[name] for name in values})
+        return json
+
+    def is_retry_of(self, stored: bytes, json: bytes) -> bool:
+        """Return True if an object equals the one that any release has stored for a run."""
+        if are_equal(stored, json, self.layout):
+            return True
+        return not stored.endswith(_GIVEN_NULLS) and are_equal(stored, self.with_all_fields(json), self.layout)
+
+    def with_given_nulls(self, json: bytes) -> bytes:
+        """Mark an object whose nulls may clear fields, so that `is_retry_of` doesn't take them for unset ones."""
+        return json + _GIVEN_NULLS if b":null" in json and any(node.is_patch for node in self.layout) else json
 
     def with_exact_decimals(self, json: bytes) -> bytes:
         """Return JSON with long numbers for Decimals as strings, since Pydantic would read them as floats."""

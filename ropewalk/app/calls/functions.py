@@ -39,6 +39,7 @@ from ropewalk.app.transactions.row_copies import STAMP_REQUEST, AppTables
 from ropewalk.app.transactions.tables import Rows
 from ropewalk.app.transactions.transaction import CURRENT, Transaction, current
 from ropewalk.core.callers import ROLES_WITH, Caller, Permission
+from ropewalk.core.earlier_ids import EarlierId
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.partitioning import Partitioning, partition_of
 from ropewalk.core.signatures import signature_of
@@ -152,6 +153,8 @@ class Function(Generic[P, R]):
         self._needs = needs
         self.owner = {} if owner is None else owner
         self._check_rules()
+        self.names_owner = bool(self.owner) and IN_HANDLER not in self.owner.values()
+        """True if the arguments say which limited callers may send a call."""
         self._parameters = frozenset(self.signature.parameters)
         self._positional = [name for name, each in self.signature.parameters.items() if each.kind is _NAMED[0]]
         self._required = {name for name, each in self.signature.parameters.items() if each.default is each.empty}
@@ -336,6 +339,12 @@ class Function(Generic[P, R]):
                 value = self.arguments_in(call.arguments).get(name, self.signature.parameters[name].default)
                 # As JSON has it, so that an enum is its value.
                 check_owner(caller, kind, None if value is None else msgspec.json.decode(to_json(value)))
+
+    def earlier_id(self, caller: Caller | None, id_for: Callable[[Caller], bytes]) -> EarlierId | None:
+        """Return the earlier request id of a limited caller's key, given the function that makes ids of that key."""
+        if caller is None or not caller.has_earlier_keys:
+            return None
+        return EarlierId(id_for(Caller(caller.name)), id_for(caller), self.names_owner)
 
     @cached_property
     def routing_rule(self) -> RoutingRule:

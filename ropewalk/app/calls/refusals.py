@@ -28,6 +28,7 @@ COMMAND_CODES: Final = (
     "invalid_id",
     "invalid_reference",
     "invalid_row",
+    "key_ambiguous",
     "key_reused",
     "referenced",
 )

@@ -47,6 +47,7 @@ from ropewalk.app.transactions.transaction import CURRENT, IndexNotReady, Transa
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
+from ropewalk.core.earlier_ids import AMBIGUOUS
 from ropewalk.core.machine import NO_ID, Failure, Message, Step
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
@@ -411,8 +412,15 @@ class AppEvaluation:
         forms = dict.fromkeys([messages.CALLS.decode(self.canonical(command)).arguments, call.arguments])
         keys = function.possible_keys(call)
         with suppress(KeyError, AttributeError, *INVALID):
+            forms[function.arguments.with_all_fields(call.arguments)] = None
             for arguments in chain(forms, json_layouts.spellings(call.arguments, function.arguments.layout)):
                 yield from (msgspec.msgpack.encode(Call(call.name, arguments, key)) for key in keys)
+
+    def withheld(self, reply: bytes | None) -> bytes | None:
+        """Return the refusal in place of a reply that may be another tenant's, or None if that changed nothing."""
+        if reply is None or reply.startswith(messages.RESULT):
+            return messages.refusal(Refuse("key_ambiguous", AMBIGUOUS, 422))
+        return None
 
     def reply(self, reply: bytes) -> None:
         """Answer the next request without running anything."""

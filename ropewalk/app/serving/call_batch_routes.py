@@ -28,6 +28,7 @@ from ropewalk.app.errors import Refuse
 from ropewalk.app.messages import CALLS, REROUTE, Call, encode_query, value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.serving.routes import path_of, problem_of
+from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed, logged
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import PartitionMap, count_of
@@ -210,8 +211,10 @@ class _CallBatch:
         caller, priority = self._caller and logged(self._caller), priority_of(self._http)
         routed: dict[PartitionHandle, dict[int, Request]] = defaultdict(dict)
         for place, call, request_id in accepted:
-            request = Request(request_id, msgspec.msgpack.encode(call))
-            routed[partition_for(self._node, self._routes[call.name][0], call)][place] = attributed(request, caller)
+            request = attributed(Request(request_id, msgspec.msgpack.encode(call)), caller)
+            if caller is not None and caller.only:
+                request = rekeyed(request, self._earlier_id(place))
+            routed[partition_for(self._node, self._routes[call.name][0], call)][place] = request
         batches = [
             RequestBatch(partition, [*own.values()], partial(self._settle, partition, [*own.items()]), _start_task)
             for partition, own in routed.items()
@@ -219,6 +222,11 @@ class _CallBatch:
         for batch in batches:
             batch.submit([CALLER.get()] * len(batch.requests), deadline_s=self._deadline_s, priority=priority)
         return batches
+
+    def _earlier_id(self, place: int) -> EarlierId | None:
+        if not (given := self._calls[place]).key:
+            return None
+        return self._routes[given.name][0].earlier_id(self._caller, partial(request_id_for, given.key.encode()))
 
     def _settle(
         self,
@@ -270,7 +278,15 @@ class _CallBatch:
     async def _send_again(self, place: int, call: Call, request_id: bytes, options: Options) -> None:
         try:
             function, left_s = self._routes[call.name][0], await Rerouter(self._node, self._http.scope[ENDS]).pause()
-            reply, token = await send(self._node, function, call, options, request_id=request_id, deadline_s=left_s)
+            reply, token = await send(
+                self._node,
+                function,
+                call,
+                options,
+                request_id=request_id,
+                deadline_s=left_s,
+                earlier=self._earlier_id(place),
+            )
             self._outcomes[place] = CallOutcome(msgspec.Raw(value_in(reply)), str(token))
         except Exception as error:  # noqa: BLE001 - it is this call's outcome
             self._fail(place, error)

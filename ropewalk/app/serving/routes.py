@@ -42,7 +42,7 @@ from ropewalk.http.authorization import verified_caller
 from ropewalk.http.direct_commands import CommandHandler
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import REFUSAL, Problem, problem_response
-from ropewalk.http.requests import body_of, deadline_s_of, level_of, priority_of, request_id_of
+from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.node import Node
@@ -133,12 +133,14 @@ def _operation(function: Function[Any, Any]) -> Operation:
             options = Options(priority=priority_of(http), caller=caller)
         else:
             options = Options(level=level_of(http), caller=caller)
-        request_id = request_id_of(http) if is_command else NO_ID
+        request_id = request_id_of(http, names_owner=function.names_owner) if is_command else NO_ID
         try:
             call = function.call_from(body or b"{}")
             if caller is not None and caller.only:
                 function.check_caller(caller, call)
-            reply, token = await send(node, function, call, options, request_id=request_id, deadline_s=deadline_s)
+            reply, token = await send(
+                node, function, call, options, request_id=request_id, deadline_s=deadline_s, earlier=EARLIER_ID.get()
+            )
             return response_of(function, reply, str(token))
         except Refuse as refusal:
             raise problem_of(refusal) from None

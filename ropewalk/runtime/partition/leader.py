@@ -28,6 +28,7 @@ import msgspec
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import Kind, Stored, bytes_of
 from ropewalk.core.consistent_cut import reached
+from ropewalk.core.earlier_ids import RekeyedRequest, resolved
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, TERM_ATTEMPTS_MAX
 from ropewalk.core.machine import Failure, Request
 from ropewalk.core.mailbox import Delivery, Purge, Retry, Rewind
@@ -221,6 +222,7 @@ class Leader:
         try:
             if self._partition.mailbox.waiting:
                 self._mail.check_room()
+            requests = self._resolved(requests)
             call = self._calls.admit(requests, self._partition.machine.vet, deadline_s=deadline_s, priority=priority)
         except NotAccepted:
             self._metrics.not_accepted.inc(len(requests))
@@ -244,7 +246,7 @@ class Leader:
                 self._mail.check_room()
             vet = self._partition.machine.vet
             if futures := self._calls.admit_each(
-                requests, connections, vet, deadline_s=deadline_s, priority=priority
+                self._resolved(requests), connections, vet, deadline_s=deadline_s, priority=priority
             ):
                 self._sweep = self._sweep or self._loop.call_later(_SWEEP_S, self._expire_overdue)
                 self._evaluator.note_arrival()
@@ -259,6 +261,11 @@ class Leader:
                 futures[-1].set_exception(error)
             CALLER.reset(before)
         return futures
+
+    def _resolved(self, requests: Sequence[Request]) -> Sequence[Request]:
+        if self._partition.evaluating is not None or RekeyedRequest not in map(type, requests):
+            return requests
+        return [resolved(each, self._partition.replies) for each in requests]
 
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float) -> Position:
         """Retry the dead letters with these numbers, once."""

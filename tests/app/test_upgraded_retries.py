@@ -1,0 +1,158 @@
+"""A retry meets its reply although its key or its arguments had another form, and never another tenant's reply."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+from pydantic import BaseModel, Field
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.access import IN_HANDLER, Caller
+from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.execution.evaluation import AppEvaluation
+from ropewalk.core.earlier_ids import EarlierId, ForwardedCallers, RekeyedRequest, join_forwarded, split_forwarded
+from ropewalk.core.logged_callers import join_callers
+from ropewalk.core.machine import NO_ID, AttributedRequest, Request
+from ropewalk.core.mailbox import Callers
+from ropewalk.http.endpoints import operations_of
+from ropewalk.http.router import Router
+from tests.access.secured import secured
+from tests.runtime.served import Add, counters, with_operations
+
+ADD = {"counter": "a", "amount": 1}
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+ADA, BOB = (Caller("proxy:admin", ("client",), {"card": each}) for each in ("ada", "bob"))
+EARLIER_ADA = replace(ADA, shares_keys=True)
+SAME = {"ropewalk-who": "admin", "idempotency-key": '"k"'}
+KINDS = ["command", "job", "workflow"]
+
+
+class Filter(BaseModel):
+    year: int | None = None
+    region: str | None = None
+
+
+class Report(BaseModel):
+    of: Filter = Field(default_factory=Filter)
+
+
+def canteen(kind, *, rule="card", details=int):
+    app, runs = App("canteen"), []
+
+    def charge(card: str, what: details) -> int:
+        runs.append(card)
+        return len(runs)
+
+    async def step(card: str) -> int:
+        return charge(card, None)
+
+    async def charging(flow: Flow, card: str, what: details) -> int:
+        return await flow.do(step, card)
+
+    function = getattr(app, kind)(name="charge", owner={"card": rule})(charging if kind == "workflow" else charge)
+    return SimpleNamespace(
+        app=app, runs=runs, call=lambda caller, *args: function.using(key="k", caller=caller).call(*args)
+    )
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_limited_caller_gets_its_earlier_reply_and_another_tenant_its_own(kind):
+    c = canteen(kind)
+    async with c.app.open("memory:", partitions=2):
+        calls = (EARLIER_ADA, "ada"), (BOB, "bob"), (ADA, "ada"), (BOB, "bob"), (ADA, "ada")
+        assert [await c.call(caller, card, 5) for caller, card in calls] == [1, 2, 1, 2, 1]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_reply_under_the_current_key_comes_first(kind):
+    c = canteen(kind)
+    async with c.app.open("memory:"):
+        assert [await c.call(caller, "ada", 5) for caller in (ADA, EARLIER_ADA, ADA)] == [1, 2, 1]
+
+
+@pytest.mark.parametrize("is_purged", [False, True])
+async def test_a_call_that_may_be_another_tenants_is_neither_answered_nor_run(is_purged):
+    c = canteen("command", rule="card" if is_purged else IN_HANDLER)
+    async with c.app.open("memory:") as node:
+        await c.call(EARLIER_ADA, "ada", 5)
+        if is_purged:
+            await node.partitions[0].forget_before(2**62)
+        with pytest.raises(Refuse, match="key_ambiguous"):
+            await c.call(ADA if is_purged else BOB, "ada", 5)
+    assert c.runs == ["ada"]
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("sent", [Report(), Report(of=Filter(year=2026))])
+async def test_a_call_that_was_stored_with_its_unset_fields_is_recognized(kind, sent, monkeypatch):
+    c = canteen(kind, details=Report)
+    async with c.app.open("memory:"):
+        monkeypatch.setattr(AppEvaluation, "canonical", lambda _, command: command)
+        monkeypatch.setattr(Arguments, "with_given_nulls", lambda _, json: json)
+        await c.call(EARLIER_ADA, "ada", sent.model_dump())
+        monkeypatch.undo()
+        assert [await c.call(caller, "ada", sent) for caller in (EARLIER_ADA, ADA)] == [1, 1]
+        with pytest.raises(Refuse, match="key_reused"):
+            await c.call(EARLIER_ADA, "ada", Report(of=Filter(year=2027)))
+
+
+@pytest.mark.parametrize("kind", ["command", "job"])
+async def test_leaving_a_field_is_no_retry_of_clearing_it(kind):
+    c = canteen(kind, details=Filter)
+    async with c.app.open("memory:"):
+        await c.call(None, "ada", Filter(year=1, region=None))
+        with pytest.raises(Refuse, match="key_reused"):
+            await c.call(None, "ada", Filter(year=1))
+
+
+async def users(site):
+    """Return the headers of one user with its keys under its name alone, and as a limited proxy's."""
+    limits = {"gate": {}, "ada": {"card": "ada"}}
+    return [await site.key(name, "proxy", "client", only=only) | SAME for name, only in limits.items()]
+
+
+async def test_the_routes_of_commands_find_the_earlier_reply(tmp_path):
+    c, arguments = canteen("command"), {"card": "ada", "what": 5}
+    async with secured(c.app.service(), tmp_path) as site:
+        for headers in await users(site):
+            assert (await site.http.post("/commands/charge", json=arguments, headers=headers)).json()["reply"] == 1
+        batch = [{"name": "charge", "arguments": arguments, "key": headers.pop("idempotency-key")}]
+        assert '"result":1' in (await site.http.post("/commands/-/batch", json=batch, headers=headers)).text
+
+
+async def test_a_batch_of_starts_has_earlier_and_new_runs(tmp_path):
+    batch = [{"key": key, "arguments": {"card": "ada", "what": 5}} for key in "abc"]
+    async with secured(canteen("job").app.service(), tmp_path) as site:
+        first, second = [
+            (await site.http.post("/job-runs/charge/batch", json=body, headers=headers)).json()["answer"]
+            for body, headers in zip((batch[1:2], batch), await users(site), strict=True)
+        ]
+    assert ([each[-1] for each in second], second[1:2]) == ([*"abc"], first)
+
+
+@pytest.mark.parametrize(("rule", "status"), [("counter", 200), (IN_HANDLER, 422)])
+async def test_a_services_command_takes_effect_once(tmp_path, rule, status):
+    router = Router()
+    router.command("/add", "Add", Add, answer=int, owner={"card": rule})
+    async with secured(with_operations(counters(), *operations_of(router.endpoints)), tmp_path) as site:
+        earlier, limited = await users(site)
+        first, retry, other = [
+            await site.http.post("/add", json=ADD | {"counter": "ada"}, headers=headers)
+            for headers in (earlier, limited, limited | {"idempotency-key": '"other"'})
+        ]
+    assert (first.json(), retry.status_code, other.json()) == (1, status, 2)
+
+
+def test_earlier_ids_reach_a_new_leader_and_are_ignored_by_an_old_one():
+    sent = [Request(NO_ID, b"a"), RekeyedRequest(b"new", b"b", ADA, EarlierId(b"old", b"new", True))]
+    plain, notes = split_forwarded(sent)
+    new, old = (
+        msgspec.msgpack.decode(msgspec.msgpack.encode(notes), type=list[each]) for each in (ForwardedCallers, Callers)
+    )
+    assert join_forwarded(plain, new) == sent
+    from_old = msgspec.msgpack.decode(msgspec.msgpack.encode(old), type=list[ForwardedCallers])
+    without = [sent[0], AttributedRequest(b"new", b"b", ADA)]
+    assert join_callers(plain, old) == join_forwarded(plain, from_old) == without
