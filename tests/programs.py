@@ -55,6 +55,7 @@ PROGRAMS = {
     "mosquitto": Program(Installer.APT, "mosquitto"),
     "npm": Program(Installer.APT, "npm"),
     "openssl": Program(Installer.APT, "openssl"),
+    "pgbouncer": Program(Installer.APT, "pgbouncer"),
     "promtool": Program(Installer.APT, "prometheus"),
     "redis-server": Program(Installer.APT, "redis-server"),
     "ss": Program(Installer.APT, "iproute2"),

@@ -17,9 +17,9 @@ import msgspec
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
 from ropewalk.app.sql.changes import ChangeReader
-from ropewalk.app.sql.mirror import MirrorStalled, SqlMirror
+from ropewalk.app.sql.mirror import MirrorStalled, SqlMirror, stored_states
 from ropewalk.app.sql.sqlite import open_sqlite
-from ropewalk.app.sql.target import SqlTarget
+from ropewalk.app.sql.target import OtherMirror, SqlTarget
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
 from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.tables import moment
@@ -169,16 +169,19 @@ class MirrorRun:
 
     def follow(self, open_target: _Opener, announce: Callable[[SqlMirror], None]) -> None:
         """Keep a target up to date. Once it and the app have been reached, transient errors are retried."""
-        pause_s = _STEP_S
+        pause_s, is_standby = _STEP_S, False
         while True:
             try:
                 with open_target() as target:
+                    if is_standby:
+                        _await_other_mirror(target)
                     for _ in self._steps(self._mirror_in(target), announce):
                         pause_s = _STEP_S
             except (NotAccepted, Damaged, OSError) as error:
                 if not self._reader.has_answered:
                     raise
                 self._reader.close()
+                is_standby = isinstance(error, OtherMirror)
                 self._display.news(f"{sentence(reason_of(error))} The mirror keeps trying.")
                 time.sleep(pause_s := min(2 * pause_s, _RETRY_MAX_S))
 
@@ -200,6 +203,13 @@ class MirrorRun:
                 announce(current)
                 is_announced, self._display.last_news = True, ""
             yield
+
+
+def _await_other_mirror(target: SqlTarget) -> None:
+    """Wait until no other mirror writes to a target any more."""
+    last = None
+    while last != (last := stored_states(target)):
+        time.sleep(2 * _IDLE_S)
 
 
 @contextmanager

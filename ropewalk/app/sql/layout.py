@@ -80,6 +80,11 @@ class SqlLayout(msgspec.Struct, frozen=True):
     omitted: list[str]
     indexes: dict[str, IndexColumns]
 
+    @property
+    def other_columns(self) -> list[str]:
+        """The columns outside the primary key."""
+        return [column for column in self.columns if column not in self.key]
+
     def has_columns_of(self, other: "SqlLayout") -> bool:
         """Return True if at most the indexes differ."""
         return (self.columns, self.key, self.omitted) == (other.columns, other.key, other.omitted)

@@ -1,6 +1,6 @@
 """A mirror: an app's tables in a SQL database, kept up to date from its log without its code.
 
-    backup ──► staging tables ──► replace the tables ──► follow: one transaction for each step
+    backup ──► staging tables ──► apply differences ───► follow: one transaction for each step
       ▲        (resumable)        (one transaction)        │
       └─────── wait for a migration to end ◄───────────────┘ other columns, a trimmed log, or a restore
 
@@ -28,8 +28,8 @@ from ropewalk.app.exports.copies import AppCopy, on_copy
 from ropewalk.app.exports.export import check_distinct
 from ropewalk.app.partitions.undelivered import UndeliveredCommit
 from ropewalk.app.sql.changes import ChangeReader, ChangeStream, LogPositions
-from ropewalk.app.sql.layout import ColumnType, Misfit, SqlLayout, layout_of
-from ropewalk.app.sql.target import SqlTarget
+from ropewalk.app.sql.layout import ColumnType, IndexColumns, Misfit, SqlLayout, layout_of
+from ropewalk.app.sql.target import OtherMirror, SqlTarget
 from ropewalk.app.sql.values import RowConverter
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import ORIGIN, PREFIX_BYTES, SCHEMA, Schema, TableSchema, decode_schema, prefix_of
@@ -114,6 +114,8 @@ class SqlMirror:
         self._reader, self._target, self._with_private = reader, target, with_private
         self._on_news, self._on_progress, self._batch_bytes = on_news, on_progress, batch_bytes
         self._replaces, self._reason_to_copy = replaces, ""
+        self._encoded: list[str] = []
+        """The state as this mirror last read or wrote it. Behind a pooler, no lock keeps other mirrors out."""
         self._state = self._stored_state() or _State(_FORMAT, app or "", os.urandom(16))
         if app not in (None, self.app):
             raise self._other_app(str(app))
@@ -255,12 +257,13 @@ class SqlMirror:
                 old[name] = layout
 
     def _write(self, tables: _Tables, batch: Mapping[str, Mapping[bytes, bytes]]) -> None:
-        for name, changes in batch.items():
+        for name, deletes in self._target.write_order(batch) if batch else ():
             layout, table = tables.layouts[name], name if tables is self._state.live else _staging(name)
             converter = RowConverter(name, layout, self._target.converters, self._state.salt)
-            if keys := [converter.key(key) for key, stored in changes.items() if not stored]:
-                self._target.delete(table, layout, keys)
-            if rows := [converter.row(key, stored) for key, stored in changes.items() if stored]:
+            if deletes:
+                if keys := [converter.key(key) for key, stored in batch[name].items() if not stored]:
+                    self._target.delete(table, layout, keys)
+            elif rows := [converter.row(key, stored) for key, stored in batch[name].items() if stored]:
                 self._target.upsert(table, layout, rows)
 
     # Waiting for a migration, which only the app's code can do.
@@ -390,15 +393,33 @@ class SqlMirror:
         return None
 
     def _publish(self, staged: _Tables) -> None:
-        state, new = self._state, staged.layouts
+        state, target, new = self._state, self._target, staged.layouts
         old = state.live.layouts if state.live else {}
         with self._transaction():
             for name in old.keys() - new:
-                self._target.drop(name)
-            # Changed tables come last, since PostgreSQL's readers wait for them until the commit.
-            for done, name in enumerate(sorted(new, key=lambda each: old.get(each, new[each]) != new[each])):
+                target.drop(name)
+            kept = [name for name in new if target.has_table(name) and name in old]
+            indexes: dict[str, dict[str, IndexColumns]] = {name: {} for name in new}
+            for name in new:
+                target.analyze(_staging(name))
+            for name in kept:
+                indexes[name] = {
+                    at: each for at, each in old[name].indexes.items() if each == new[name].indexes.get(at)
+                }
+                target.reindex(name, old[name].indexes, indexes[name])
+                target.reshape(name, _staging(name), old[name], new[name])
+            for name in new.keys() - kept:
+                target.rename(_staging(name), name)
+            for done, (name, deletes) in enumerate(target.write_order(kept)):
+                self._on_progress("Applying differences", done, 2 * len(kept))
+                if deletes:
+                    target.delete_missing(name, _staging(name), new[name].key)
+                else:
+                    target.merge(name, new[name], target.name(_staging(name)))
+            for done, name in enumerate(new):
                 self._on_progress("Indexing tables", done, len(new))
-                self._target.replace(name, _staging(name), old.get(name), new[name])
+                target.drop(_staging(name))
+                target.reindex(name, indexes[name], new[name].indexes)
             state.live, state.staged, state.copied = staged, None, {}
             state.widenings = {name: each for name, each in state.widenings.items() if name in new}
         self._must_copy = False
@@ -422,7 +443,7 @@ class SqlMirror:
         if not self._target.has_table(STATUS):
             return None
         try:
-            [[encoded]] = self._target.execute(f"SELECT state FROM {STATUS}")
+            [encoded] = self._encoded = stored_states(self._target)
             if (state := msgspec.json.decode(encoded, type=_State)).format != _FORMAT:
                 raise ValueError("another format")
         except (ValueError, TypeError) as error:
@@ -439,13 +460,15 @@ class SqlMirror:
     def _transaction(self) -> Iterator[None]:
         """Commit the block's changes together with the state."""
         with self._target.transaction():
+            if stored_states(self._target) != self._encoded:
+                raise OtherMirror(self._target.place)
             yield
-            if self._state.live is None and not self._target.has_table(STATUS):
+            if not self._encoded:
                 self._target.create(STATUS, _STATUS_LAYOUT)
             as_of = f"{datetime.fromtimestamp(self.time_ns / 1e9, UTC):%F %T.%f}" if self._state.live else None
-            self._target.upsert(
-                STATUS, _STATUS_LAYOUT, [[self.app, as_of, msgspec.json.encode(self._state).decode()]]
-            )
+            encoded = msgspec.json.encode(self._state).decode()
+            self._target.upsert(STATUS, _STATUS_LAYOUT, [[self.app, as_of, encoded]])
+        self._encoded = [encoded]
 
     def _positions_in(self, head: Head) -> LogPositions:
         """Return the positions of the app's logs. Raises Rejected if this node can't feed the mirror."""
@@ -466,6 +489,11 @@ class SqlMirror:
 
     def _old_release(self) -> MirrorStalled:
         return MirrorStalled(f"A node of {self._reader.place} runs a release without mirrors. Update all nodes.")
+
+
+def stored_states(target: SqlTarget) -> list[str]:
+    """Return the mirror's encoded state, if it has one. Each of its transactions changes it."""
+    return [each for [each] in target.execute(f"SELECT state FROM {STATUS}")] if target.has_table(STATUS) else []
 
 
 def _inherit_versions(tables: _Tables, head: Head, log: str) -> None:

@@ -2,12 +2,13 @@
 
 Names are in lower case, so that queries need no quotes. A batch of rows is one statement with one JSON parameter.
 
+Promise:    behind a connection pooler, every setting and lock ends with its transaction.
 Not given:  NUL characters, which PostgreSQL can't store in text or JSON. They become U+FFFD.
-Checked by: tests/app/sql/test_mirror.py
+Checked by: tests/app/sql/test_mirror.py, tests/app/sql/test_guest.py
 """
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import timedelta
 from typing import Any, Final
@@ -16,10 +17,11 @@ import msgspec
 import psycopg
 from psycopg import errors
 from psycopg.conninfo import conninfo_to_dict
+from psycopg.pq import TransactionStatus
 
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.layout import ColumnType, IndexColumns, Misfit, SqlLayout
-from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, SqlRows, SqlTarget
+from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, SqlRows, SqlTarget
 from ropewalk.app.sql.values import CONVERTERS
 from ropewalk.errors import NotAccepted, Rejected, sentence
 from ropewalk.net.urls import without_password
@@ -27,7 +29,7 @@ from ropewalk.net.urls import without_password
 _NAME_BYTES_MAX: Final = 63
 _SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")
 _ESCAPED_NUL: Final = re.compile(r"(\\\\)|\\u0000")
-_DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 30, "application_name": "ropewalk mirror"}
+_DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 30}
 
 _SETTINGS: Final = (
     "timezone = 'UTC'",
@@ -36,11 +38,12 @@ _SETTINGS: Final = (
     "statement_timeout = 0",
     # A crash may lose the last transactions, with their position. They are then read again.
     "synchronous_commit = off",
-    # The lock of a mirror whose machine has failed goes after a minute.
-    "tcp_keepalives_idle = 30",
-    "tcp_keepalives_interval = 10",
-    "tcp_keepalives_count = 3",
 )
+_KEEPALIVES: Final = ("tcp_keepalives_idle = 30", "tcp_keepalives_interval = 10", "tcp_keepalives_count = 3")
+"""The lock of a mirror whose machine has failed goes after a minute."""
+
+_SEARCH_PATH: Final = re.compile(r"\s*(?:-c\s*|--)search_path=([^\s\\]+)\s*")
+_TRIGGERS: Final = "tgrelid = to_regclass($1) AND NOT tgisinternal AND tgenabled IN ('O', 'A')"
 
 _TYPES: Final = {
     ColumnType.TEXT: "text",
@@ -85,9 +88,14 @@ class PostgresTarget(SqlTarget):
 
     types, converters = _TYPES, _CONVERTERS
 
-    def __init__(self, connection: psycopg.Connection[Any], place: str) -> None:
+    def __init__(self, connection: psycopg.Connection[Any], place: str, schema: str) -> None:
         # A raw cursor leaves a `%` in a name alone.
         self._cursor, self.place = psycopg.RawCursor(connection), place
+        self._schema = schema
+        self._settings = "".join(
+            f"SET LOCAL {each};" for each in (*_SETTINGS, f"search_path = {quoted_name(schema)}")
+        )
+        self._new_indexes: dict[tuple[str, str], IndexColumns] = {}
 
     def name(self, name: str) -> str:
         if len(name.encode()) > _NAME_BYTES_MAX:
@@ -98,12 +106,47 @@ class PostgresTarget(SqlTarget):
 
     def execute(self, statement: str, *parameters: object) -> list[Any]:
         with _translated(self.place):
-            # A plan that was prepared for a new, empty table would go on scanning it.
-            self._cursor.execute(statement, parameters, prepare=False)
+            if self._cursor.connection.info.transaction_status is TransactionStatus.IDLE:
+                with self._cursor.connection.transaction():
+                    self._cursor.execute(self._settings)
+                    return self.execute(statement, *parameters)
+            self._cursor.execute(statement, parameters)
             return self._cursor.fetchall() if self._cursor.description else []
 
     def begin(self) -> None:
-        self.execute("BEGIN")
+        self._new_indexes.clear()
+        with _translated(self.place):
+            self._cursor.execute(
+                f"BEGIN ISOLATION LEVEL READ COMMITTED; {self._settings} SET CONSTRAINTS ALL DEFERRED"
+            )
+        self._lock("pg_advisory_xact_lock")
+
+    def lock_session(self) -> None:
+        """Name the connection, and exclude other mirrors until it closes."""
+        if self.execute("SHOW application_name") == [("",)]:
+            self.execute("SET application_name = 'ropewalk mirror'")
+        self.execute("".join(f"SET {each};" for each in _KEEPALIVES))
+        self._lock("pg_advisory_lock")
+
+    def _lock(self, function: str) -> None:
+        try:
+            self.execute(f"SELECT {function}(hashtext($1), hashtext($2))", MARK, self._schema)
+        except NotAccepted as error:
+            if isinstance(error.__cause__, errors.LockNotAvailable):
+                raise OtherMirror(self.place) from None
+            raise
+
+    def commit(self) -> None:
+        # A table can't be indexed while checks of deferred foreign keys are pending, and those need all changes.
+        for (table, index), columns in self._new_indexes.items():
+            self.execute("SET CONSTRAINTS ALL IMMEDIATE")
+            try:
+                super()._create_index(table, index, columns)
+            except NotAccepted as error:
+                if isinstance(error.__cause__, errors.ProgramLimitExceeded):
+                    raise Misfit(table, f"index {index}") from error
+                raise
+        super().commit()
 
     def is_own(self, table: str) -> bool | None:
         rows = self.execute(
@@ -115,46 +158,115 @@ class PostgresTarget(SqlTarget):
         return bool(rows[0][0]) if rows else None
 
     def upsert(self, table: str, layout: SqlLayout, rows: SqlRows) -> None:
-        self.execute(self._upsert_statement(table, layout, _selection(layout.columns.values())), _parameter(rows))
+        selection = self._selection(layout, layout.columns)
+        if self._trigger_columns(table, layout) is None:
+            self.execute(self._upsert_statement(table, layout, selection), _parameter(rows))
+        else:
+            self.merge(table, layout, f"({selection})", _parameter(rows))
 
     def delete(self, table: str, layout: SqlLayout, keys: SqlRows) -> None:
-        listed = _selection(layout.columns[column] for column in layout.key)
+        listed = self._selection(layout, layout.key)
         statement = f"DELETE FROM {self.name(table)} WHERE ({self.names(layout.key)}) IN ({listed})"
         self.execute(statement, _parameter(keys))
 
-    def alter(self, table: str, old: SqlLayout, new: SqlLayout) -> None:
-        changes = []
-        if old.key != new.key:
-            query = "SELECT conname FROM pg_constraint WHERE conrelid = to_regclass($1) AND contype = 'p'"
-            changes += [f"DROP CONSTRAINT {quoted_name(name)}" for [name] in self.execute(query, self.name(table))]
-            changes += [f"ALTER {self.name(column)} DROP NOT NULL" for column in old.key]
-        changes += [f"DROP {self.name(column)}" for column in old.columns if column not in new.columns]
-        for column, kind in new.columns.items():
-            if column not in old.columns:
-                changes.append(f"ADD {self.name(column)} {_TYPES[kind]}")
-            elif _TYPES[kind] != _TYPES[old.columns[column]]:
-                changes.append(f"ALTER {self.name(column)} TYPE {_TYPES[kind]} USING NULL")
-        if old.key != new.key:
-            changes.append(f"ADD PRIMARY KEY ({self.names(new.key)})")
-        for change in changes:
-            self.execute(f"ALTER TABLE {self.name(table)} {change}")
-
-    def replace(self, table: str, staging: str, old: SqlLayout | None, new: SqlLayout) -> None:
-        super().replace(table, staging, old, new)
+    def analyze(self, table: str) -> None:
         self.execute(f"ANALYZE {self.name(table)}")
 
-    def _create_index(self, table: str, index: str, columns: IndexColumns) -> None:
+    def _selection(self, layout: SqlLayout, columns: Iterable[str]) -> str:
+        values = (
+            f"(cells ->> {at})::{_TYPES[layout.columns[column]]} AS {self.name(column)}"
+            for at, column in enumerate(columns)
+        )
+        return f"SELECT {', '.join(values)} FROM jsonb_array_elements($1::jsonb) AS batch(cells)"
+
+    def _alter(self, table: str, staging: str, old: SqlLayout, new: SqlLayout, key: Sequence[str]) -> None:
+        name = self.name(table)
+        self.execute("SET CONSTRAINTS ALL IMMEDIATE")
+        changes, added = [], [column for column in new.columns if column not in old.columns]
+        if old.key != new.key:
+            query = "SELECT conname FROM pg_constraint WHERE conrelid = to_regclass($1) AND contype = 'p'"
+            changes += [f"DROP CONSTRAINT {quoted_name(each)}" for [each] in self.execute(query, name)]
+            changes += [f"ALTER {self.name(column)} DROP NOT NULL" for column in old.key]
+        changes += [f"DROP {self.name(column)}" for column in old.columns if column not in new.columns]
+        changes += [f"ADD {self.name(column)} {_TYPES[new.columns[column]]}" for column in added]
+        for change in changes:
+            self.execute(f"ALTER TABLE {name} {change}")
+        for column, kind in new.columns.items():
+            if _TYPES[kind] != _TYPES[old.columns.get(column, kind)]:
+                self._retype(name, self.name(column), _TYPES[kind])
+        if added:
+            with self._without_triggers(name):
+                self.execute(
+                    f"UPDATE {name} AS kept SET {self._assigned(added)} FROM {self.name(staging)} AS fresh "
+                    f"WHERE {self._same(key)} AND {self._changed(new, added, 'fresh')}"
+                )
+        if old.key != new.key:
+            self.delete_missing(table, staging, new.key)
+            self.execute(f"ALTER TABLE {name} ADD PRIMARY KEY ({self.names(new.key)})")
+        self.execute("SET CONSTRAINTS ALL DEFERRED")
+
+    def _retype(self, table: str, column: str, kind: str) -> None:
+        """Change a column's type. If its values can't be cast, they are NULL until the rows are merged."""
+        change = f"ALTER TABLE {table} ALTER {column} TYPE {kind} USING"
         try:
-            super()._create_index(table, index, columns)
-        except NotAccepted as error:
-            if isinstance(error.__cause__, errors.ProgramLimitExceeded):
-                raise Misfit(table, f"index {index}") from error
-            raise
+            self.execute(f"SAVEPOINT retype; {change} {column}::text::{kind}; RELEASE retype")
+        except Rejected as error:
+            if not isinstance(error.__cause__, psycopg.DataError):
+                raise
+            self.execute(f"ROLLBACK TO retype; RELEASE retype; {change} NULL")
+
+    @contextmanager
+    def _without_triggers(self, table: str) -> Iterator[None]:
+        """Disable users' triggers. No other transaction sees that, and a rollback undoes it."""
+        triggers = self.execute(f"SELECT tgname, tgenabled = 'A' FROM pg_trigger WHERE {_TRIGGERS}", table)
+        for trigger, _ in triggers:
+            self.execute(f"ALTER TABLE {table} DISABLE TRIGGER {quoted_name(trigger)}")
+        yield
+        for trigger, always in triggers:
+            self.execute(f"ALTER TABLE {table} ENABLE {'ALWAYS' * always} TRIGGER {quoted_name(trigger)}")
+
+    def _trigger_columns(self, table: str, layout: SqlLayout) -> list[str] | None:
+        rows = self.execute(
+            "SELECT coalesce(attname, '') FROM pg_trigger LEFT JOIN pg_attribute "
+            f"ON attrelid = tgrelid AND attnum = ANY (tgattr) WHERE {_TRIGGERS}",
+            self.name(table),
+        )
+        named = {quoted_name(column) for [column] in rows}
+        return [column for column in layout.columns if self.name(column) in named] if rows else None
+
+    def _has_users_data(self, table: str, layout: SqlLayout) -> bool:
+        [[columns, is_referenced]] = self.execute(
+            "SELECT count(*), EXISTS (SELECT FROM pg_constraint WHERE confrelid = to_regclass($1)) "
+            "FROM pg_attribute WHERE attrelid = to_regclass($1) AND attnum > 0 AND NOT attisdropped",
+            self.name(table),
+        )
+        return bool(is_referenced or columns > len(layout.columns))
+
+    def _differs(self, left: str, right: str, kind: ColumnType) -> str:
+        # As numbers, 1.5 and 1.50 are equal.
+        cast = "::text" * (_TYPES[kind] in ("numeric", "jsonb"))
+        return f"{left}{cast} IS DISTINCT FROM {right}{cast}"
+
+    def _parents(self, tables: Collection[str]) -> dict[str, set[str]]:
+        names = {self.name(table): table for table in tables}
+        rows = self.execute(
+            "SELECT child, parent FROM unnest($1::text[]) AS child, unnest($1::text[]) AS parent, pg_constraint "
+            "WHERE conrelid = to_regclass(child) AND confrelid = to_regclass(parent)",
+            list(names),
+        )
+        return {table: {names[parent] for child, parent in rows if child == name} for name, table in names.items()}
+
+    def _create_index(self, table: str, index: str, columns: IndexColumns) -> None:
+        self._new_indexes[table, index] = columns
+
+    def _drop_index(self, table: str, index: str) -> None:
+        self._new_indexes.pop((table, index), None)
+        super()._drop_index(table, index)
 
 
 @contextmanager
 def open_postgresql(url: str) -> Iterator[PostgresTarget]:
-    """Connect, and take the advisory lock of the current schema."""
+    """Connect. Without a pooler, hold the advisory lock of the current schema."""
     place = without_password(url)
     try:
         options: dict[str, Any] = {**_DEFAULTS, **conninfo_to_dict(url), "client_encoding": "utf8"}
@@ -163,26 +275,24 @@ def open_postgresql(url: str) -> Iterator[PostgresTarget]:
     except (psycopg.Error, ValueError):
         # libpq's messages would quote the password.
         raise Rejected(f"{place} is invalid. Check its options, and percent-encode its password.") from None
+    # PgBouncer refuses or ignores this option, so each transaction sets it.
+    if search_path := _SEARCH_PATH.fullmatch(options.get("options", "")):
+        del options["options"]
     with _translated(place):
-        connection = psycopg.connect(autocommit=True, **options)
+        # A prepared statement would stay in a pooled connection, and keep its plan for a new, empty table.
+        connection = psycopg.connect(autocommit=True, prepare_threshold=None, **options)
     with closing(connection):
-        target = PostgresTarget(connection, place)
-        [[schema]] = target.execute("SELECT current_schema()")
+        with _translated(place), connection.transaction():
+            if search_path:
+                connection.execute("SELECT set_config('search_path', %s, true)", [search_path[1]])
+            [[schema, process]] = connection.execute("SELECT current_schema(), pg_backend_pid()")
         if schema is None:
             raise Rejected(f"{place} has no usable schema on its search_path. Create one with CREATE SCHEMA.")
-        for setting in (*_SETTINGS, f"search_path = {quoted_name(schema)}"):
-            target.execute(f"SET {setting}")
-        with _translated(place):
-            try:
-                connection.execute("SELECT pg_advisory_lock(hashtext(%s), hashtext(%s))", (MARK, schema))
-            except errors.LockNotAvailable:
-                raise NotAccepted(f"Another mirror is writing to {place}. Stop that one first.") from None
+        target = PostgresTarget(connection, place, schema)
+        # A pooler announces a process id of its own, since cancellations must go through it.
+        if process == connection.info.backend_pid:
+            target.lock_session()
         yield target
-
-
-def _selection(kinds: Iterable[ColumnType]) -> str:
-    values = ", ".join(f"(cells ->> {at})::{_TYPES[kind]}" for at, kind in enumerate(kinds))
-    return f"SELECT {values} FROM jsonb_array_elements($1::jsonb) AS batch(cells)"
 
 
 def _parameter(rows: SqlRows) -> str:
@@ -197,5 +307,7 @@ def _translated(place: str) -> Iterator[None]:
         reason = sentence(" ".join((error.diag.message_primary or str(error)).split()))
         if isinstance(error, errors.DependentObjectsStillExist | errors.FeatureNotSupported):
             reason += f" {sentence(error.diag.message_detail)} Drop that object, and start the mirror again."
+        elif isinstance(error, psycopg.IntegrityError):
+            reason += " Change that constraint or your rows, and start the mirror again."
         is_transient = isinstance(error, psycopg.OperationalError | errors.ReadOnlySqlTransaction)
         raise (NotAccepted if is_transient else Rejected)(f"Can't write to {place}: {reason}") from error

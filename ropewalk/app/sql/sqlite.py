@@ -1,25 +1,31 @@
 """A mirror in a SQLite file. It uses write-ahead logging, so readers and the mirror don't wait for each other.
 
-Checked by: tests/app/sql/test_mirror.py
+Checked by: tests/app/sql/test_mirror.py, tests/app/sql/test_guest.py
 """
 
 import fcntl
 import os
 import sqlite3
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
 from ropewalk.app.sql.decimals import as_number, compare
 from ropewalk.app.sql.layout import ColumnType, SqlLayout
-from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, SqlRows, SqlTarget
+from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, SqlRows, SqlTarget
+from ropewalk.app.sql.tokens import items, parse
 from ropewalk.app.sql.values import CONVERTERS
 from ropewalk.errors import NotAccepted, Rejected
 
 _TRANSIENT: Final = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
 _INDEX_COLUMNS: Final = "SELECT name FROM pragma_index_info(?)"
+_SCRATCH: Final = "_ropewalk_scratch"
+
+_TRUNCATE_S: Final = 4.0
+"""The time between two attempts to empty the write-ahead log, whose old pages have deleted rows."""
 
 _SETTINGS: Final = (
     "journal_mode = WAL",
@@ -28,6 +34,8 @@ _SETTINGS: Final = (
     "journal_size_limit = 67108864",
     "cache_size = -32768",
     "secure_delete = ON",
+    # Otherwise rebuilding a table would cascade to users' rows.
+    "foreign_keys = OFF",
     # Otherwise a user's view of a missing table would prevent renaming any table.
     "legacy_alter_table = ON",
 )
@@ -57,7 +65,7 @@ class SqliteTarget(SqlTarget):
 
     def __init__(self, connection: sqlite3.Connection, file: Path) -> None:
         self._connection, self.place = connection, str(file)
-        self._is_set_up = False
+        self._is_set_up, self._truncated_s = False, time.monotonic()
 
     def execute(self, statement: str, *parameters: object) -> list[Any]:
         with _translated(self.place):
@@ -70,11 +78,30 @@ class SqliteTarget(SqlTarget):
         self._is_set_up = True
         self.execute("BEGIN IMMEDIATE")
 
+    def commit(self) -> None:
+        super().commit()
+        if time.monotonic() >= self._truncated_s + _TRUNCATE_S:
+            self.truncate_log()
+
+    def truncate_log(self) -> None:
+        """Empty the write-ahead log, unless a reader still needs it."""
+        self._truncated_s = time.monotonic()
+        for pragma in "busy_timeout = 20", "wal_checkpoint(TRUNCATE)", f"busy_timeout = {LOCK_WAIT_S * 1_000}":
+            self.execute(f"PRAGMA {pragma}")
+
     def is_own(self, table: str) -> bool | None:
         rows = self.execute("SELECT sql FROM sqlite_master WHERE lower(name) = lower(?) AND type != 'trigger'", table)
         return MARK in rows[0][0] if rows else None
 
     def upsert(self, table: str, layout: SqlLayout, rows: SqlRows) -> None:
+        if self._trigger_columns(table, layout) is not None:
+            self.execute(
+                f"CREATE TEMP TABLE {_SCRATCH} ({self.names(layout.columns)}, UNIQUE ({self.names(layout.key)}))"
+            )
+            self.upsert(_SCRATCH, layout, rows)
+            self.merge(table, layout, _SCRATCH)
+            self.execute(f"DROP TABLE {_SCRATCH}")
+            return
         statement = self._upsert_statement(table, layout, f"VALUES ({', '.join('?' * len(layout.columns))})")
         with _translated(self.place):
             self._connection.executemany(statement, rows)
@@ -84,18 +111,59 @@ class SqliteTarget(SqlTarget):
         with _translated(self.place):
             self._connection.executemany(f"DELETE FROM {self.name(table)} WHERE {condition}", keys)
 
-    def alter(self, table: str, old: SqlLayout, new: SqlLayout) -> None:
-        """Create the table again, with users' indexes and triggers. SQLite can't change a column's type."""
+    def _alter(self, table: str, staging: str, old: SqlLayout, new: SqlLayout, key: Sequence[str]) -> None:
+        """Rebuild the table, with users' columns, indexes and triggers. SQLite can't change a column's type."""
         added = self.execute(
             "SELECT name, sql FROM sqlite_master WHERE lower(tbl_name) = lower(?) AND type != 'table' AND sql != ''",
             table,
         )
         gone = {(column,) for column in old.columns.keys() - new.columns}
         kept = [sql for name, sql in added if gone.isdisjoint(self.execute(_INDEX_COLUMNS, name))]
+        if key and key != new.key:
+            self._create_index(staging, "former key", [(column, False) for column in key])
+            self.delete_missing(table, staging, key)
+        self.create(_SCRATCH, new, self._added_columns(table, old))
+        columns = [column for [column] in self.execute("SELECT name FROM pragma_table_info(?)", _SCRATCH)]
+        fresh = new.columns.keys() - old.columns
+        values = {self.name(each): f"{'fresh' if each in fresh else 'kept'}.{self.name(each)}" for each in columns}
+        if old.key == new.key:
+            # An index for text search refers to rows by this number.
+            values = {"_rowid_": "kept._rowid_", **values}
+        self.execute(
+            f"INSERT INTO {_SCRATCH} ({', '.join(values)}) SELECT {', '.join(values.values())} "
+            f"FROM {self.name(table)} AS kept LEFT JOIN {self.name(staging)} AS fresh ON {self._same(key)}"
+        )
         self.drop(table)
-        self.create(table, new)
+        self.rename(_SCRATCH, table)
         for statement in kept:
             self.execute(statement)
+
+    def _added_columns(self, table: str, layout: SqlLayout) -> list[str]:
+        """Return the definitions of the columns that users have added."""
+        [sql], own = self._definitions("table", table), {column.lower() for column in layout.columns}
+        parts = items(next(token for token in parse(sql) if token.kind == "group").inner)
+        columns = takewhile(lambda part: part[0].word != "primary", parts)
+        return [sql[part[0].start : part[-1].end] for part in columns if part[0].value not in own]
+
+    def _definitions(self, kind: str, table: str) -> list[str]:
+        query = "SELECT sql FROM sqlite_master WHERE type = ? AND lower(tbl_name) = lower(?)"
+        return [sql for [sql] in self.execute(query, kind, table)]
+
+    def _trigger_columns(self, table: str, layout: SqlLayout) -> list[str] | None:
+        triggers = self._definitions("trigger", table)
+        named = {token.value for sql in triggers for token in takewhile(lambda each: each.word != "on", parse(sql))}
+        return [column for column in layout.columns if column.lower() in named] if triggers else None
+
+    def _has_users_data(self, table: str, layout: SqlLayout) -> bool:
+        referrers = 'SELECT 1 FROM sqlite_master, pragma_foreign_key_list(name) WHERE lower("table") = lower(?)'
+        return bool(self._added_columns(table, layout) or self.execute(referrers, table))
+
+    def _differs(self, left: str, right: str, kind: ColumnType) -> str:
+        del kind
+        return f"{left} IS NOT {right} COLLATE BINARY"
+
+    def _parents(self, tables: Collection[str]) -> dict[str, set[str]]:
+        return {table: set() for table in tables}
 
 
 @contextmanager
@@ -112,7 +180,8 @@ def open_sqlite(file: Path, *, wait_s: float = LOCK_WAIT_S) -> Iterator[SqliteTa
         with _translated(str(file)):
             connection = sqlite3.connect(file.resolve(), timeout=LOCK_WAIT_S, isolation_level=None)
         stack.enter_context(closing(connection)).create_collation("decimal", compare)
-        yield SqliteTarget(connection, file)
+        yield (target := SqliteTarget(connection, file))
+        target.truncate_log()
 
 
 def _remove_if_empty(file: Path) -> None:
@@ -130,7 +199,7 @@ def _locked(file: Path, wait_s: float) -> Iterator[None]:
                 fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             except BlockingIOError:
                 if time.monotonic() >= ends_s:
-                    raise NotAccepted(f"Another mirror is writing to {file}. Stop that one first.") from None
+                    raise OtherMirror(str(file)) from None
                 time.sleep(0.05)
                 continue
             # The last holder may have removed the file that was opened here.

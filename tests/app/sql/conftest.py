@@ -80,6 +80,18 @@ class Target:
             self.columns = [each[0] for each in cursor.description or ()]
             return cursor.fetchall() if self.columns else None
 
+    def audit(self, table, event, name):
+        """Add a trigger that writes its name into the table `audit`."""
+        self("CREATE TABLE IF NOT EXISTS audit (event text)")
+        body = f"INSERT INTO audit VALUES ('{name}');"
+        if not self.is_sqlite:
+            self(f"CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN {body} RETURN new; END$$")
+        action = f"BEGIN {body} END" if self.is_sqlite else f"EXECUTE FUNCTION {name}()"
+        self(f"CREATE TRIGGER {name} {event} ON {table} FOR EACH ROW {action}")
+
+    def events(self):
+        return dict(self("SELECT event, count(*) FROM audit GROUP BY 1"))
+
     def indexes(self):
         own = "SELECT indexname FROM pg_indexes WHERE schemaname = current_schema()"
         return str(self("SELECT name FROM sqlite_master WHERE type = 'index'" if self.is_sqlite else own))

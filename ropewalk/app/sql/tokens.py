@@ -1,0 +1,143 @@
+"""SQLite's statements as trees of tokens: enough to find operands and aliases, and to leave all else as written.
+
+Checked by: tests/app/sql/test_queries.py
+"""
+
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+_TOKEN: Final = re.compile(
+    r"""(?P<comment>--[^\n]*|/\*.*?(?:\*/|\Z))
+    |(?P<text>(?:'[^']*')+)
+    |(?P<quoted>(?:"[^"]*")+|(?:`[^`]*`)+|\[[^]]*])
+    |(?P<number>(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?(?!\w))
+    |(?P<word>[\w$\x80-\U0010ffff]+)
+    |(?P<symbol>->>?|<<|>>|<>|[<>=!]=|\|\||\S)""",
+    re.DOTALL | re.VERBOSE,
+)
+COMPARISONS: Final = frozenset(["=", "==", "<", "<=", ">", ">=", "!=", "<>", "is", "in", "between"])
+_BOUNDARIES: Final = COMPARISONS | {
+    *(",", ";", "and", "or", "not", "like", "glob", "isnull", "notnull", "when", "then", "else", "as", "asc", "desc"),
+    *("select", "distinct", "all", "from", "where", "group", "having", "order", "by", "limit", "on", "join"),
+    *("union", "intersect", "except"),
+}
+"""The words that end an operand of a comparison."""
+
+
+@dataclass
+class SqlToken:
+    """A token, a group in parentheses, or a CASE expression. `value` is unquoted, and a name's is in lower case."""
+
+    kind: str
+    value: str
+    start: int
+    end: int
+    inner: list["SqlToken"] = field(default_factory=list)
+
+    @property
+    def word(self) -> str:
+        """The keyword, bare name or symbol, or else an empty text."""
+        return self.value if self.kind in ("word", "symbol") else ""
+
+    @property
+    def is_name(self) -> bool:
+        """True if it may name a column."""
+        return self.kind == "quoted" or (self.kind == "word" and self.value not in _BOUNDARIES)
+
+
+Tokens = Sequence[SqlToken]
+
+
+def parse(statement: str) -> list[SqlToken]:
+    """Return the outermost tokens of a statement. A qualified name is one token, with the value of its last part."""
+    stack = [SqlToken("statement", "", 0, len(statement))]
+    for match in _TOKEN.finditer(statement):
+        kind, text, level = str(match.lastgroup), match[0], stack[-1].inner
+        if kind in ("text", "quoted"):
+            text = text[1:-1].replace(2 * text[-1], text[-1])
+        token = SqlToken(kind, text if kind == "text" else text.lower(), *match.span())
+        if kind == "comment":
+            continue
+        if len(level) > 1 and level[-1].word == ".":
+            level[-2:] = [SqlToken("quoted", token.value, level[-2].start, token.end)]
+        elif token.word in ("(", "case"):
+            token.kind = "group" if token.word == "(" else "case"
+            level.append(token)
+            stack.append(token)
+        elif (token.word, stack[-1].kind) == (")", "group") or (
+            (token.word, stack[-1].kind) == ("end", "case") and level and _is_term(level[-1])
+        ):
+            stack.pop().end = token.end
+        else:
+            level.append(token)
+    return stack[0].inner
+
+
+def levels(tokens: Tokens) -> Iterator[Tokens]:
+    """Yield these tokens, and those of each group within them."""
+    yield tokens
+    for token in tokens:
+        if token.inner:
+            yield from levels(token.inner)
+
+
+def flattened(tokens: Tokens) -> Iterator[SqlToken]:
+    """Yield the tokens of all levels."""
+    return (token for level in levels(tokens) for token in level)
+
+
+def items(tokens: Tokens) -> list[Tokens]:
+    """Split a list at its commas."""
+    commas = [at for at, token in enumerate(tokens) if token.word == ","]
+    return [tokens[start + 1 : end] for start, end in zip([-1, *commas], [*commas, len(tokens)], strict=True)]
+
+
+def operand_before(tokens: Tokens, end: int) -> Tokens:
+    """Return the operand that ends before a position."""
+    start = end
+    while start and tokens[start - 1].word not in _BOUNDARIES:
+        start -= 1
+    return tokens[start:end]
+
+
+def operand_at(tokens: Tokens, start: int) -> Tokens:
+    """Return the operand that begins at a position."""
+    end = start
+    while end < len(tokens) and tokens[end].word not in _BOUNDARIES and not (end > start and _is_alias(tokens, end)):
+        end += 1
+    return tokens[start:end]
+
+
+def call_of(tokens: Tokens) -> tuple[str, list[Tokens]]:
+    """Return the function and the arguments of an expression that is one call, or else an empty name."""
+    match tokens:
+        case [name, SqlToken("group") as group, *rest] if name.is_name and all(t.kind != "symbol" for t in rest):
+            return name.value, items([each for each in group.inner if each.word != "distinct"])
+    return "", []
+
+
+def aliases(tokens: Tokens) -> dict[str, list[Tokens]]:
+    """Return the expressions that each alias stands for, anywhere in a statement."""
+    expressions: dict[str, list[Tokens]] = {}
+    for level in levels(tokens):
+        for at, token in enumerate(level):
+            if at and token.is_name and ((has_as := level[at - 1].word == "as") or _is_alias(level, at)):
+                expressions.setdefault(token.value, []).append(operand_before(level, at - has_as))
+            elif (
+                token.word == "as" and 0 < at < len(level) - 1 and level[at - 1].kind == level[at + 1].kind == "group"
+            ):
+                # WITH name (columns) AS (SELECT …)
+                for name, item in zip(level[at - 1].inner[::2], items(level[at + 1].inner[1:]), strict=False):
+                    expressions.setdefault(name.value, []).append(operand_at(item, 0))
+    return expressions
+
+
+def _is_alias(tokens: Tokens, at: int) -> bool:
+    is_suffix = {tokens[at - 1].word, tokens[at].word} & {"over", "filter", "collate"}
+    return tokens[at].is_name and _is_term(tokens[at - 1]) and not is_suffix
+
+
+def _is_term(token: SqlToken) -> bool:
+    return token.kind != "symbol" and token.word not in _BOUNDARIES

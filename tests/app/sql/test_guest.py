@@ -1,0 +1,143 @@
+"""A mirror shares its database with users' own tables, triggers, views and connections."""
+
+import os
+import socket
+import sqlite3
+import subprocess
+import time
+from contextlib import closing
+
+import pytest
+
+from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.app.sql.target import OtherMirror
+from ropewalk.host.system import free_ports
+from tests.app.sql.conftest import Target
+from tests.waiting import pause_thread
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def postgresql(database):
+    return Target.in_new_schema(database)
+
+
+@pytest.fixture
+def pooler(database, tmp_path):
+    """The port of a PgBouncer in transaction mode, whose clients all share one connection."""
+    [port] = free_ports(1)
+    (tmp_path / "pooler.ini").write_text(
+        f"[databases]\npostgres = host=127.0.0.1 port={database.port} user={USER} timezone=Asia/Tokyo\n[pgbouncer]\n"
+        f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
+        "pool_mode = transaction\ndefault_pool_size = 1\n" + "user = nobody\n" * (os.geteuid() == 0)
+    )
+    with subprocess.Popen(["pgbouncer", "--quiet", tmp_path / "pooler.ini"]) as process:
+        try:
+            ends_s = time.monotonic() + 60
+            while not _listens(port):
+                assert time.monotonic() < ends_s
+                pause_thread()
+            yield port
+        finally:
+            process.kill()
+
+
+def _listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.mark.parametrize("code", ["VISITS", "MIGRATED"], ids=["followed", "copied"])
+def test_what_users_have_added_sees_only_real_changes(billing, target, code):
+    billing.book("abce")
+    billing.mirror(target)
+    target("ALTER TABLE Entry ADD mine text DEFAULT 'new, (unread)'")
+    target("UPDATE Entry SET mine = 'read'")
+    for table, action in ("review", "ON DELETE CASCADE"), ("payment", "DEFERRABLE INITIALLY DEFERRED"):
+        target(f"CREATE TABLE {table} (a text, n bigint, FOREIGN KEY (a, n) REFERENCES Entry {action})")
+        target(f"INSERT INTO {table} VALUES ('b', 1), ('c', 1)")
+    target.audit("Entry", "BEFORE INSERT", "inserted")
+    target.audit("Entry", "AFTER UPDATE", "updated")
+    target.audit("Entry", "AFTER UPDATE OF amount", "repriced")
+    target.audit("Entry", "AFTER DELETE", "deleted")
+    billing.call("cancel", account="a", number=1)
+    billing.book("bd", "7.00")
+    billing.book("c")
+    billing.book("e", memo="rent")
+    billing.deploy(code)
+    with billing.open_mirror(target, batch_bytes=1) as mirror:
+        assert any(mirror.advance() for _ in range(100))
+    # After the migration, the memo is in a new column.
+    assert target.events() == {"inserted": 2, "deleted": 2, "repriced": 2, "updated": 4 if code == "VISITS" else 2}
+    assert dict(target("SELECT account, mine FROM Entry")) == {**dict.fromkeys("bce", "read"), "d": "new, (unread)"}
+    assert len(target("SELECT * FROM review")) == 2
+
+
+def test_rows_that_cannot_be_matched_are_not_replaced_under_a_users_column(billing, target):
+    billing.book("a")
+    billing.mirror(target)
+    target("ALTER TABLE Entry ADD mine text")
+    billing.deploy("HIDDEN_KEY")
+    assert "can't be matched" in billing.mirror(target, exit_code=1)
+    target("ALTER TABLE Entry DROP mine")
+    billing.mirror(target)
+    assert (len(target("SELECT * FROM Entry")), "number" in target.columns) == (2, False)
+
+
+@pytest.mark.parametrize("options", [(), ("--private",)], ids=["followed", "copied"])
+def test_a_row_gets_its_new_parent_before_the_old_one_is_deleted(billing, postgresql, options):
+    billing.call("sample", id="old", fields={})
+    billing.book("a", memo="old")
+    billing.mirror(postgresql)
+    postgresql("ALTER TABLE entry ADD FOREIGN KEY (memo) REFERENCES sample ON DELETE CASCADE")
+    postgresql.audit("entry", "AFTER DELETE", "deleted")
+    billing.book("a", memo="new")
+    billing.call("sample", id="old")
+    billing.call("sample", id="new", fields={})
+    billing.mirror(postgresql, *options)
+    assert (postgresql("SELECT memo FROM entry"), postgresql.events()) == ([("new",)] * 2, {})
+
+
+def test_a_pooled_connection_keeps_no_setting_or_lock(billing, database, postgresql, pooler):
+    pooled = Target(postgresql.url.replace(f":{database.port}/", f":{pooler}/"))
+    neighbor = Target(pooled.url.partition("?")[0])
+    session = (
+        "SELECT name, setting FROM pg_settings UNION SELECT name, statement FROM pg_prepared_statements "
+        "UNION SELECT locktype, mode FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid() ORDER BY 1"
+    )
+    before = neighbor(session)
+    with billing.open_mirror(pooled) as mirror:
+        for hour in range(8):
+            billing.call("sample", id="a", fields={"at": f"2027-01-31T0{hour}:00:00Z"})
+            assert mirror.advance()
+            assert neighbor(session) == before
+    assert postgresql("SELECT id FROM sample WHERE at = '2027-01-31T07:00:00Z'") == [("a",)]
+
+
+def test_a_mirror_that_another_has_overtaken_writes_nothing(billing, database, postgresql, pooler):
+    pooled = Target(postgresql.url.replace(f":{database.port}/", f":{pooler}/"))
+    with billing.open_mirror(pooled) as mirror:
+        mirror.advance()
+        billing.book("a")
+        billing.mirror(pooled)
+        billing.book("b")
+        with pytest.raises(OtherMirror):
+            mirror.advance()
+    assert postgresql("SELECT DISTINCT account FROM entry") == [("a",)]
+
+
+def test_a_deleted_row_leaves_the_files_while_another_program_has_them_open(billing, file):
+    def has_secret():
+        # Closing the file in this process would release SQLite's locks.
+        return subprocess.call(["grep", "-q", "gossip", *file.place.parent.glob("mirror.db*")]) == 0
+
+    billing.mirror(file)
+    with closing(sqlite3.connect(file.place)) as reader:
+        reader.execute("SELECT * FROM Entry").fetchall()
+        billing.book("a", memo="gossip")
+        billing.mirror(file)
+        assert has_secret()
+        billing.call("cancel", account="a", number=1)
+        billing.mirror(file)
+        assert not has_secret()
