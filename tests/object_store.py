@@ -5,6 +5,7 @@ import os
 import subprocess
 import time
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from shutil import which
 
 from ropewalk.host.system import free_ports
@@ -26,7 +27,7 @@ class ObjectStore:
         user = {
             "name": "test",
             "credentials": [{"accessKey": KEY, "secretKey": SECRET}],
-            "actions": ["Read", "Write", "List"],
+            "actions": ["Read", "Write", "List", "Admin"],
         }
         folder.mkdir(parents=True, exist_ok=True)
         (folder / "s3.json").write_text(json.dumps({"identities": [user]}))
@@ -58,6 +59,14 @@ class ObjectStore:
                     return
             time.sleep(0.2)
         raise AssertionError((self.folder / "log").read_text()[-3_000:])
+
+    def create_versioned(self, bucket):
+        setting = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+        curl = ["curl", "-fsS", "--noproxy", "*", "-XPUT", "--aws-sigv4", "aws:amz:us-east-1:s3", f"-u{KEY}:{SECRET}"]
+        for query, body in (("", ""), ("?versioning=", setting)):
+            digest = f"-Hx-amz-content-sha256: {sha256(body.encode()).hexdigest()}"
+            request = [digest, "-Hcontent-type: application/xml", "-d", body, f"{self.url}/{bucket}{query}"]
+            subprocess.run([*curl, *request], check=True, timeout=60)
 
     def kill(self):
         self.process.kill()

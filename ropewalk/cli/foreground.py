@@ -247,7 +247,7 @@ async def _opened(
         from ropewalk.runtime.archive.archiver import Archiver
 
         archiver = Archiver(place.archive, place.archive_keep, access.data_key if access else None)
-        await archiver.check([each.name for each in services])
+        await archiver.check([each.name for each in services], folder_of(place.engine))
     engine = open_engine(place.engine)
     raise_open_files()
     async with (

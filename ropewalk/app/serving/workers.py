@@ -29,6 +29,7 @@ from ropewalk.runtime.service import Service
 from ropewalk.runtime.shared_node import SharedNode, WhileLeading, open_shared_node, sockets_in
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.urls import folder_of
 
 _SOCKET: Final = "http"
 _GUARDED_SOCKET: Final = "guarded"
@@ -59,7 +60,7 @@ async def open_worker(
     routes = _Routes(
         is_mounted=is_mounted, is_shared=isinstance(engine, str), is_guarded=access is not None, no_access=no_access
     )
-    while_leading = await _with_archive(routes.serving, service.name, options)
+    while_leading = await _with_archive(routes.serving, service.name, engine, options)
     compared = [*map(_code_of, codes), access is not None]
     async with AsyncExitStack() as stack:
         if isinstance(engine, str):
@@ -76,7 +77,9 @@ async def open_worker(
         yield node, backend
 
 
-async def _with_archive(serving: WhileLeading, name: str, options: dict[str, Any]) -> WhileLeading:
+async def _with_archive(
+    serving: WhileLeading, name: str, engine: str | Engine, options: dict[str, Any]
+) -> WhileLeading:
     """Return `serving` with the archiver that `options` ask for, if any, and leave the node's own options there."""
     where, keep, access = options.pop("archive", None), options.pop("archive_keep", None), options.get("access")
     if where is None:
@@ -86,7 +89,7 @@ async def _with_archive(serving: WhileLeading, name: str, options: dict[str, Any
     from ropewalk.runtime.archive.archiver import Archiver
 
     archiver = Archiver(where, keep, access.data_key if access else None)
-    await archiver.check([name])
+    await archiver.check([name], folder_of(engine) if isinstance(engine, str) else getattr(engine, "folder", None))
     options["bounds"] = replace(options.get("bounds") or Bounds(), log_hold=archiver.hold)
 
     @asynccontextmanager

@@ -1,13 +1,13 @@
 """The task that keeps a node's archive current.
 
     archiver = Archiver("s3://bucket/shop", keep, data_key)
-    await archiver.check(["shop"])
+    await archiver.check(["shop"], folder)
     async with open_nodes(…, bounds=Bounds(log_hold=archiver.hold)) as nodes, archiver.running(nodes, engine):
 
 The process that leads the first partition writes. It takes a cut twice a second, also while the archive is down.
 The other processes ask it how far it is, and all hold their logs from there.
 
-Promise:    no failure of the archive stops a running node.
+Promise:    no failure of the archive stops a running node, or the restart of one whose archive has worked.
 Checked by: tests/runtime/archive/test_archive.py, tests/cli/test_archive.py, tests/soak/archives.py
 """
 
@@ -17,6 +17,7 @@ import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 from datetime import timedelta
+from pathlib import Path
 from typing import Final, NoReturn, cast
 
 import msgspec
@@ -29,6 +30,8 @@ from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.archive import limits
 from ropewalk.runtime.archive.layout import IDENTITY, BaseId, Moment, moment_of
 from ropewalk.runtime.archive.log_hold import ArchiveHold
+from ropewalk.runtime.archive.other_writers import OtherWriters
+from ropewalk.runtime.archive.probes import check_deletion, try_operations
 from ropewalk.runtime.archive.pruning import prune
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.archive.timeline_writer import TimelineWriter
@@ -36,7 +39,7 @@ from ropewalk.runtime.backup import CannotResume, complete_cut, open_backup, ope
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.storage.backup_format import Records
-from ropewalk.storage.buckets import Bucket, open_bucket
+from ropewalk.storage.buckets import Bucket, BucketUnusable, open_bucket
 from ropewalk.storage.engine import Engine
 
 LOG = logging.getLogger("ropewalk")
@@ -49,10 +52,13 @@ _LAG: Final = Gauge(
 )
 
 _TOPIC: Final = "archive"
+_MARKER: Final = ".archived"
+"""A file in the data folder with the place of the archive that has worked."""
 _RETRY_S: Final = 1.0
 _POLL_S: Final = 0.02
 _BASE_RETRY_MAX_S: Final = 60.0
 _PRUNE_S: Final = 3_600.0
+_PRUNE_RETRY_S: Final = 300.0
 _STEP_MOMENTS: Final = 120
 _PENDING_MOMENTS: Final = 2_048
 """In a long outage every other cut is dropped beyond this. A restore finds the times between them in the records."""
@@ -64,6 +70,8 @@ class _Progress(msgspec.Struct, frozen=True):
     lag_s: float
     positions: Mapping[str, int]
     failure: str
+    is_unusable: bool = False
+    findings: Mapping[str, str] = {}
 
 
 class Archiver:
@@ -78,13 +86,42 @@ class Archiver:
         self.bucket: Bucket = open_bucket(os.fspath(where))
         self.keep_ns, self.data_key = int(keep.total_seconds()) * 10**9, data_key
         self.hold = ArchiveHold()
+        self._marker: Path | None = None
+        self._is_marked = False
 
-    async def check(self, services: Collection[str]) -> None:
-        """Raise Rejected for wrong credentials, or another owner's archive. An outage passes. Nothing is written."""
-        with suppress(NotAccepted, TimeoutError):
-            async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
-                if (store := await ArchiveStore.open(self.bucket, self.data_key)) is not None:
-                    _check_owner(store, dict.fromkeys(services, ""))
+    async def check(self, services: Collection[str], folder: Path | None = None) -> None:
+        """Raise Rejected for another owner's archive, or one that can't work. `folder` is the engine's local one."""
+        self._marker = folder and folder / _MARKER
+        async with self._starting():
+            if (store := await ArchiveStore.open(self.bucket, self.data_key)) is None:
+                await try_operations(self.bucket)
+            else:
+                _check_owner(store, dict.fromkeys(services, ""))
+
+    @asynccontextmanager
+    async def _starting(self) -> AsyncIterator[None]:
+        """Let a node start in an outage, and despite a lasting error if its archive has worked before."""
+        try:
+            with suppress(NotAccepted, OutcomeUnknown, TimeoutError):
+                async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
+                    yield
+        except BucketUnusable:
+            if not self._has_worked():
+                raise
+
+    def _has_worked(self) -> bool:
+        with suppress(OSError):
+            return self._marker is not None and self._marker.read_bytes() == os.fsencode(self.bucket.where)
+        return False
+
+    def note_success(self) -> None:
+        """Remember for later starts that this archive has had the node's data."""
+        if self._marker is not None and not self._is_marked:
+            with suppress(OSError):
+                if not self._has_worked():
+                    self._marker.touch(0o600)
+                    self._marker.write_bytes(os.fsencode(self.bucket.where))
+                self._is_marked = True
 
     @asynccontextmanager
     async def running(self, nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator["Archiving"]:
@@ -92,9 +129,8 @@ class Archiver:
         self.hold.folder = getattr(engine, "folder", None)
         archiving, node = Archiving(self, nodes), next(iter(nodes.values()))
         if archiving.leads:
-            with suppress(NotAccepted, OutcomeUnknown, TimeoutError):
-                async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
-                    await archiving.open_store()
+            async with self._starting():
+                await archiving.open_store()
         node.cluster.note(_TOPIC, archiving.report)
         node.cluster.warning_sources.append(archiving.warnings)
         node.cluster.archive_lag_s = archiving.lag_s
@@ -124,7 +160,9 @@ class Archiving:
         """The cuts that are not archived yet, each with the loop's time before it was taken."""
         self._has_pending, self._cutting = asyncio.Event(), asyncio.Lock()
         self._archived_s = self._restorable_s = self._now_s()
-        self._failures: dict[str, str] = {}
+        self._failures: dict[str, Exception] = {}
+        self._findings: dict[str, str] = {}
+        """Problems that don't delay the archive, by topic: pruning and writers."""
 
     @property
     def leads(self) -> bool:
@@ -136,20 +174,36 @@ class Archiving:
         return round(self._now_s() - self._restorable_s, 3)
 
     def warnings(self) -> list[str]:
-        """Return a warning if the archive fails or lags."""
+        """Return warnings if the archive fails or lags, keeps expired data, or has a second writer."""
+        if self._is_unusable:
+            return [f"The archive can't be written. {self._failure}", *self._findings.values()]
         if self.lag_s() < limits.ARCHIVE_LAG_WARNING_S and "bases" not in self._failures:
-            return []
+            return [*self._findings.values()]
         reason = self._failure or "An upload is still running, or the first partition's leader has no --archive."
-        return [f"The archive is behind. {reason}"]
+        return [f"The archive is behind. {reason}", *self._findings.values()]
 
     def report(self, _: bytes) -> bytes:
         """Return the encoded progress if this process writes."""
-        progress = _Progress(self.lag_s(), self._settings.hold.archived, self._failure)
+        positions = self._settings.hold.archived
+        progress = _Progress(self.lag_s(), positions, self._failure, self._is_unusable, self._findings)
         return msgspec.msgpack.encode(progress) if self.leads else b""
 
     @property
     def _failure(self) -> str:
-        return next(iter(self._failures.values()), "")
+        return next(map(sentence, self._failures.values()), "")
+
+    @property
+    def _is_unusable(self) -> bool:
+        return any(isinstance(each, BucketUnusable) for each in self._failures.values())
+
+    def _note(self, topic: str, finding: str) -> None:
+        """Set a finding and log it once, or clear it with an empty text."""
+        if not finding:
+            self._findings.pop(topic, None)
+            return
+        if topic not in self._findings:
+            LOG.warning("%s", finding)
+        self._findings[topic] = finding
 
     async def open_store(self) -> ArchiveStore:
         """Open or create the archive. Raises Rejected if it has other data."""
@@ -201,7 +255,7 @@ class Archiving:
                 LOG.warning(
                     "Archiving failed, and is retried: %s", error, exc_info=not isinstance(error, RopewalkError)
                 )
-            self._failures[task] = sentence(error)
+            self._failures[task] = error
             return False
         self._failures.pop(task, None)
         return True
@@ -212,7 +266,11 @@ class Archiving:
             progress = msgspec.msgpack.decode(encoded, type=_Progress)
             self._restorable_s = asked_s - progress.lag_s
             self._settings.hold.archived.update(progress.positions)
-            self._failures = {"writer": progress.failure} if progress.failure else {}
+            kind = BucketUnusable if progress.is_unusable else NotAccepted
+            self._failures = {"writer": kind(progress.failure)} if progress.failure else {}
+            self._findings = dict(progress.findings)
+            if progress.positions:
+                self._settings.note_success()
 
     def _time_ns(self) -> int:
         """Return the time, rounded up to the microseconds in which users give it."""
@@ -242,6 +300,7 @@ class Archiving:
         self._settings.hold.archived = {log: at.reached.position for log, at in writer.last.head.partitions.items()}
         if writer.base is not None:
             self._restorable_s = archived_s
+            self._settings.note_success()
 
     async def _write_for_ever(self) -> NoReturn:
         while True:
@@ -252,9 +311,11 @@ class Archiving:
         """Find the timeline's end, and append to it until that fails."""
         store = await self.open_store()
         now = await self._take_cut()
-        self._writer = writer = await TimelineWriter.open(self._node, store, now, keep_ns=self._settings.keep_ns)
+        self._writer = writer = await TimelineWriter.open(
+            self._node, store, now, keep_ns=self._settings.keep_ns, was_archived=bool(self._settings.hold.archived)
+        )
         try:
-            async with background_tasks(self._maintain(writer)):
+            async with background_tasks(self._maintain(writer), self._watch(writer)):
                 while True:
                     if not self._pending:
                         self._has_pending.clear()
@@ -290,11 +351,33 @@ class Archiving:
                 if not await writer.timeline.bases():
                     raise NotAccepted(f"Timeline {writer.timeline.number} was deleted.")
             if writer.base is not None and self._now_s() >= prune_s:
-                prune_s = self._now_s() + min(_PRUNE_S, keep_ns / 4e9)
-                await self._attempt(
-                    "pruning", lambda: prune(writer.timeline, now_ns=self._time_ns(), keep_ns=keep_ns)
-                )
+                began_s, is_pruned = self._now_s(), await self._prune(writer)
+                prune_s = began_s + min(_PRUNE_S if is_pruned else _PRUNE_RETRY_S, keep_ns / 4e9)
             await asyncio.sleep(pause_s)
+
+    async def _prune(self, writer: TimelineWriter) -> bool:
+        try:
+            await prune(writer.timeline, now_ns=self._time_ns(), keep_ns=self._settings.keep_ns)
+            await check_deletion(self._settings.bucket)
+        except Exception as error:  # noqa: BLE001 - it is reported, and must not stop the steps
+            self._note("pruning", f"The archive keeps expired and purged data. {sentence(error)}")
+            return False
+        self._note("pruning", "")
+        return True
+
+    async def _watch(self, writer: TimelineWriter) -> NoReturn:
+        others = OtherWriters(writer)
+        while True:
+            # The steps and the pruning meet the same errors, and report them.
+            with suppress(RopewalkError):
+                if await others.poll(self._now_s()):
+                    await self._take_cut(is_needed=True)
+            warning = (
+                f"Another deployment writes to the archive, in timeline {min(others.active, default=0)}. This one "
+                f"has timeline {writer.timeline.number}. Run a trial copy without --archive, or with another place."
+            )
+            self._note("writers", warning if others.active else "")
+            await asyncio.sleep(limits.ARCHIVE_WATCH_S)
 
     async def _write_base(self, writer: TimelineWriter) -> None:
         step, logs = writer.number + 1, writer.last.head.partitions.keys()

@@ -1,6 +1,7 @@
 """The archive's format: its objects, their names, and their encoding.
 
     ropewalk-archive.json                      `Identity`, in the clear
+    ropewalk-probe-RANDOM                      a test of the bucket, deleted at once
     timelines/T/steps/SHARD/N                  `Step`: the records since step N - 1, and the cuts among them
     timelines/T/bases/TIME-N                   `Base`: a checkpoint of all partitions, continued by step N
     timelines/T/files/N-NAME-CHUNK             checkpoint files, blobs and long runs of records, written at step N
@@ -31,6 +32,7 @@ from ropewalk.storage.backup_format import Head
 
 FORMAT: Final = 1
 IDENTITY: Final = "ropewalk-archive.json"
+PROBE: Final = "ropewalk-probe-"
 CHUNK_BYTES: Final = 4 * 1_048_576
 SHARD_STEPS: Final = 1_000
 """The steps in one folder, which S3 lists in one page."""
@@ -85,7 +87,7 @@ class Moment(msgspec.Struct, frozen=True):
 class Step(msgspec.Struct, frozen=True):
     """The records up to the cut in `head`, the `earlier` cuts among them, and new blobs by address.
 
-    `cause` says why the timeline began: "new", "gap", "diverged", "damaged", "retention" or "clock".
+    `cause` says why the timeline began: a key of `timeline_writer.CAUSES`.
     """
 
     head: Head

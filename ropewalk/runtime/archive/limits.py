@@ -22,3 +22,6 @@ ARCHIVE_WAIT_MAX_S: Final = 10
 
 ARCHIVE_LAG_WARNING_S: Final = 15
 """The lag from which `/health` warns."""
+
+ARCHIVE_WATCH_S: Final = 2
+"""How often the writer looks whether another deployment writes to the same archive."""

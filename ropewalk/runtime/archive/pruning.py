@@ -5,7 +5,6 @@ Promise:    every moment of the period stays restorable, wherever the deletion i
 Checked by: tests/runtime/archive/test_archive.py
 """
 
-import logging
 from itertools import pairwise
 
 from ropewalk.errors import Damaged
@@ -13,13 +12,12 @@ from ropewalk.runtime.archive.layout import SHARD_STEPS, files_of
 from ropewalk.runtime.archive.store import Timeline
 from ropewalk.runtime.archive.timeline_writer import BASE_NS, CLOCK_JUMP_NS
 
-LOG = logging.getLogger("ropewalk")
-
 
 async def prune(own: Timeline, *, now_ns: int, keep_ns: int) -> None:
-    """Prune all timelines. The caller writes to `own`, which must have a base."""
+    """Prune all timelines. The caller writes to `own`, which must have a base. Raises Damaged at the end."""
     timelines = await own.store.timelines()
     base_times = [base.time_ns for timeline in timelines for base in await timeline.bases()]
+    problems = []
     for timeline in timelines:
         try:
             if (last := await timeline.last_step()) is not None:
@@ -28,7 +26,9 @@ async def prune(own: Timeline, *, now_ns: int, keep_ns: int) -> None:
                 has_expired = timeline.number != own.number and end.head.time_ns < horizon_ns
                 await _prune(timeline, last, horizon_ns, has_expired=has_expired)
         except Damaged as error:
-            LOG.warning("Timeline %d is not pruned: %s Delete it when it is not needed.", timeline.number, error)
+            problems.append(f"Timeline {timeline.number} is not pruned: {error} Delete it when it is not needed.")
+    if problems:
+        raise Damaged(" ".join(problems))
 
 
 def _horizon_ns(base_times: list[int], *, now_ns: int, keep_ns: int) -> int:

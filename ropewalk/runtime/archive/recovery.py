@@ -37,6 +37,14 @@ class _Extent(NamedTuple):
     bases: Sequence[BaseId]
     last: int
     until_ns: int
+    cause: str
+
+    def ran_beside(self, original: "_Extent") -> bool:
+        """Return True if this may be a trial copy: `original` was there first, and went on after this began."""
+        if original.timeline.number > self.timeline.number:
+            return original.cause == "displaced"
+        is_copy = original is not self and self.cause not in ("displaced", "clock")
+        return is_copy and original.until_ns > self.bases[0].time_ns
 
     def __str__(self) -> str:
         if not self.bases:
@@ -74,12 +82,13 @@ async def _extent_of(timeline: Timeline) -> _Extent | None:
     if last is None and not bases:
         return None
     until_ns, first = bases[-1] if bases else (0, 0)
-    last = max(last or 0, first)
+    last, cause = max(last or 0, first), ""
     for number in range(last, first - 1, -1):
         with suppress(Damaged):
-            until_ns = max(until_ns, (await timeline.step(number)).head.time_ns)
+            step = await timeline.step(number)
+            until_ns, cause = max(until_ns, step.head.time_ns), step.cause
             break
-    return _Extent(timeline, bases, last, until_ns)
+    return _Extent(timeline, bases, last, until_ns, cause)
 
 
 def _choose(where: str, extents: Sequence[_Extent], at_ns: int | None, number: int | None) -> _Extent:
@@ -103,6 +112,12 @@ def _choose(where: str, extents: Sequence[_Extent], at_ns: int | None, number: i
         wanted += "" if number is None else f" of timeline {number}"
         advice = "" if at_ns is None else " Use one of those times, or leave out --at for the latest."
         raise Rejected(f"{where} can't restore {wanted}: {listed}.{advice}")
+    for original in named:
+        if original.until_ns < (at_ns or found[0].until_ns) and found[0].ran_beside(original):
+            raise Rejected(
+                f"Timeline {found[0].timeline.number} of {where} may be a trial copy, since it was written while the "
+                f"deployment of timeline {original.timeline.number} ran: {listed}. Choose one with --timeline."
+            )
     return found[0]
 
 

@@ -22,6 +22,7 @@ from ropewalk.runtime.archive.layout import (
     CHUNK_BYTES,
     FORMAT,
     IDENTITY,
+    PROBE,
     SHARD_STEPS,
     Base,
     BaseId,
@@ -31,6 +32,7 @@ from ropewalk.runtime.archive.layout import (
     Run,
     Step,
 )
+from ropewalk.runtime.archive.probes import ignores_conditions
 from ropewalk.storage.buckets import Bucket
 
 T = TypeVar("T")
@@ -59,7 +61,7 @@ class ArchiveStore:
     async def open(cls, bucket: Bucket, data_key: bytes | None) -> Self | None:
         """Return the archive in a bucket, or None if that is empty. Raises Rejected if it has something else."""
         if (stored := await bucket.get(IDENTITY)) is None:
-            if not set(await bucket.names("")) - {"lost+found"}:
+            if all(each == "lost+found" or each.startswith(PROBE) for each in await bucket.names("")):
                 return None
             # Another node may have created it just now.
             if (stored := await bucket.get(IDENTITY)) is None:
@@ -84,7 +86,7 @@ class ArchiveStore:
             identity = Identity(FORMAT, id_, ObjectCodec(id_, data_key).fingerprint, origins)
             await bucket.put(IDENTITY, msgspec.json.encode(identity))
         if await bucket.put(IDENTITY, msgspec.json.encode(store.identity)):
-            raise Rejected(f"{bucket.where} ignores If-None-Match, which the archive needs. Use another store.")
+            raise ignores_conditions(bucket)
         return store
 
     async def timelines(self) -> list["Timeline"]:

@@ -41,6 +41,7 @@ CAUSES: Final = {
     "new": "archiving began",
     "gap": "a gap: the log was trimmed before the archive had it",
     "diverged": "the data was restored, split or replaced",
+    "displaced": "a copy of the data took over the earlier timeline",
     "damaged": "the end of an earlier timeline is damaged",
     "retention": "the retention period was shortened",
     "clock": "the clock was set back",
@@ -70,8 +71,13 @@ class TimelineWriter:
         """The addresses of the blobs that the next step need not upload."""
 
     @classmethod
-    async def open(cls, node: Node, store: ArchiveStore, now: Moment, *, keep_ns: int) -> Self:
-        """Continue the newest timeline that has this node's history, or begin one at the moment `now`."""
+    async def open(
+        cls, node: Node, store: ArchiveStore, now: Moment, *, keep_ns: int, was_archived: bool = False
+    ) -> Self:
+        """Continue the newest timeline that has this node's history, or begin one at the moment `now`.
+
+        `was_archived` says that the archive has had this history since the node started.
+        """
         timelines, causes = await store.timelines(), []
         for timeline in reversed(timelines):
             if (number := await timeline.last_step()) is None:
@@ -90,7 +96,7 @@ class TimelineWriter:
                 await writer._load_base()
             except CannotResume as error:
                 is_gap = error.reason == "trimmed" and not _was_split_offline(node, last)
-                causes.append("gap" if is_gap else "diverged")
+                causes.append("gap" if is_gap else "displaced" if was_archived else "diverged")
             except Damaged as error:
                 LOG.warning("%s", error)
                 causes.append("damaged")

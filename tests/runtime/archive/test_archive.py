@@ -62,6 +62,9 @@ class Bucket:
         for name in names:
             del self.objects[name]
 
+    async def keeps_deleted(self, _):
+        return False
+
 
 def now():
     return 1_700_000_000 * 10**9 + round(asyncio.get_running_loop().time() * 1e6) * 1_000
@@ -188,6 +191,62 @@ def test_a_restored_copy_that_writes_to_the_same_place_damages_nothing(is_latest
         assert ends == [Counter(a=15), Counter(a=5 if is_latest else 2, b=10)]
 
     run_virtual(body(Bucket()))
+
+
+@pytest.mark.parametrize("is_latest", [False, True])
+@pytest.mark.parametrize("writes", [0, 5])
+@pytest.mark.parametrize("survivor", ["original", "copy"])
+def test_a_trial_copy_is_reported_and_never_restored_as_the_latest_state(is_latest, writes, survivor):
+    async def body(bucket):
+        views = {"original": Bucket(), "copy": Bucket()}
+        for view in views.values():
+            view.objects = bucket.objects
+        async with archived(views["original"]) as original:
+            times = await fill(original, 5)
+            await passed(3)
+            async with archived(views["copy"], await restored(bucket, None if is_latest else times[1])) as copy:
+                await fill(original, writes)
+                await fill(copy, 2, every_s=5, purse="b")
+                for node in (original, copy):
+                    assert "Another deployment writes" in str(health_of(node).warnings)
+                views["copy" if survivor == "original" else "original"].is_down = True
+                await passed(200)
+                assert not health_of(original if survivor == "original" else copy).warnings
+        if survivor == "original":
+            assert await purses(bucket) == Counter(a=5 + writes)
+            return
+        for at_ns in (None, now() - 100 * 10**9):
+            with pytest.raises(Rejected, match="may be a trial copy"):
+                await restored(bucket, at_ns)
+
+    run_virtual(body(Bucket()))
+
+
+@scenario
+async def test_a_copy_that_replaces_a_lost_node_is_the_latest_state(bucket):
+    async with archived(bucket) as node:
+        times = await fill(node, 5)
+    await passed(1)
+    async with archived(bucket, await restored(bucket, times[1])) as node:
+        await fill(node, 1, every_s=10, purse="b")
+        assert not health_of(node).warnings
+    assert await purses(bucket) == Counter(a=2, b=1)
+
+
+@scenario
+async def test_all_nodes_report_failed_pruning_until_it_works(bucket):
+    async def deny(names):
+        if names:
+            raise NotAccepted("Try later.")
+
+    shared, bucket.delete = SharedMemory(), deny
+    async with AsyncExitStack() as stack:
+        nodes = [await stack.enter_async_context(archived(bucket, shared.engine(), keep_s=4)) for _ in range(2)]
+        await fill(nodes[0], 12, every_s=1)
+        assert all("keeps expired and purged data. Try later." in str(health_of(each).warnings) for each in nodes)
+        del bucket.delete
+        await passed(4)
+        assert not any("archive" in str(health_of(each).warnings) for each in nodes)
 
 
 @scenario

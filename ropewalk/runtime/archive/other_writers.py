@@ -1,0 +1,43 @@
+"""Notices another deployment that writes to the same archive, such as a trial copy of restored data.
+
+A writer that notices one stores a step, even if it is idle. The timelines then overlap, so `recovery` can tell a
+copy that ran beside its original from one that replaced it.
+
+Checked by: tests/runtime/archive/test_archive.py
+"""
+
+from ropewalk.runtime.archive.limits import ARCHIVE_IDLE_STEP_S
+from ropewalk.runtime.archive.store import Timeline
+from ropewalk.runtime.archive.timeline_writer import TimelineWriter
+
+
+class OtherWriters:
+    """A watch on the ends of an archive's timelines. `active` has the other timelines that have grown lately."""
+
+    def __init__(self, writer: TimelineWriter) -> None:
+        self._writer, self._store = writer, writer.timeline.store
+        self._ends: dict[int, int | None] = {}
+        self._listed_s: float | None = None
+        self.active: dict[int, float] = {}
+
+    async def poll(self, now_s: float) -> bool:
+        """Return True if somebody else may have stored a step since the last call."""
+        own, before, is_first = self._writer.timeline.number, self._ends, self._listed_s is None
+        # S3 charges a tenth of a listing for reading one name.
+        if self._listed_s is not None and now_s - self._listed_s < ARCHIVE_IDLE_STEP_S and not await self._has_news():
+            return False
+        self._ends = {each.number: await each.last_step() for each in await self._store.timelines()}
+        self._listed_s = now_s
+        is_overtaken = (self._ends.pop(own, None) or 0) > self._writer.number
+        grown = [each for each, end in self._ends.items() if not is_first and end not in (None, before.get(each))]
+        self.active = {each: seen_s for each, seen_s in self.active.items() if now_s - seen_s < ARCHIVE_IDLE_STEP_S}
+        self.active.update(dict.fromkeys(grown, now_s))
+        return is_overtaken or bool(grown)
+
+    async def _has_news(self) -> bool:
+        ends = {**self._ends, self._writer.timeline.number: self._writer.number}
+        ends[max(ends) + 1] = None
+        for number, end in ends.items():
+            if await self._store.bucket.get(Timeline(self._store, number).step_name(0 if end is None else end + 1)):
+                return True
+        return False
