@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from ropewalk.app.calls.functions import Command, Query
     from ropewalk.app.errors import AppUsageError, Refuse
     from ropewalk.app.jobs import Job, JobRun
+    from ropewalk.app.rows.encodings import Encoded
     from ropewalk.app.rows.stored import Stored
     from ropewalk.app.testing import AppTest
     from ropewalk.app.transactions.history import Version
@@ -31,6 +32,7 @@ __all__ = [
     "AppTest",
     "AppUsageError",
     "Command",
+    "Encoded",
     "Index",
     "Job",
     "JobRun",

@@ -9,8 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.jobs import Job, QueuedFunction
+from ropewalk.app.rows.behaviors import behavior_of
 from ropewalk.app.rows.definitions import TableDefinition, fields_of
-from ropewalk.app.rows.fingerprints import behavior_of, parameter_types
+from ropewalk.app.rows.fingerprints import parameter_types
 from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected

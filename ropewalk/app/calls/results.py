@@ -78,7 +78,10 @@ class ResultCodec:
             return codec.load(json)
         # Validators count only if they undo the serializers, or change nothing.
         with suppress(*INVALID):
-            if codec.dump_public(value := codec.load(json)) == json:
+            if (again := codec.dump_public(value := codec.load(json))) == json:
+                return value
+            # A serializer that encrypts gives other JSON at each call.
+            if not codec.classes and again != codec.dump_public(value) and same(codec.load(again), value):
                 return value
         for load in codec.exact.load, codec.load:
             with suppress(*INVALID):
@@ -99,9 +102,9 @@ class ResultCodec:
             if same(decoded := self.decode(json), result) and _set_fields(decoded) == _set_fields(result):
                 return json
         if not codec.is_plain and codec.fits(result):
-            return codec.exact.dump(result)
+            return codec.exact.dump_stored(result)
         if (codec.is_ambiguous or codec.has_models) and codec.fits_exactly(result):
-            return codec.exact.dump(codec.exact.validated_copy(result))
+            return codec.exact.dump_stored(codec.exact.validated_copy(result))
         return self.encode(result)
 
     def decode_whole(self, json: bytes) -> Any:

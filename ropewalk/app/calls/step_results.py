@@ -33,7 +33,7 @@ def recorded(results: ResultCodec, json: bytes, transaction: Transaction | None 
     """Return an encoded result with its rows stamped and in their stored form. Unstamped rows refuse an upgrade."""
     if results.codec.classes and (transaction is not None or results._rows.may_stamp()):
         with suppress(AttributeError, *INVALID):
-            stored = results.codec.exact.dump(results.decode_whole(json))
+            stored = results.codec.exact.dump_stored(results.decode_whole(json))
             stamped = results._rows.stamped_result(stored, transaction)
             if is_stamped(stamped) and len(stamped) < min(DATA_BYTES_MAX, JOB_DATA_BYTES_MAX):
                 return stamped

@@ -8,7 +8,7 @@ Checked by: tests/app/test_migrations.py, test_deploys.py
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -19,6 +19,7 @@ from ropewalk.app.deploys.migrations import (
     reconciled,
     renamed_path,
     row_count,
+    stored_names,
     upgrade_of,
     why_unreadable,
 )
@@ -29,7 +30,9 @@ from ropewalk.app.locking.lock_messages import Mode
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
+from ropewalk.app.rows.encodings import ENCODED, ENCODED_TAGS, EncodingError
 from ropewalk.app.rows.fingerprints import moved_fields, positions_of
+from ropewalk.app.rows.forms import TAG
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Readable, scan
 from ropewalk.app.store.schema import PREFIX_BYTES, QUEUE, QUEUE_END, Schema, TableSchema, prefix_of
@@ -37,6 +40,9 @@ from ropewalk.app.transactions.expiry import EXPIRE
 from ropewalk.app.transactions.inbox import ENTRIES, INBOX
 from ropewalk.app.transactions.queue import ENQUEUED
 from ropewalk.core.partitioning import PartitionId
+
+_SAMPLE_ROWS: Final = 32
+"""Rows of each table that every start looks at."""
 
 
 def problems(
@@ -47,7 +53,7 @@ def problems(
     With `reads_rows`, it reads all rows of a table whose fields have changed so that a row may not fit, and all
     waiting commands if the parameters of a command have changed.
     """
-    found = []
+    found = [each for definition in code.tables.values() for each in _exposed_fields(definition)]
     needed = reconciled(stored, code, store)
     locks = [each for each in stored_locks(store) if each.is_granted and each.ask.mode is Mode.EXCLUSIVE]
     may_get_rows = {each.start[:PREFIX_BYTES] for each in locks}
@@ -64,7 +70,9 @@ def problems(
         if definition is not None:
             after = StoredTable(definition, needed.tables[name])
             reason = _table_problem(table, after, store if reads_rows else None)
-            reason = reason or (_unnormalized(table, after, store) if reads_rows else "")
+            reason = reason or (
+                _undecodable(after, store) or _unnormalized(table, after, store) if reads_rows else ""
+            )
             found += [f"{definition.line}: {reason}"] if reason else []
         elif name not in code.dropped:
             found.append(
@@ -74,6 +82,35 @@ def problems(
     if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
         found += queue_problems(code, store, stored)
     return found or list(order_problems(stored, code)) or list(_skipped_upgrades(stored, code, place))
+
+
+def _exposed_fields(definition: TableDefinition) -> Iterator[str]:
+    """Yield a reason for each `Encoded` field that a key or an index would store in the clear."""
+    encoded = {path.partition(".")[0] for path, each in definition.field_types.types.items() if ENCODED in each}
+    uses = [(definition.line, name) for name in definition.key]
+    uses += [(index.line, name) for index in definition.indexes for name, _ in index.fields]
+    for line, name in uses if encoded else ():
+        if stored_names(definition.row_type).get(name) in encoded:
+            yield (
+                f"{line}: A key or index would store the encoded field `{name}` of {definition.name} in the clear. "
+                "Index a keyed hash of it, with `key=function`."
+            )
+
+
+def _undecodable(table: StoredTable, store: Readable) -> str:
+    """Return why the code can decode none of a table's first rows with encoded fields, as with a wrong key."""
+    reason = ""
+    for _, stored in store.page(table.prefix, table.prefix + END, limit=_SAMPLE_ROWS):
+        if any(f'"{TAG}":"{each}"'.encode() in stored for each in ENCODED_TAGS):
+            # The migration names the rows that can't be read for other reasons.
+            with suppress(Exception):
+                try:
+                    table.codec.load(table.json_of(stored))
+                except EncodingError as error:
+                    reason = f"In the row {table.key_in(stored)}, {error}."
+                else:
+                    return ""
+    return reason
 
 
 def _moves_and_migrates(before: TableSchema, after: TableSchema) -> bool:
@@ -203,7 +240,7 @@ def _ignored_by_upgrade(table: StoredTable, store: Readable, unexplained: Mappin
     for _, stored in _without_obstacles(table, store):
         if not left or upgrade is None:
             break
-        fields = table.renamed_fields(stored)
+        fields = table.codec.clear_data(table.renamed_fields(stored))
         row = _WatchedRow(deepcopy(fields))
         row.read = set()
         after = {**upgrade(row)}
@@ -227,8 +264,8 @@ def first_misfit(
         try:
             row, json = migrated(table, stored_key[len(table.prefix) :], stored)
             if retyped:
-                before = {name: each for name, each in table.renamed_fields(stored).items() if name in retyped}
-                for path in lost_paths(before, msgspec.json.decode(json), ""):
+                old, new = map(table.codec.clear_data, (table.renamed_fields(stored), msgspec.json.decode(json)))
+                for path in lost_paths({name: each for name, each in old.items() if name in retyped}, new, ""):
                     if not _is_within(path, definition.dropped):
                         raise ValueError(f"`{path}` would be lost")
             if validates:

@@ -20,6 +20,7 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from ropewalk.app.deploys.earlier_rows import collected_differences, unconverted_entries, undecided_fields
 from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
 from ropewalk.app.limits import BACKFILL_RETRY_S, BACKFILL_ROWS, CONFLICTS_MAX, RECORD_RESULT_BYTES, RECORD_RUN_S
 from ropewalk.app.registry import Registry
@@ -165,9 +166,10 @@ def _reconciled_table(
         classes=class_names(definition.codec),
         positions=positions_of(definition.codec),
         validators=definition.unique_validators,
-        stored_names=_stored_names(definition.row_type),
+        stored_names=stored_names(definition.row_type),
         private=_private_fields(definition),
         is_replicated=definition.is_replicated,
+        undecided=before.undecided if has_rows and not upgrade else {},
         referrers=definition.referrer_names,
         **definition.field_types._asdict(),
     )
@@ -183,12 +185,13 @@ def _private_fields(definition: TableDefinition) -> list[str]:
     """Return the fields that are declared private or contain a secret."""
     return sorted(
         name
-        for name, stored in _stored_names(definition.row_type).items()
+        for name, stored in stored_names(definition.row_type).items()
         if name in definition.private or any(f"{path}.".startswith(f"{stored}.") for path in definition.secret_paths)
     )
 
 
-def _stored_names(row_type: type) -> dict[str, str]:
+def stored_names(row_type: type) -> dict[str, str]:
+    """Return the name that each field of a class has in a row's JSON."""
     names = field_names(row_type) or ()
     return dict(zip(names, getattr(row_type, "__struct_encode_fields__", names), strict=True))
 
@@ -227,7 +230,7 @@ def retyped_fields(before: TableSchema, definition: TableDefinition) -> set[str]
     paths = {path for path in {*old, *new} if old.get(path) != new.get(path)}
     enums = definition.field_types.enums
     paths |= {path for path, members in before.enums.items() if not members.items() <= enums.get(path, {}).items()}
-    names = {stored: name for name, stored in _stored_names(definition.row_type).items()}
+    names = {stored: name for name, stored in stored_names(definition.row_type).items()}
     return {names.get(first := path.partition(".")[0], first) for path in paths}
 
 
@@ -290,6 +293,14 @@ def advance(schema: Schema, code: Registry, store: Overlay, *, time_ns: int, tim
 
 def backfilled(table: StoredTable, store: Overlay, *, time_ns: int, timeout_s: float, copies: int = 1) -> TableSchema:
     """Do one step of a table's backfill, and return its schema. Each write goes to `copies` partitions."""
+    undecided: dict[str, str] = {}
+    schema = _step(table, store, undecided, time_ns=time_ns, timeout_s=timeout_s, copies=copies)
+    return replace(schema, undecided=undecided | schema.undecided) if undecided else schema
+
+
+def _step(
+    table: StoredTable, store: Overlay, undecided: dict[str, str], *, time_ns: int, timeout_s: float, copies: int
+) -> TableSchema:
     began_s, backfill = monotonic(), cast(Backfill, table.schema.backfill)
 
     def is_slow() -> bool:
@@ -304,7 +315,7 @@ def backfilled(table: StoredTable, store: Overlay, *, time_ns: int, timeout_s: f
             key = waiting.pop(0).key
             # A step's pages are local, and a split may have taken the row.
             for _, stored in store.page(table.prefix + key, table.prefix + key + b"\0", limit=1):
-                if found := _fill(table, key, stored, store, timeout_s):
+                if found := _fill(table, key, stored, store, undecided, timeout_s):
                     left.append(found)
         left = waiting + left
         # The pass is repeated, since it may have met more obstacles than it lists.
@@ -320,7 +331,7 @@ def backfilled(table: StoredTable, store: Overlay, *, time_ns: int, timeout_s: f
                 table.schema, backfill=replace(backfill, start=key, obstacles=obstacles, done=backfill.done + count)
             )
         written = len(store.writes)
-        found = _fill(table, key, stored, store, timeout_s)
+        found = _fill(table, key, stored, store, undecided, timeout_s)
         size += len(stored) * copies
         if table.element_encoders:
             added = islice(reversed(store.writes), len(store.writes) - written)
@@ -367,12 +378,22 @@ def _migrate_versions(
     return END
 
 
-def _fill(table: StoredTable, key: bytes, stored: bytes, store: Overlay, timeout_s: float) -> Obstacle | None:
+def _fill(
+    table: StoredTable, key: bytes, stored: bytes, store: Overlay, undecided: dict[str, str], timeout_s: float
+) -> Obstacle | None:
     """Migrate one row and add it to the indexes that lack it. Return what prevents that, if anything."""
+    outdated: set[bytes] = set()
 
     def converted() -> tuple[bytes, list[tuple[StoredIndex, bytes]]]:
-        row, json = migrated(table, key, stored)
-        json = json if json.endswith(MARK) else table.definition.codec.dump(row)
+        with collected_differences() as differences:
+            row, json = migrated(table, key, stored)
+        reasons = undecided_fields(table, row, differences)
+        if reasons and not any(each.upgrade for each in table.missed_migrations(stored)):
+            undecided.update(reasons | undecided)
+        if any(each.is_conversion for each in differences):
+            outdated.update(unconverted_entries(table, key, stored))
+        if not json.endswith(MARK) and (not reasons or any(each.encodings.declared for each in table.codec.encoding)):
+            json = table.codec.dump_stored(row)
         refused = table.definition.refused_rows
         if len(refused) < CONFLICTS_MAX and not table.definition.codec.passes_hooks(row):
             refused[table.prefix + key] = checksum(table.generation + json), table.definition.shown_key(row)
@@ -390,6 +411,9 @@ def _fill(table: StoredTable, key: bytes, stored: bytes, store: Overlay, timeout
         )
     if current != stored:
         store.writes[table.prefix + key] = current
+    for entry in sorted(outdated.difference(each for _, each in entries)):
+        if store.get(entry) == key:
+            store.writes[entry] = b""
     reason, broken = "", []
     for index, entry in entries:
         # A ready index may lack a row that was an obstacle.
@@ -455,6 +479,12 @@ def progress_warnings(schema: Schema, log_name: str, store: Readable) -> list[st
     """Return a warning for each table that is being migrated or indexed, with the rows that prevent it."""
     warnings = []
     for name, table in schema.tables.items():
+        if table.undecided and row_count(table, store):
+            warnings.append(
+                f"{log_name} has left values of {name} as release 0.3.0 stored them, and reads them unchanged. "
+                f"At each read in that release, {'; '.join(table.undecided.values())}. Decide with "
+                "app.table(…, upgrade=function): correct the values, or return the row as it is."
+            )
         if (backfill := table.backfill) is None:
             continue
         work = [f"the index {index}" for index, stored in table.indexes.items() if not stored.is_ready]

@@ -13,6 +13,7 @@ import msgspec
 
 from ropewalk.app.background.job_deploys import job_problems
 from ropewalk.app.deploys import deploy_checks, migrations
+from ropewalk.app.deploys.earlier_rows import unconverted_fields
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.machine import AppMachine
@@ -63,6 +64,9 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
             copy, [StoredTable(definition, each.tables[definition.name]) for each in schemas]
         )
     changes += overwritten
+    changes += unconverted_fields(
+        each for table in code.tables.values() if table.codec.has_user_code for each in _rows(copy, table, schemas)
+    )
     return Rehearsal(would_start=True, problems=list(dict.fromkeys(problems)), changes=list(dict.fromkeys(changes)))
 
 
@@ -129,6 +133,17 @@ def _changes(machine: AppMachine, needed: Schema) -> Iterator[str]:
         yield f"The table {name} is deleted{' with its rows' if has_rows else ''}."
 
 
+def _rows(
+    copy: AppCopy, definition: TableDefinition, schemas: Sequence[Schema]
+) -> Iterator[tuple[StoredTable, bytes]]:
+    """Yield each stored row of a table once, even if it is replicated."""
+    for machine, schema in zip(copy.machines, schemas, strict=True):
+        table = StoredTable(definition, schema.tables[definition.name])
+        for key, stored in machine.store.items(table.prefix, table.prefix + END):
+            if owner_of(key[PREFIX_BYTES:], machine.place.partitioning) == machine.place.partition:
+                yield table, stored
+
+
 def _overwritten_fields(copy: AppCopy, definition: TableDefinition, schemas: Sequence[Schema]) -> Iterator[str]:
     """Count the rows in which a table's `upgrade` changes each existing field."""
     rows, changed = 0, Counter[str]()
@@ -142,6 +157,7 @@ def _overwritten_fields(copy: AppCopy, definition: TableDefinition, schemas: Seq
                 # `_problems` reports a row on which the upgrade fails.
                 with suppress(Exception):
                     old, new = table.renamed_fields(stored), msgspec.json.decode(table.json_of(stored))
+                    old, new = map(table.codec.clear_data, (old, new))
                     changed.update(name for name in old if new.get(name, old[name]) != old[name])
     history = ", and in their history" if schemas and schemas[0].tables[definition.name].history else ""
     for name, count in sorted(changed.items()):

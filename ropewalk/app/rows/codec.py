@@ -18,6 +18,7 @@ import msgspec
 
 from ropewalk.app.limits import DECIMAL_EXPONENT_MAX, NESTING_MAX
 from ropewalk.app.rows.classes import adapter_of, is_pydantic, needs_pydantic
+from ropewalk.app.rows.encodings import IS_STORING, EncodingError, is_encoded
 from ropewalk.app.rows.forms import (
     TAG,
     ArrayForm,
@@ -80,13 +81,15 @@ class RowCodec:
         self.tracks_origins = self._parse is None
         """False if `remember` does nothing for a row without tags."""
         self.dump: Callable[[Any], bytes] = self._dump
-        """Encode a value without validating it. Raises TypeError or ValueError."""
+        """Encode a value without validating it, with encoded fields in the clear. Raises TypeError or ValueError."""
+        self.encoding = self._forms.encoding
+        """While this is empty, `dump_stored` gives what `dump` has given."""
         self.is_plainly_valid: Callable[[Any], bool] | None = None
         """A test that most valid rows of a table pass. Those need no `validated`."""
         self._read: Callable[[bytes], Any] | None = self._parse
         if key and isinstance(self._form, RecordForm):
             self.dump = encoder_of(self._form, self._dump, MARK)
-            self.is_plainly_valid = self._parse and check_of(self._form)
+            self.is_plainly_valid = None if self.encoding else self._parse and check_of(self._form)
             if self._parse is None or self._form.row_class.is_model:
                 self._read = self._form.compiled_reader() or self._parse
 
@@ -102,6 +105,40 @@ class RowCodec:
             return _encode(self._form.encode(value)) + MARK
         except WrongType:
             return _encode(tagged("other", self._forms.any.encode(value))) + MARK
+
+    def dump_stored(self, value: Any) -> bytes:
+        """Do as `dump`, and apply the fields' encodings. The result may differ at each call."""
+        token = IS_STORING.set(True)
+        try:
+            return self._dump(value)
+        finally:
+            IS_STORING.reset(token)
+
+    def clear_json(self, json: bytes) -> bytes:
+        """Return the result of `dump` for that of `dump_stored`."""
+        return self.dump(self.load(json)) if self.encoding else json
+
+    def clear_data(self, data: Any) -> Any:
+        """Return the JSON data of a row that may not fit its class, with the encoded fields in the clear.
+
+        A field that the code can't decode keeps its tag, so an upgrade can decode it.
+        """
+        if type(data) is not dict:
+            return list(map(self.clear_data, data)) if type(data) is list else data
+        return {
+            key: self.clear_data(self._clear_field(key, data) if is_encoded(each) else each)
+            for key, each in data.items()
+        }
+
+    def _clear_field(self, key: str, data: dict[str, Any]) -> Any:
+        records = self._forms.records.values()
+        for form in sorted(records, key=lambda each: len(data.keys() ^ each.row_class.stored_names.values())):
+            for name, stored in form.row_class.stored_names.items():
+                # Another class's validator would change a ciphertext too.
+                if stored == key and form.encodings.may_encode:
+                    with suppress(EncodingError):
+                        return form.clear_field(name, data)
+        return data[key]
 
     def load(self, json: bytes) -> Any:
         """Decode a value that any release has stored."""
@@ -212,6 +249,10 @@ class RowCodec:
         new = {name for name, key in names.items() if before is not None and not same(data.get(key), before.get(key))}
         # `decode` has already validated values of another type.
         parsed = {name for name in new & form.rules.custom if not reads(form.fields[name], data.get(names[name]))}
+        if stored[-1:] != MARK:
+            # In a row of release 0.3.0, it has also validated those that it converts.
+            written = form.encode(row)
+            parsed |= {name for name in new & form.rules.custom if written.get(names[name]) != data.get(names[name])}
         self._check_bounds(row)
         if form.has_user_code:
             kept = {name: value for name, value in values.items() if name not in new - parsed}
@@ -223,7 +264,8 @@ class RowCodec:
                     copy = form.row_class.values(self.load_exact(self.dump(row)))
                     derived = form.rules.run(copy, {name: [] for name in missing if name in form.rules.derived})
                     form.row_class.assign(row, {name: getattr(derived, name) for name in missing})
-        return self.dump(row)
+        json = self.dump(row)
+        return self.dump_stored(row) if self.encoding else json
 
     def check(self, row: Any) -> None:
         """Raise ValueError, or what a hook raises, if the validators would refuse a stored row's values as input."""
@@ -262,6 +304,28 @@ class RowCodec:
                 once, getattr(form.rules.run(values | {name: once}, {name: []}), name)
             )
         return False
+
+    def convertible_fields(self, row: Any) -> set[str]:
+        """Return each `Class.field` in a row that validators and hooks would change once, and then keep."""
+        fields = set()
+        for each in all_rows(row):
+            form = self._forms.record(type(each))
+            values = form.row_class.values(each)
+            for name in form.fields if form.has_user_code else ():
+                with suppress(Exception):
+                    once = form.row_class.values(form.rules.run(copied(values), {name: []}))
+                    if not same(once[name], values[name]) and same(
+                        once[name], getattr(form.rules.run(copied(once), {name: []}), name)
+                    ):
+                        fields.add(f"{form.name}.{name}")
+            # A validator may decrypt only JSON, or refuse its own result.
+            library = form.encodings.serializers
+            for name in library.hidden(values, {}) if library.paired else ():
+                with suppress(Exception):
+                    restored = form.encodings.deserialize(values, {name: values[name]})
+                    if same(library.round_trip(values | restored)[name], restored[name]):
+                        fields.add(f"{form.name}.{name}")
+        return fields
 
     @staticmethod
     def plain(json: bytes) -> bytes:

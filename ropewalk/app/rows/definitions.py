@@ -14,18 +14,10 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.app.limits import ELEMENT_ENTRIES_BYTES_MAX
+from ropewalk.app.rows.behaviors import Behavior, behavior_of, hooks_of, source_of
 from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.codecs import Codec, to_json
-from ropewalk.app.rows.fingerprints import (
-    Behavior,
-    FieldTypes,
-    behavior_of,
-    field_types,
-    hooks_of,
-    moved_fields,
-    positions_of,
-    source_of,
-)
+from ropewalk.app.rows.fingerprints import FieldTypes, field_types, moved_fields, positions_of
 from ropewalk.app.rows.index_code import entries_encoder, indexed_getter, key_encoder
 from ropewalk.app.store.keys import InvalidKey, bounded, descending, encode_key, field_names
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, Backfill, IndexSchema, TableSchema, prefix_of
@@ -293,7 +285,9 @@ class StoredTable:
         backfill = self.schema.backfill
         if backfill is None or stored.startswith(self.generation):
             return False
-        return any(each.varies for each in self.missed_migrations(stored)) or self.json_of(stored) != json
+        if any(each.varies for each in self.missed_migrations(stored)):
+            return True
+        return self.codec.clear_json(self.json_of(stored)) != self.codec.clear_json(json)
 
     def key_in(self, stored: bytes) -> str:
         """Return the key of a stored row for a message, without reading it as its class."""
@@ -339,7 +333,8 @@ class StoredTable:
             if migration.upgrade:
                 if self.definition.upgrade is None or self.definition.upgrade_name != migration.upgrade:
                     raise ValueError(f"it still needs upgrade={migration.upgrade}")
-                fields, before = self.definition.upgrade(deepcopy(fields)), self.renamed_fields(stored)
+                before = self.codec.clear_data(self.renamed_fields(stored))
+                fields = self.definition.upgrade(deepcopy(self.codec.clear_data(fields)))
         return self.definition.codec.adopt(fields, stored, before, classes)
 
 

@@ -21,7 +21,9 @@ import msgspec
 
 from ropewalk.app.rows import forms
 from ropewalk.app.rows.classes import RowClass, adapter_of, has_fields, hints_of, is_pydantic, substituted
-from ropewalk.app.rows.forms import NATIVE, TAG, Form, WrongType, tag_of, tagged, untagged, without_tags
+from ropewalk.app.rows.encodings import ENCODED, IS_STORING, SERIALIZED, EncodingError, FieldEncodings, is_encoded
+from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, Form, WrongType, tag_of, tagged, untagged, without_tags
+from ropewalk.app.rows.legacy import legacy_values
 from ropewalk.app.rows.origins import copied, note_validated, watch
 from ropewalk.app.rows.rules import PydanticRules, Rules, located
 
@@ -58,6 +60,8 @@ class Forms:
         self.any = AnyForm(self)
         self.named: dict[tuple[Any, bool], Any] = {}
         self.records: dict[type, RecordForm] = {}
+        self.encoding: list[RecordForm] = []
+        """The classes that may encode a field. A subclass, or one in `Any`, is added when it is first met."""
 
     def record(self, cls: type) -> "RecordForm":
         """Return the form of a class with fields."""
@@ -179,6 +183,10 @@ class RecordForm(Form):
             if isinstance(alias := each.validation_alias, str) and alias not in aliased
         }
         rules = self.rules = PydanticRules(row_class) if self._in_pydantic else Rules(row_class)
+        hints = {name: self._hint(name) for name in self.fields}
+        self.encodings = FieldEncodings(rules, hints, in_table=bool(known.key))
+        if self.encodings.may_encode:
+            known.encoding.append(self)
         has_attributes = self.cls.__private_attributes__ if row_class.is_model else self.cls.__dictoffset__
         self._derives = bool(rules.has_hooks and (has_attributes or (row_class.is_model and row_class.has_post_init)))
         self.has_user_code = bool(rules.has_hooks or rules.custom)
@@ -224,6 +232,8 @@ class RecordForm(Form):
                     data[stored] = form.encode(field)
                 except WrongType:
                     data[stored] = tagged("any", self._known.any.encode(field))
+        if self.encodings.may_encode and IS_STORING.get():
+            self.encodings.encode(value, data)
         if self.row_class.has_extras and (extras := value.__pydantic_extra__):
             if not extras.keys().isdisjoint((TAG, _UNSET, *data)):
                 raise ValueError(f"An extra field of {self.name} has a reserved name")
@@ -235,6 +245,9 @@ class RecordForm(Form):
             if list(data) != keys[: len(data)]:
                 raise ValueError(f"{self.name} is array_like, so only its last fields can be UNSET")
             return list(data.values())
+        if self.is_root and is_encoded(data["root"]):
+            # Otherwise it would look like an encoding of the field that holds this model.
+            return {TAG: self.cls.__name__, VALUE: data["root"]}
         return data["root"] if self.is_root else data
 
     def decode(self, data: Any) -> Any:
@@ -243,20 +256,9 @@ class RecordForm(Form):
                 return self._known.of(cls, self._in_pydantic).decode(untagged(data))
             if not self.is_root:
                 raise WrongType(f"Expected `{self.name}`, got `{tag}`")
-        if IS_LEGACY.get() and isinstance(self.rules, PydanticRules) and self.rules.has_serializer:
-            with suppress(ValueError):
-                row = self.rules.adapter.validate_json(msgspec.json.encode(data), by_name=True)
-                if self._serialized(row) == data:
-                    return row
-        if self.is_root:
-            data = {"root": data}
-        elif self._is_array and type(data) is list:
-            data = dict(zip([*self.head, *self.row_class.stored_names.values()], data, strict=False))
-        if type(data) is not dict or any(data.get(name, own) != own for name, own in self.head.items()):
-            raise self.mismatch(data)
-        values = self._decoded_fields(data)
+        values = self._legacy_fields(data) if IS_LEGACY.get() else self._decoded_fields(data)
         row = self._derived(values) if self._derives else self.row_class.build(values)
-        if self._keeps_unset:
+        if self._keeps_unset and type(data) is dict:
             given = data.keys() | {name for name, alias in self._aliases.items() if alias in data}
             row.__pydantic_fields_set__.intersection_update(given - set(data.get(_UNSET, ())))
         return row
@@ -296,12 +298,58 @@ class RecordForm(Form):
             classes += reversed(each.__subclasses__())
         return None
 
-    def _decoded_fields(self, data: dict[str, Any]) -> dict[str, Any]:
+    def clear_field(self, name: str, data: dict[str, Any]) -> Any:
+        """Return the JSON data of an encoded field in an object. Raises EncodingError."""
+        if tag_of(field := data[self.row_class.stored_names[name]]) == ENCODED:
+            return self.encodings.decode(name, field)
+        others = without_tags(data)
+        with suppress(ValueError):
+            others = self._decoded_fields(data) | {key: others[key] for key in data if is_encoded(data[key])}
+        value = self.encodings.deserialize(others, {name: field[VALUE]})[name]
+        try:
+            return self.fields[name].encode(value)
+        except WrongType:
+            return tagged("any", self._known.any.encode(value))
+
+    def _legacy_fields(self, data: Any) -> dict[str, Any]:
+        """Return the fields of JSON that the class's library has written: a row of release 0.3.0, or a result."""
+        library, in_table = self.encodings.serializers, bool(self._known.key)
+        if isinstance(self.rules, PydanticRules) and self.rules.has_serializer:
+            with suppress(ValueError, TypeError):
+                if library.dump(values := library.load(data)) == data:
+                    return values
+        has_code = bool(library.has_hooks or self.rules.custom) if in_table else bool(library.paired)
+        if not has_code or self.row_class.is_mapped:
+            return self._decoded_fields(data)
+        try:
+            values = self._decoded_fields(data)
+        except ValueError:
+            # A hook may read another shape.
+            with suppress(Exception):
+                return library.load(data)
+            raise
+        return legacy_values(self.rules, self.encodings, data, values, kept=self.key if in_table else values)
+
+    def _decoded_fields(self, data: Any) -> dict[str, Any]:
+        if self.is_root:
+            data = {"root": data}
+        elif self._is_array and type(data) is list:
+            data = dict(zip([*self.head, *self.row_class.stored_names.values()], data, strict=False))
+        if type(data) is not dict or any(data.get(name, own) != own for name, own in self.head.items()):
+            raise self.mismatch(data)
         values: dict[str, Any] = {}
+        serialized: dict[str, Any] = {}
         for name, stored, native, form in self._plan:
             if stored in data:
                 field = data[stored]
-                values[name] = field if type(field) is native else self._decoded(name, form, field)
+                if type(field) is native:
+                    values[name] = field
+                elif type(field) is not dict or not is_encoded(field):
+                    values[name] = self._decoded(name, form, field)
+                elif field[TAG] == SERIALIZED:
+                    values[name] = serialized[name] = field[VALUE]
+                else:
+                    values[name] = self._decoded(name, form, self.encodings.decode(name, field))
             elif (alias := self._aliases.get(name)) is not None and alias in data:
                 values[name] = self._decoded(name, form, data[alias])
             elif IS_RESULT.get() and self.row_class.is_model and self.cls.model_fields[name].exclude:
@@ -312,12 +360,13 @@ class RecordForm(Form):
             values |= {
                 key: self._known.any.decode(each) for key, each in data.items() if key not in (*values, _UNSET)
             }
+        if serialized:
+            values |= self.encodings.deserialize(values, serialized)
         for name in self.rules.serialized & data.keys() if IS_LEGACY.get() else ():
             # A validator runs only if it undoes the serializer.
             with suppress(Exception):
                 parsed = values | {name: self.rules.parse(name, data[name])}
-                written = self._serialized(self.row_class.build(parsed))
-                if (written if self.is_root else written[name]) == data[name]:
+                if self.encodings.serializers.fields(parsed)[name] == data[name]:
                     values = parsed
         return values
 
@@ -326,6 +375,8 @@ class RecordForm(Form):
             return self._known.any.decode(untagged(data))
         try:
             return form.decode(data)
+        except EncodingError:
+            raise
         except ValueError as error:
             if IS_RESULT.get() and name in self.rules.serialized:
                 return data
@@ -336,10 +387,6 @@ class RecordForm(Form):
                 with suppress(ValueError, TypeError):
                     return self.rules.parse(name, data)
             raise located(error, name) from error
-
-    def _serialized(self, row: Any) -> Any:
-        adapter = vars(self.rules)["adapter"]
-        return adapter.dump_python(row, mode="json", by_alias=False, round_trip=True, warnings=False)
 
     def _derived(self, values: dict[str, Any]) -> Any:
         """Return a row with the attributes that its hooks derive, and with its fields as they are stored."""
@@ -381,11 +428,13 @@ class UnionForm(Form):
             for form, name in self._names.items():
                 if name == tag:
                     return form.decode(untagged(data))
-        new = NEW_MEMBERS.get() or {}
+        new, failure = NEW_MEMBERS.get() or {}, None
         for form in sorted(self.inner, key=lambda each: _distance(data, each, new.get((self, each), 0))):
-            with suppress(ValueError):
+            try:
                 return form.decode(data)
-        raise self.mismatch(data)
+            except ValueError as error:
+                failure = failure or (error if isinstance(error, EncodingError) else None)
+        raise failure or self.mismatch(data)
 
     def mismatch(self, value: Any) -> WrongType:
         return WrongType(f"Expected `{' | '.join(self._names.values())}`, got `{type(value).__name__}`")
@@ -427,8 +476,11 @@ class AnyForm(Form):
         module, _, path = tag.partition(":")
         found = reduce(lambda owner, name: getattr(owner, name, None), path.split("."), sys.modules.get(module))
         if isinstance(cls := _BUILT_IN.get(tag) or found or _WRITTEN.get(tag), type):
-            with suppress(ValueError, TypeError):
+            try:
                 return self._form(cls).decode(untagged(data))
+            except (ValueError, TypeError) as error:
+                if isinstance(error, EncodingError):
+                    raise
         return without_tags(data)
 
     def _form(self, cls: Any) -> Form:

@@ -193,6 +193,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     move_start: bytes = b""
     referrers: list[str] = []
     """The references to this table. Code that lacks one would delete rows without checking it."""
+    undecided: dict[str, str] = {}
+    """Until the next upgrade: the fields whose meaning in rows of release 0.3.0 is open, each with the reason."""
 
     @property
     def epochs(self) -> dict[str, int]:

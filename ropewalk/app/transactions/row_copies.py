@@ -226,7 +226,7 @@ def _due(applied: list[str], upgrades: list[str]) -> list[str]:
 def _upgraded_row(data: dict[str, Any], table: TableDefinition) -> Any:
     if table.upgrade is None:
         return data
-    fields = msgspec.json.decode(to_json(data))
+    fields = table.codec.clear_data(msgspec.json.decode(to_json(data)))
     fields = {name: each for name, each in fields.items() if name not in (*table.dropped, "$unset")}
     return msgspec.Raw(table.codec.adopt(table.upgrade(deepcopy(fields)), MARK, fields))
 

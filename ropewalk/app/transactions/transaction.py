@@ -10,6 +10,7 @@ Checked by: tests/app/test_properties.py, tests/app/test_mistakes.py, tests/app/
 """
 
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn
 
@@ -330,6 +331,8 @@ class Transaction(msgspec.Struct, eq=False):
         json = stored[GENERATION_BYTES:] if table.schema.backfill is None else self._migrated(table, key, stored)
         if json[-1:] == MARK:
             row = codec.load_exact(json)
+            if codec.encoding:
+                json = codec.dump(row)
         else:
             json = codec.dump(row := codec.load(json))
         self._read_bytes += len(json)
@@ -393,19 +396,25 @@ class Transaction(msgspec.Struct, eq=False):
                     before = tracked.indexed or table.indexed(table.codec.load(tracked.json))
                     if table.indexed(row) == before:
                         # A commit that fails is dropped whole, so this need not wait for the other rows.
+                        json = self._encoded(table, row) if table.codec.encoding else json
                         self.store.writes[table.prefix + tracked.key] = table.generation + json
                         continue
             changes.append((tracked, json, self._entries(table, row, tracked.key)))
         if changes:
-            self._write_changes(table, changes)
+            self._write_changes(table, changes, validates)
 
-    def _write_changes(self, table: StoredTable, changes: list[_Change]) -> None:
+    def _write_changes(self, table: StoredTable, changes: list[_Change], is_final: bool) -> None:
         store, added = self.store, 0
         writes: dict[bytes, bytes] = {}
         elements_at = len(table.indexes) if table.element_encoders else 0
         # All deletions count first, so rows can swap unique values.
         for tracked, json, entries in changes:
             writes[table.prefix + tracked.key] = b"" if json is None else table.generation + json
+            if json is not None and table.codec.encoding:
+                # A row has to be valid only when the command returns, and is then written again.
+                with suppress(*() if is_final else (Refuse,)):
+                    row = table.codec.load(json) if is_final else tracked.row
+                    writes[table.prefix + tracked.key] = table.generation + self._encoded(table, row)
             added += (json is not None) - (tracked.json is not None)
             if tracked.json is None or not entries:
                 continue
@@ -464,6 +473,21 @@ class Transaction(msgspec.Struct, eq=False):
         except INVALID as error:
             self._refuse_value(table, error)
 
+    def _encoded(self, table: StoredTable, row: Any) -> bytes:
+        """Return a row's JSON with the encodings of its fields. Raises Refuse."""
+        try:
+            json = table.codec.dump_stored(row)
+        except INVALID as error:
+            raise Refuse("invalid_row", f"{reason_of(error)} ({self.line}). Nothing was changed.", 422) from error
+        if len(json) > ROW_BYTES_MAX + len(MARK):
+            self._refuse_size(table, json)
+        return json
+
+    def _refuse_size(self, table: StoredTable, json: bytes) -> NoReturn:
+        name = table.definition.name
+        detail = f"A {name} would have {len(json)} bytes, over the limit of {ROW_BYTES_MAX} ({self.line})."
+        raise Refuse("too_large", f"{detail} Split it into several rows, or keep the content in a blob.", 413)
+
     def _refuse_value(self, table: StoredTable, error: Exception) -> NoReturn:
         if isinstance(error, RecursionError):
             detail = f"A {table.definition.name} would be nested deeper than {NESTING_MAX} levels ({self.line})."
@@ -475,8 +499,7 @@ class Transaction(msgspec.Struct, eq=False):
         """Return a row as it will be read, and its JSON. Raises Refuse if it is invalid or too large."""
         name, codec = table.definition.name, table.definition.codec
         if len(json) > ROW_BYTES_MAX + len(MARK):
-            detail = f"A {name} would have {len(json)} bytes, over the limit of {ROW_BYTES_MAX} ({self.line})."
-            raise Refuse("too_large", f"{detail} Split it into several rows, or keep the content in a blob.", 413)
+            self._refuse_size(table, json)
         try:
             return codec.validated(row, json, self.origins)
         except INVALID as error:

@@ -1,0 +1,276 @@
+"""A field that the user encodes is encoded wherever rows are stored, and a field that is only formatted is not."""
+
+import codecs
+import html
+import zlib
+from base64 import b64decode, b64encode, urlsafe_b64encode
+from dataclasses import dataclass, make_dataclass
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from types import SimpleNamespace
+from typing import Annotated, Any
+from uuid import UUID
+
+import msgspec
+import pytest
+from cryptography.fernet import Fernet, MultiFernet
+from cryptography.hazmat.primitives.ciphers.aead import AESSIV
+from pydantic import (
+    AfterValidator,
+    Base64Str,
+    BaseModel,
+    BeforeValidator,
+    Field,
+    PlainSerializer,
+    RootModel,
+    create_model,
+    field_serializer,
+    model_serializer,
+    model_validator,
+)
+
+from ropewalk import App, Refuse
+from ropewalk.app import AppUsageError, Encoded
+from ropewalk.app.rows.codec import RowCodec
+from ropewalk.app.rows.encodings import EncodingError
+from ropewalk.errors import Rejected
+
+BOX, OTHER_BOX = (Fernet(urlsafe_b64encode(each.ljust(32))) for each in (b"test-only", b"test-only too"))
+SIV = AESSIV(b"test-only".ljust(32))
+SEALED = Encoded(BOX.encrypt, BOX.decrypt)
+
+
+def encrypt(value):
+    return "enc:" + BOX.encrypt(str(value).encode()).decode()
+
+
+def decrypt(text):
+    return BOX.decrypt(text[4:]).decode() if str(text).startswith("enc:") else text
+
+
+def pair(hint, serialize, validate):
+    return Annotated[hint, BeforeValidator(validate), PlainSerializer(serialize)]
+
+
+def deterministic(hint):
+    return pair(
+        hint,
+        lambda value: "siv:" + SIV.encrypt(str(value).encode(), None).hex(),
+        lambda text: SIV.decrypt(bytes.fromhex(text[4:]), None).decode() if str(text)[:4] == "siv:" else text,
+    )
+
+
+def model(hint):
+    return create_model("Row", id=int, x=hint, n=(int, 0))
+
+
+ENCRYPTED = pair(str, encrypt, decrypt)
+
+
+class ByHook(BaseModel):
+    id: int
+    x: str
+    n: int = 0
+
+    @field_serializer("x")
+    def encrypted(self, x):
+        return encrypt(x)
+
+    @model_validator(mode="before")
+    @classmethod
+    def decrypted(cls, data):
+        return data | {"x": decrypt(data["x"])}
+
+
+class Envelope(BaseModel):
+    text: str
+
+    @model_serializer
+    def encrypted(self):
+        return encrypt(self.text)
+
+    @model_validator(mode="before")
+    @classmethod
+    def decrypted(cls, data):
+        return {"text": decrypt(data)} if isinstance(data, str) else data
+
+
+@dataclass
+class Note:
+    text: Annotated[str, SEALED]
+
+
+def clinic(row, **options):
+    app, work = App("clinic"), []
+    table = app.table(row, name="Row", history=timedelta(days=9), **options)
+    by_n = table.index("n")
+
+    @app.command
+    def run() -> None:
+        work.append(work.pop()())
+
+    @app.query
+    def look() -> None:
+        work.append(table[1].x)
+
+    def do(function):
+        work.append(function)
+        run.call_sync()
+        return work.pop()
+
+    def read():
+        look.call_sync()
+        return work.pop()
+
+    return SimpleNamespace(app=app, row=row, table=table, by_n=by_n, do=do, read=read)
+
+
+def stored(test):
+    return b"".join(key + value for key, value in test._partitions[0].machine.store.items(b"", b"\xff"))
+
+
+def logged(test):
+    return msgspec.msgpack.encode(test._logs)
+
+
+FIELDS = [("id", int), ("x", Annotated[str, SEALED]), ("n", int, 0)]
+
+
+@pytest.mark.parametrize(
+    ("row", "value"),
+    [
+        (make_dataclass("Row", FIELDS), "secret"),
+        (msgspec.defstruct("Row", FIELDS, rename="upper"), "secret"),
+        (model(Annotated[str, SEALED] | None), "secret"),
+        (model(list[Annotated[str, SEALED]]), ["secret"]),
+        (model(Annotated[Any, SEALED]), {"secret": Decimal("1.10")}),
+        (model(list[Note | int]), [Note("secret"), 1]),
+        (model(Any), Note("secret")),
+        (model(ENCRYPTED), "secret"),
+        (model(dict[str, ENCRYPTED] | None), {"a": "secret"}),
+        (model(RootModel[ENCRYPTED]), RootModel[ENCRYPTED]("secret")),
+        (model(deterministic(str)), "secret"),
+        (make_dataclass("Row", [FIELDS[0], ("x", ENCRYPTED), FIELDS[2]]), "secret"),
+        (ByHook, "secret"),
+    ],
+)
+def test_no_record_has_an_encoded_value_and_a_read_writes_nothing(row, value):
+    c = clinic(row)
+    with c.app.test() as test:
+        c.do(lambda: c.table.add(row(id=1, x=value)))
+        c.do(lambda: (setattr(c.table[1], "n", 1), list(c.by_n.find(1))))
+        test.restart()
+        assert c.read() == c.do(lambda: c.table[1].x) == value
+        assert c.do(lambda: [each.row.x for each in c.table.history(1)]) == [value] * 2
+        assert b"$ropewalk" in logged(test)
+        assert b"secret" not in logged(test)
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "is_encoded"),
+    [
+        (deterministic(str), "a", True),
+        (deterministic(Annotated[str, Field(pattern=r"^\d{3}$")]), "123", True),
+        (deterministic(int), 7, True),
+        (deterministic(date), date(2027, 1, 1), True),
+        (pair(Decimal, encrypt, decrypt), Decimal("1.10"), True),
+        (pair(str, *[lambda text: codecs.encode(text, "rot13")] * 2), "abc", True),
+        (pair(list[str], lambda tags: ",".join(tags), lambda text: text.split(",")), ["a", "b"], False),
+        (pair(int, lambda cents: f"${cents / 100:.2f}", lambda text: round(float(text[1:]) * 100)), 150, False),
+        (pair(str, lambda text: f"{text[:2]}:{text[2:4]}", lambda text: text.replace(":", "")), "1230", False),
+        (pair(str, lambda code: {"DE": "Germany"}[code], lambda _: "DE"), "DE", False),
+        (pair(str, lambda text: "*" * len(text), lambda text: text.strip()), "abc", False),
+        (pair(str, lambda text: "ID-" + text.upper(), lambda text: text[3:].lower()), "abc", False),
+        (
+            pair(datetime, lambda at: f"{at:%c%z}", lambda text: datetime.strptime(text, "%c%z")),
+            datetime(2027, 1, 1, tzinfo=UTC),
+            False,
+        ),
+        (pair(UUID, lambda id: f"usr_{id.hex}", lambda text: text[4:]), UUID(int=7**45), False),
+        (pair(bytes, lambda raw: b64encode(raw).decode(), lambda text: b64decode(text.encode())), b"0a1B" * 9, False),
+        (Base64Str, "abc", False),
+    ],
+)
+def test_a_pair_that_encrypts_is_stored_serialized_and_one_that_formats_is_not(hint, value, is_encoded):
+    codec = RowCodec(row_type := model(hint), key=["id"])
+    json = codec.dump_stored(row := row_type.model_construct(id=1, x=value))
+    assert (json != codec.dump(row)) == is_encoded
+    assert codec.load(json).x == codec.load(codec.dump(row)).x == value
+
+
+@pytest.mark.parametrize(
+    ("hint", "value", "field"),
+    [
+        (Annotated[ENCRYPTED, AfterValidator(lambda text: html.escape(text, quote=False))], "secret &", "x"),
+        (Envelope, {"text": "secret"}, "text"),
+        (Annotated[str, Encoded(BOX.encrypt, OTHER_BOX.decrypt)], "secret", "x"),
+        (Annotated[str, Encoded(bytes.upper, bytes)], "secret", "x"),
+        (Annotated[str, Encoded(bytes.hex, bytes.fromhex)], "secret", "x"),
+    ],
+)
+def test_a_value_that_would_not_come_back_is_refused_by_its_field(hint, value, field):
+    c = clinic(model(hint))
+    with c.app.test() as test:
+        with pytest.raises(Refuse, match=f"`{field}` of"):
+            c.do(lambda: c.table.add(c.row(id=1, x=value)))
+        assert b"secret" not in logged(test)
+
+
+@pytest.mark.parametrize("first", [str, ENCRYPTED])
+def test_deploys_add_rotate_and_remove_an_encoding_in_rows_and_their_history(first):
+    def rotate(row):
+        return row | {"x": row["x"] + "!"}
+
+    both, c = MultiFernet([OTHER_BOX, BOX]), clinic(model(first))
+    with c.app.test() as test:
+
+        def deploy(hint, **options):
+            test.restart((new := clinic(model(hint), **options)).app)
+            test.advance(minutes=1)
+            return new.do(lambda: {each.row.x for each in new.table.history(1)}), b"secret" in stored(test)
+
+        c.do(lambda: c.table.add(c.row(id=1, x="secret")))
+        c.do(lambda: setattr(c.table[1], "n", 1))
+        assert deploy(Annotated[first, SEALED]) == ({"secret"}, False)
+        other = Annotated[str, Encoded(OTHER_BOX.encrypt, OTHER_BOX.decrypt)]
+        for hint in (str, other):
+            with pytest.raises(Rejected, match="`x` of Row"):
+                deploy(hint)
+        assert deploy(Annotated[str, Encoded(both.encrypt, both.decrypt)], upgrade=rotate) == ({"secret!"}, False)
+        assert deploy(other, upgrade=rotate) == ({"secret!"}, False)
+        assert deploy(Annotated[str, Encoded(None, OTHER_BOX.decrypt)], upgrade=rotate) == ({"secret!"}, True)
+
+
+def test_code_without_the_decrypting_validator_does_not_start():
+    c = clinic(model(ENCRYPTED))
+    with c.app.test() as test:
+        c.do(lambda: c.table.add(c.row(id=1, x="secret")))
+        for hint in (str, Annotated[str, AfterValidator(lambda text: text.lower())]):
+            with pytest.raises(Rejected, match="`x` of Row can't be decoded"):
+                test.restart(clinic(model(hint)).app)
+
+
+def test_no_key_or_index_may_expose_a_declared_field():
+    keyed, indexed = clinic(row := model(Annotated[str, SEALED]), key="x"), clinic(row)
+    indexed.table.unique("x")
+    for c in (keyed, indexed):
+        with pytest.raises(Rejected, match="encoded field `x`"), c.app.test():
+            pass
+
+
+@pytest.mark.parametrize("hint", [Annotated[str, Encoded], Annotated[str, SEALED, Encoded(bytes, bytes)]])
+def test_a_declaration_that_cannot_hold_is_refused(hint):
+    with pytest.raises(AppUsageError, match="Encoded"):
+        clinic(model(hint))
+
+
+def test_the_stored_samples_are_read():
+    packed = RowCodec(model(Annotated[str, Encoded(zlib.compress, zlib.decompress)]), key=["id"])
+    assert packed.load(b'{"id":1,"x":{"$ropewalk":"encoded","$value":"eJxTSlQCAAFNAKY="}} ').x == "a"
+    turned = RowCodec(model(pair(str, *[lambda text: codecs.encode(text, "rot13")] * 2)), key=["id"])
+    assert turned.load(b'{"id":1,"x":{"$ropewalk":"serialized","$value":"n"}} ').x == "a"
+
+
+def test_a_ciphertext_of_release_0_3_0_is_never_read_as_the_value():
+    with pytest.raises(EncodingError, match="`x` of Row"):
+        RowCodec(model(ENCRYPTED), key=["id"]).load(b'{"id":1,"x":"enc:%s"}' % OTHER_BOX.encrypt(b"secret"))
