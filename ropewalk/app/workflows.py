@@ -13,6 +13,7 @@ Checked by: tests/app/test_workflows.py
 import asyncio
 import inspect
 import os
+from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import cached_property
@@ -38,7 +39,7 @@ from ropewalk.app.jobs import (
 )
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
-from ropewalk.app.rows.forms import MappingForm
+from ropewalk.app.rows.forms import MappingForm, same
 from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
@@ -81,6 +82,9 @@ _STATES: Final = {
 
 _STATUSES: Final = {"unknown": 404, "answered": 409, "ended": 409, "too_many": 409, "too_large": 413}
 _CODES: Final = {"id_used": "key_reused", "unknown": "not_found"}
+
+TYPED_ANSWERS: Final = deque[tuple[str, str]](maxlen=256)
+"""The runs and names of this process's last answers that were not JSON data, for a warning in `flow.wait`."""
 
 
 class AnswerRun(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -158,6 +162,8 @@ class Workflow(QueuedFunction[P, R]):
             answer = msgspec.json.decode(to_json(AnswerRun(checked_run_id(id_), name, value)), type=AnswerRun)
         except INVALID as error:
             raise self._invalid(f"The answer is invalid: {reason_of(error)}.") from error
+        if not is_json_data(value):
+            TYPED_ANSWERS.append((id_, name))
         return AnswerCall(self.name, to_json(answer))
 
     def command_of(self, call: Call, options: Options) -> Start | Answer:
@@ -317,6 +323,13 @@ class WorkflowRun(JobRun[R]):
             raise AppUsageError("To answer for a caller, use a command with `needs` or `owner` that answers.")
         options = Options(key=os.urandom(16).hex(), deadline_s=workflow._options.deadline_s)
         return workflow.answer_call(self.id, name, value), options
+
+
+def is_json_data(value: object) -> bool:
+    """Return True if JSON keeps a value with all its types."""
+    with suppress(*INVALID):
+        return same(msgspec.json.decode(to_json(value)), value)
+    return False
 
 
 def awaited_in(call: ResultCall | AnswerCall) -> AwaitResult:

@@ -25,7 +25,7 @@ from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, recorded, upgraded, with_stamp_request
 from ropewalk.app.embedded import KEY_REUSED
-from ropewalk.app.errors import AppUsageError, Refuse, line_of
+from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import Call as AppCall
 from ropewalk.app.messages import value_in
@@ -38,7 +38,7 @@ from ropewalk.app.rows.layouts import DeclaredField, layout_of
 from ropewalk.app.rows.origins import copy_of
 from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.row_copies import UPGRADES, RowCopies
-from ropewalk.app.workflows import Workflow
+from ropewalk.app.workflows import TYPED_ANSWERS, Workflow, is_json_data
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue
 from ropewalk.coordination.workflows import replay
@@ -103,6 +103,28 @@ class _AppFlow(Flow):
         """Run a step: see `Flow.do`."""
         run = cast(replay.Replay, self._asks)
         return await super().do(_as_step(function, run), *args, undo=_as_step(undo, run), **options)
+
+    def _answer_reader(self, name: str, type_: Any) -> Callable[[object], Any]:
+        try:
+            codec = _answer_codec(type_)
+        except TypeError as error:
+            raise AppUsageError(f"The type of the answer to {name} can't be stored: {error}.") from error
+
+        def read(answer: object) -> Any:
+            try:
+                value = answer if type_ is Any else codec.load(to_json(answer))
+            except INVALID as error:
+                raise Refuse(
+                    "invalid_answer", f"The answer to {name} is invalid: {reason_of(error)}.", 422
+                ) from error
+            if (self.id, name) in TYPED_ANSWERS.copy() and _has_untyped_parts(codec) and is_json_data(value):
+                warn_once(
+                    f"`flow.wait` ({user_line()}) returns its answer as JSON data, such as text for a Decimal. Pass "
+                    "the answer's `type=`, without Any."
+                )
+            return value
+
+        return read
 
 
 def _as_step(function: Any, run: replay.Replay) -> Any:
@@ -181,7 +203,7 @@ class _PlainStep:
         try:
             result = await self._function(*args, **kwargs)
             json = _encoded(codec.encode_whole, result, self._function)
-            if _has_untyped_parts(codec) and not same(codec.decode_whole(json), result):
+            if _has_untyped_parts(codec.codec) and not same(codec.decode_whole(json), result):
                 warn_once(
                     f"The step {self._function.__name__} ({line_of(self._function)}) returns a value that its "
                     "workflow gets as JSON data, such as text for a Decimal. Annotate its return type, without Any."
@@ -227,9 +249,14 @@ def _result_codec(function: Callable[..., Any], code: Registry) -> ResultCodec:
 
 
 @lru_cache(4_096)
-def _has_untyped_parts(results: ResultCodec) -> bool:
+def _answer_codec(type_: Any) -> Codec:
+    return Codec(type_)
+
+
+@lru_cache(4_096)
+def _has_untyped_parts(codec: Codec) -> bool:
     with suppress(TypeError):
-        return any(isinstance(each, AnyForm) for each in results.codec.exact.forms)
+        return any(isinstance(each, AnyForm) for each in codec.exact.forms)
     return False
 
 

@@ -18,7 +18,7 @@ import math
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar, overload
 
 import msgspec
 
@@ -141,9 +141,29 @@ class Flow:
         """Sleep for `seconds`. The timer survives restarts, and downtime counts."""
         await self._asks.ask(_with("sleep", key), Wait(_ns(seconds), is_sleep=True))
 
-    async def wait(self, name: str, *, timeout_s: float | timedelta) -> Any:
-        """Return the first answer given to `name`, or None after `timeout_s`."""
-        return await self._asks.ask(name, Wait(_ns(timeout_s)))
+    @overload
+    async def wait(self, name: str, *, timeout_s: float | timedelta, type: type[R]) -> R | None: ...
+
+    @overload
+    async def wait(self, name: str, *, timeout_s: float | timedelta, type: Any = ...) -> Any: ...
+
+    async def wait(self, name: str, *, timeout_s: float | timedelta, type: Any = Any) -> Any:
+        """Return the first answer given to `name`, as a `type` or else as JSON data, or None after `timeout_s`.
+
+        Raises Rejected if the answer doesn't fit the type.
+        """
+        read = self._answer_reader(name, type)
+        answer = await self._asks.ask(name, Wait(_ns(timeout_s)))
+        return None if answer is None else read(answer)
+
+    def _answer_reader(self, name: str, type_: Any) -> Callable[[object], Any]:
+        def read(answer: object) -> Any:
+            try:
+                return msgspec.convert(answer, type_, str_keys=True)
+            except msgspec.ValidationError as error:
+                raise Rejected(f"The answer to {name} is invalid: {error}.") from error
+
+        return read
 
 
 class Step(msgspec.Struct, frozen=True):
