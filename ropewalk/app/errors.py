@@ -8,6 +8,7 @@ import re
 import sys
 import traceback
 from collections.abc import Callable, Sequence
+from enum import Enum
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, Final
@@ -33,7 +34,7 @@ class Refuse(Rejected):
             raise AppUsageError('The code of a refusal is a word such as "too_little". Pass a sentence as `detail`.')
         if not isinstance(status, int) or not 400 <= status <= 499:
             raise AppUsageError("The status of a refusal is a number from 400 to 499.")
-        self.code, self.status = code, int(status)
+        self.code, self.status = code if isinstance(code, Enum) else str.__str__(code), int(status)
         self.detail = str(detail).encode(errors="backslashreplace").decode()
         super().__init__(f"{code}: {self.detail}" if self.detail else code)
 

@@ -279,6 +279,8 @@ class Arguments:
                 codec, json = self._codecs[name], bytes(raw)
                 try:
                     values[name] = codec.load(json)
+                    if codec.nested_stored:
+                        codec.check_nested_stored(values[name])
                     if codec.has_decimals or (
                         len(json) > NESTING_MAX and json.count(b"[") + json.count(b"{") > NESTING_MAX
                     ):

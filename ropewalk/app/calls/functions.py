@@ -15,7 +15,19 @@ from datetime import datetime, timedelta
 from functools import cache, cached_property, partial, update_wrapper
 from operator import attrgetter
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final, Generic, ParamSpec, Protocol, Self, TypeVar, cast, get_type_hints
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    get_args,
+    get_type_hints,
+)
 from uuid import UUID
 
 import msgspec
@@ -87,7 +99,7 @@ def _options_except(names: tuple[str, ...]) -> Callable[[Options], object]:
 
 def key_text(key: object) -> str:
     """Return an idempotency key in printable ASCII, so that it is the same key in an HTTP header."""
-    text = str(key)
+    text = str.__str__(str(key))
     return text if isinstance(key, str | UUID) and text.isascii() and text.isprintable() else as_request_id(key).hex()
 
 
@@ -282,9 +294,26 @@ class Function(Generic[P, R]):
         """The permission that a caller needs."""
         if self._needs is not None:
             return self._needs
-        if any(is_stored_row(self.codecs[name].type) for name in self._parameters):
+        if self._unguarded_rows:
             warn_once(f'{self.name} ({self.line}) takes a `Stored` row, which skips validators. Set needs="admin".')
         return "read" if isinstance(self, Query) else "write"
+
+    @cached_property
+    def _unguarded_rows(self) -> dict[str, Codec]:
+        """The validating codecs of `Stored` parameters, unless `needs` says who may skip validators."""
+        hints = {name: self.codecs[name].type for name in self._parameters if self._needs is None}
+        return {name: Codec(get_args(hint)[0]) for name, hint in hints.items() if is_stored_row(hint)}
+
+    def _check_unguarded_rows(self, caller: Caller, arguments: Mapping[str, Any]) -> None:
+        for name, codec in self._unguarded_rows.items():
+            if name in arguments and not caller.may("operate"):
+                try:
+                    codec.exact.validated_copy(arguments[name], is_raw=True)
+                except INVALID as error:
+                    raise self._invalid(
+                        f"The argument `{name}` is invalid: {reason_of(error)}. Only operators skip validators, "
+                        "unless the function sets `needs`."
+                    ) from error
 
     @cached_property
     def arguments(self) -> Arguments:
@@ -399,6 +428,8 @@ class Function(Generic[P, R]):
         arguments = None if is_enqueued else self._pending.pop(json, None)
         if arguments is None:
             arguments = self.arguments_in(json)
+        if transaction.caller is not None and self._unguarded_rows and not is_enqueued:
+            self._check_unguarded_rows(transaction.caller, arguments)
         codec, is_command = self.results.codec, transaction.id is not None
         for each in nested_rows(arguments) if is_command and self.arguments.has_code else ():
             remember(each, transaction.origins)

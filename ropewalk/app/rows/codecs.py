@@ -22,7 +22,7 @@ import msgspec
 
 from ropewalk.app.rows.classes import RowClass, adapter_of, is_pydantic, needs_pydantic
 from ropewalk.app.rows.codec import RowCodec
-from ropewalk.app.rows.forms import NATIVE, Form, MappingForm, contents
+from ropewalk.app.rows.forms import NATIVE, Form, MappingForm, contents, plain_scalar, same
 from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.origins import all_rows
 from ropewalk.app.rows.records import AnyForm, RecordForm, UnionForm
@@ -85,12 +85,15 @@ class Codec:
             self.load = partial(_load_table, RowClass(type_)) if tables == [type_] else self._load_as_row
         if self._mixed:
             self.load = partial(self._load_mixed, self.load)
+        self.nested_stored: tuple[type, ...] = ()
+        """The classes that are marked as `Stored` inside the type, where their validators still run."""
         if is_stored_row(type_):
             stored = RowCodec(get_args(type_)[0])
             self.dump, self.load = stored.dump, partial(load_stored_row, stored)
             self.is_plain, self.has_code, self.has_models, self.may_age = True, False, False, False
             self.is_ambiguous = False
-        elif any(map(is_stored_row, parts)):
+        elif marked := [get_args(each)[0] for each in parts if is_stored_row(each)]:
+            self.nested_stored = tuple(each for each in self.classes if each in marked)
             warn_once(
                 f"`Stored` has no effect inside {type_}, so validators run. Use it as a parameter's whole type."
             )
@@ -158,6 +161,18 @@ class Codec:
                 isinstance(each, declared) and type(each) not in declared for each in all_rows(value)
             )
         return False
+
+    def check_nested_stored(self, value: Any) -> None:
+        """Raise ValueError if each validation changes a loaded value's `nested_stored` rows, as a hash does."""
+        try:
+            again = self.load(self.dump_plain(value))
+        except INVALID:
+            return
+        once, twice = (
+            [row for row in all_rows(each) if isinstance(row, self.nested_stored)] for each in (value, again)
+        )
+        if not same(once, twice):
+            raise ValueError("Validators would change a stored row again. Use `Stored` as a parameter's whole type")
 
     def has_zoned_time(self, value: Any) -> bool:
         """Return True if a value has a time whose zone has no fixed offset. Both libraries drop such a zone."""
@@ -288,8 +303,8 @@ def _dump_model(value: Any, *, round_trip: bool = True) -> Any:
         return msgspec.Raw(
             value.__pydantic_serializer__.to_json(value, by_alias=False, round_trip=round_trip, warnings=False)
         )
-    if isinstance(value, str):
-        return str(value)
+    if (plain := plain_scalar(value)) is not value:
+        return plain
     raise TypeError(f"A value of type {type(value).__name__} can't be encoded")
 
 

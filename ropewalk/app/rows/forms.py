@@ -306,6 +306,15 @@ def contents(value: Any) -> list[Any] | None:
     return [*(getattr(value, name, None) for name in names), *extras.values()]
 
 
+def plain_scalar(value: Any) -> Any:
+    """Return the text or number in an instance of a subclass, whatever methods it overrides. Others stay."""
+    if isinstance(value, str):
+        return str.__str__(value)
+    if isinstance(value, float):
+        return float.__float__(value)
+    return int.__int__(value) if isinstance(value, int) and not isinstance(value, bool) else value
+
+
 def same(one: Any, other: Any) -> bool:
     """Return True for equal values of equal types, whatever `__eq__` the rows in them have."""
     if one is other or type(one) is not type(other):
