@@ -165,6 +165,8 @@ class MirrorRun:
             current = self._mirror_in(target, replaces=replaces)
             while not current.advance():
                 time.sleep(_STEP_S)
+            if missing := current.missing_values():
+                self._display.news(missing)
             return current
 
     def follow(self, open_target: _Opener, announce: Callable[[SqlMirror], None]) -> None:

@@ -46,7 +46,9 @@ _SHORTCUTS: Final = {
 @click.command()
 @click.argument("statement", required=False)
 @click.option("--csv", "as_csv", is_flag=True, help="Print CSV for a spreadsheet, with a header.")
-@click.option("--raw", is_flag=True, help="With --csv, for a program: put no apostrophe before text such as 2027-01.")
+@click.option(
+    "--raw", is_flag=True, help="With --csv, for a program: text gets no apostrophe, and times get their offset."
+)
 @click.option(
     "--mirror",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -82,13 +84,16 @@ def sql(
     show = _print_json if as_json else partial(_print_csv, raw=raw) if as_csv else _print_table
 
     def current_file() -> Path | dict[str, Path]:
-        copies = {app: _updated_copy(url, app, with_private=with_private) for app in apps}
-        return mirror or copies or _updated_copy(url, None, with_private=with_private)
+        copies = {app: updated_copy(url, app, with_private=with_private) for app in apps}
+        return mirror or copies or updated_copy(url, None, with_private=with_private)
 
     def run(statements: list[str]) -> None:
         file = current_file()
         for each in statements:
-            with reporting(), open_answer(file, _expanded(each, sorted({*apps}))) as answer:
+            with (
+                reporting(),
+                open_answer(file, _expanded(each, sorted({*apps})), with_zones=as_json or raw) as answer,
+            ):
                 if answer.warning:
                     say(answer.warning, err=True)
                 show(answer)
@@ -117,7 +122,8 @@ def _statements_in(script: bytes) -> list[str]:
     return [*statements, rest] if rest else statements
 
 
-def _updated_copy(url: str, app: str | None, *, with_private: bool) -> Path:
+def updated_copy(url: str, app: str | None, *, with_private: bool) -> Path:
+    """Bring the private copy of an app's tables up to date, and return its file."""
     folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ropewalk", "sql")
     file = folder / f"{checksum(_JSON.encode([url.rstrip('/'), app, with_private])).hex()}.db"
     open_target = partial(open_sqlite, file, wait_s=inf)

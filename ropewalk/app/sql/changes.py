@@ -23,7 +23,7 @@ from ropewalk.app.messages import Results
 from ropewalk.app.partitions.undelivered import MailInTransit
 from ropewalk.core import chain
 from ropewalk.core.codec import decode_record
-from ropewalk.core.mailbox import Evaluated
+from ropewalk.core.mailbox import Evaluated, Purge
 from ropewalk.errors import Damaged, RopewalkError
 from ropewalk.storage.backup_format import (
     PIECE_BYTES,
@@ -54,6 +54,8 @@ class ChangeStream(NamedTuple):
     is_current: bool
     mail: MailInTransit
     """The messages in transit at its end. `writes` adds those that its records send."""
+    purged: set[str]
+    """The logs in which `writes` has met a purge."""
 
     def writes(self, since: LogPositions) -> Iterator[tuple[str, dict[bytes, bytes]]]:
         """Yield the log and the writes of each record that counts. An empty value is a deletion."""
@@ -68,7 +70,9 @@ class ChangeStream(NamedTuple):
                     continue
                 heads[log] = head
                 for note in stored.record.notes:
-                    if isinstance(note, Evaluated) and note.results:
+                    if isinstance(note, Purge) and note.before_ns:
+                        self.purged.add(log)
+                    elif isinstance(note, Evaluated) and note.results:
                         results = _RESULTS.decode(note.results)
                         for message in results.sent:
                             self.mail.add(log, message.to, [message.command])
@@ -118,7 +122,7 @@ class ChangeReader:
         frames = read_frames(pieces, where=f"The data from {self.place}")
         head, self.has_answered = cast(Head, next(frames)), True
         mail = MailInTransit({log: at.reached.mail for log, at in head.partitions.items()})
-        return ChangeStream(head, frames, is_current, mail)
+        return ChangeStream(head, frames, is_current, mail, set())
 
     def _save_steps(self, since: LogPositions, folder: Path, is_over: Event) -> None:
         numbers = count()

@@ -1,13 +1,11 @@
 """Exact decimals in SQLite, whose own numbers are 64-bit integers and doubles.
 
-A double identifies a decimal of up to 15 digits, so such values are stored as doubles, which every tool can compare.
-Longer ones are text with the collation `decimal`. `sum` recovers the decimals, and adds them exactly. The other
-functions have the names of SQLite's decimal extension, which its shell includes.
+`sum` recovers the decimals from their `stand_ins`, and adds them exactly. The other functions have the names of
+SQLite's decimal extension, which its shell includes.
 
 Checked by: tests/app/sql/test_queries.py
 """
 
-import math
 import sqlite3
 from collections.abc import Callable
 from decimal import Context, Decimal, InvalidOperation
@@ -15,22 +13,15 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from ropewalk.app.sql.stand_ins import DIGITS, StandIns
+
 _EXACT: Final = Context(prec=100_000)
-_DIGITS: Final = 15
 
 _NOISE: Final = 3e-16
 """The relative error of a stored decimal times an integer. Decimals of 15 digits are at least 1e-15 apart."""
 
 _VECTOR_MIN: Final = 5_000
 """Values from which NumPy is worth its import."""
-
-
-def as_number(text: str) -> float:
-    """Return a decimal as a double. Raises ValueError if that doesn't identify it."""
-    number = float(text)
-    if len(text) > _DIGITS and Decimal(f"{number:.15g}") != Decimal(text):
-        raise ValueError(f"over {_DIGITS} digits")
-    return number
 
 
 def compare(left: str, right: str) -> int:
@@ -49,13 +40,18 @@ def _sort_key(text: str) -> tuple[bool, Any]:
 class ExactArithmetic:
     """The decimal functions of one connection. `error` says why one has failed, which SQLite doesn't pass on."""
 
-    def __init__(self, connection: sqlite3.Connection, *, with_windows: bool, replaces_sum: bool) -> None:
+    def __init__(
+        self, connection: sqlite3.Connection, stand_ins: StandIns, *, with_windows: bool, replaces_sum: bool
+    ) -> None:
         self.error = ""
-        self._long_sums: dict[float, Decimal] = {}
+        self.stand_ins = stand_ins
+        self.is_trial = False
+        """True while a statement runs only to find its sums, which may then be crowded."""
         self._running: WeakValueDictionary[int, _Sum] = WeakValueDictionary()
         connection.create_collation("decimal", compare)
         for name, operation in ("add", _EXACT.add), ("sub", _EXACT.subtract), ("mul", _EXACT.multiply):
             connection.create_function(f"decimal_{name}", 2, partial(self._calculate, operation), deterministic=True)
+        connection.create_function("ropewalk_digits", 1, self._digits)
         create: Any = connection.create_window_function if with_windows else connection.create_aggregate
         create("decimal_sum", 1, partial(self._begin_sum, as_text=True))
         if replaces_sum:
@@ -66,13 +62,9 @@ class ExactArithmetic:
         for each in list(self._running.values()):
             each.compact()
 
-    def exact(self, value: Any) -> Any:
-        """Return a result's value, with all digits if it is a sum that no double identifies."""
-        return self._long_sums.get(value, value) if isinstance(value, float) else value
-
     def decimal_of(self, value: Any) -> Decimal | None:
         """Return the decimal that a value stands for, or None for a double that is not close to a short one."""
-        if isinstance(value := self.exact(value), float):
+        if isinstance(value := self.stand_ins.exact(value), float):
             text = f"{value:.15g}"
             return Decimal(text) if abs(float(text) - value) <= abs(value) * _NOISE else None
         try:
@@ -82,20 +74,15 @@ class ExactArithmetic:
             raise
 
     def stand_in(self, total: Decimal) -> float:
-        """Return a double that SQLite can sort and compare in place of a sum, and that `exact` turns back."""
-        number = float(total)
-        if (short := Decimal(f"{number:.15g}")) == total:
-            return number
-        if float(short) == number:
-            number = math.nextafter(number, math.inf if total > short else -math.inf)
-        if self._long_sums.setdefault(number, total) != total:
-            self.error = f"Two sums differ only after {_DIGITS} digits. Use decimal_sum(), which returns text."
+        """Return a double that SQLite can sort and compare in place of a sum."""
+        number = self.stand_ins.double_of(total) if total.is_finite() else float(total)
+        if self.stand_ins.is_crowded and not self.is_trial:
+            self.error = f"Two sums differ only after {DIGITS} digits. Use decimal_sum(), which returns text."
             raise ValueError(self.error)
         return number
 
-    def has_long_sums(self) -> bool:
-        """Return True if some doubles stand in for sums."""
-        return bool(self._long_sums)
+    def _digits(self, value: Any) -> Any:
+        return value if (exact := self.stand_ins.exact(value)) is value else f"{exact:f}"
 
     def _begin_sum(self, *, as_text: bool) -> "_Sum":
         running = _Sum(self, as_text=as_text)
@@ -142,8 +129,10 @@ class _Sum:
         self._is_integer &= types <= {int}
         if types <= {int}:
             values = [sum(values)]
-        elif types <= {int, float} and len(values) >= _VECTOR_MIN and not self._arithmetic.has_long_sums():
-            values = _summed(values)
+        elif types <= {int, float} and len(values) >= _VECTOR_MIN:
+            decimals = self._arithmetic.stand_ins.decimals
+            long = [each for each in values if abs(each) in decimals] if decimals else []
+            values = long + _summed([each for each in values if abs(each) not in decimals] if long else values)
         for each in values:
             self._total = _EXACT.add(self._total, self._term(each))
         self._values.clear()
@@ -161,7 +150,7 @@ def _summed(values: list[Any]) -> list[Any]:
     numbers = np.fromiter(values, np.float64, len(values))
     sizes = np.abs(numbers)
     for places in 2, 4, 6, 9:
-        if sizes.max() >= 10.0 ** (_DIGITS - places):
+        if sizes.max(initial=0) >= 10.0 ** (DIGITS - places):
             break
         units = np.rint(numbers * 10**places)
         if (np.abs(units / 10**places - numbers) <= sizes * _NOISE).all():

@@ -1,11 +1,13 @@
 """The columns and indexes that an app's table has in SQL, from its stored schema.
 
-Python's types are wider than SQL's: an `int` may need over 64 bits. A layout begins with the types that people
-expect. A row that doesn't fit raises `Misfit`, which names a *widening*, and the table is copied again with it.
+Python's types are wider than SQL's: an `int` may need over 64 bits. A column has the type that its declaration
+suggests. A row that doesn't fit raises `Misfit`, which names a *widening*, and the table is copied again with it.
+If the target doesn't allow that widening, the value is kept in `VALUES`.
 
 Checked by: tests/app/sql/test_mirror.py
 """
 
+import json
 from collections.abc import Collection
 from enum import StrEnum
 from typing import Final
@@ -14,6 +16,12 @@ import msgspec
 
 from ropewalk.app.exports.export import json_types
 from ropewalk.app.store.schema import TableSchema
+
+STATUS: Final = "_ropewalk_mirror"
+"""The table with the mirror's position. Its one row also has the app's name, and the moment that the tables show."""
+
+VALUES: Final = "_ropewalk_values"
+"""The table with the *originals* of values that their cells don't have exactly. `number` is a cell's stand-in."""
 
 KEY: Final = "_ropewalk_key"
 """A column, and its widening: a salted hash of a key that can't be the primary key."""
@@ -90,6 +98,12 @@ class SqlLayout(msgspec.Struct, frozen=True):
         return (self.columns, self.key, self.omitted) == (other.columns, other.key, other.omitted)
 
 
+_VALUES_KEY: Final = ["table_name", "column_name", "row_key"]
+VALUES_LAYOUT: Final = SqlLayout(
+    dict.fromkeys([*_VALUES_KEY, "value"], ColumnType.TEXT) | {"number": ColumnType.FLOAT}, _VALUES_KEY, [], {}
+)
+
+
 class Misfit(Exception):
     """A row that needs a wider layout."""
 
@@ -134,7 +148,10 @@ def _declared_type(table: TableSchema, name: str) -> ColumnType:
     if len(kinds := set(json_types(schema))) == 1:
         return _OF_JSON.get(kinds.pop(), ColumnType.JSON)
     if types in (("enum",), ("Literal",)):
-        # msgspec lists the choices without their type. If a later choice is no integer, the column is widened.
-        first = schema.partition('"enum": [')[2].removeprefix("null, ").removeprefix("-")
-        return ColumnType.INTEGER if first[:1].isdigit() else ColumnType.TEXT
+        # msgspec lists the choices without their type.
+        choices, _ = json.JSONDecoder().raw_decode(schema.partition('"enum": ')[2] or '[""]')
+        classes = {type(each) for each in choices if each is not None}
+        if classes and classes <= {int, float}:
+            return ColumnType.DECIMAL if float in classes else ColumnType.INTEGER
+        return ColumnType.TEXT
     return ColumnType.TEXT if kinds and kinds <= _OF_JSON.keys() else ColumnType.JSON

@@ -28,9 +28,19 @@ from ropewalk.app.exports.copies import AppCopy, on_copy
 from ropewalk.app.exports.export import check_distinct
 from ropewalk.app.partitions.undelivered import UndeliveredCommit
 from ropewalk.app.sql.changes import ChangeReader, ChangeStream, LogPositions
-from ropewalk.app.sql.layout import ColumnType, IndexColumns, Misfit, SqlLayout, layout_of
-from ropewalk.app.sql.target import OtherMirror, SqlTarget
-from ropewalk.app.sql.values import RowConverter
+from ropewalk.app.sql.layout import (
+    KEY,
+    STATUS,
+    VALUES,
+    VALUES_LAYOUT,
+    ColumnType,
+    IndexColumns,
+    Misfit,
+    SqlLayout,
+    layout_of,
+)
+from ropewalk.app.sql.target import OtherMirror, RowRefused, SqlTarget
+from ropewalk.app.sql.values import RowConverter, ValueNotes
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import ORIGIN, PREFIX_BYTES, SCHEMA, Schema, TableSchema, decode_schema, prefix_of
 from ropewalk.core.codec import checksum
@@ -38,13 +48,11 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Rejected
 from ropewalk.storage.backup_format import Head, positions_of
 
-STATUS: Final = "_ropewalk_mirror"
-"""The table with the mirror's position. Its one row also has the app's name, and the moment that the tables show."""
-
 _STATUS_LAYOUT: Final = SqlLayout(
     {"app": ColumnType.TEXT, "as_of": ColumnType.DATETIME, "state": ColumnType.TEXT}, ["app"], [], {}
 )
-_FORMAT: Final = 1
+_FORMAT: Final = 2
+"""Format 2 adds the table `VALUES`. A mirror without it is copied again."""
 
 _BATCH_BYTES: Final = 2 * 1_048_576
 """Size of the stored rows that are written together. It bounds memory, and what an interrupted copy repeats."""
@@ -64,6 +72,11 @@ class _Tables(msgspec.Struct):
     """The tables that are read only from the first partition."""
     ahead: dict[str, tuple[str, str, int]] = {}
     """For the keys whose commit has not reached their owner's log, by `_digest`: its home, owner and number."""
+    notes: dict[str, ValueNotes] = {}
+
+    @property
+    def all_layouts(self) -> dict[str, SqlLayout]:
+        return self.layouts | {VALUES: VALUES_LAYOUT}
 
 
 class _State(msgspec.Struct):
@@ -124,7 +137,7 @@ class SqlMirror:
             live is None
             or self._state.staged is not None
             or live.with_private != with_private
-            or not all(map(target.has_table, live.layouts))
+            or not all(map(target.has_table, live.all_layouts))
         )
         self._waiting: tuple[LogPositions, dict[str, Schema]] | None = None
         """While a migration delays a copy: how far the logs were read, and the schemas in them."""
@@ -144,6 +157,20 @@ class SqlMirror:
         """The names of the mirrored tables."""
         return sorted(self._state.live.layouts) if self._state.live else []
 
+    def missing_values(self) -> str:
+        """Return a message about the values and rows that the tables can't hold, or an empty text."""
+        notes = self._state.live.notes if self._state.live and self._target.is_typed else {}
+        if not any(each.with_originals for each in notes.values()):
+            return ""
+        counts = self._target.execute(
+            f"SELECT table_name, column_name, count(*) FROM {VALUES} GROUP BY 1, 2 ORDER BY 1, 2"
+        )
+        listed = ", ".join(
+            f"{count:,} in " + (f"the key of {table}" if column == KEY else f"{table}.{column}")
+            for table, column, count in counts
+        )
+        return listed and f"Some values don't fit their columns, and are only in {VALUES}: {listed}. Correct them."
+
     def advance(self, wait_s: float = 0) -> bool:
         """Apply one step, after waiting up to `wait_s` for it, or make one copy.
 
@@ -154,7 +181,11 @@ class SqlMirror:
         try:
             if self._must_copy or self._state.live is None:
                 return self._copy()
-            return self._follow(self._state.live, wait_s)
+            try:
+                return self._follow(self._state.live, wait_s)
+            except RowRefused as error:
+                # The log keeps a value that the app has corrected since. A copy has only the present ones.
+                raise _Outdated("The database has refused a change.") from error
         except (_Outdated, Misfit) as reason:
             self._state, self._must_copy = self._stored_state() or self._state, True
             self._reason_to_copy = str(reason)
@@ -177,6 +208,8 @@ class SqlMirror:
                 raise _Outdated(_REASONS.get(step.head.restart, "The log doesn't continue the tables."))
             with self._transaction():
                 self._apply(step, tables)
+                for name, layout in tables.all_layouts.items() if step.purged else ():
+                    self._target.erase_remnants(self._table_of(tables, name), layout)
                 tables.positions, tables.time_ns = positions_of(step.head), step.head.time_ns
             return step.is_current
 
@@ -258,13 +291,39 @@ class SqlMirror:
 
     def _write(self, tables: _Tables, batch: Mapping[str, Mapping[bytes, bytes]]) -> None:
         for name, deletes in self._target.write_order(batch) if batch else ():
-            layout, table = tables.layouts[name], name if tables is self._state.live else _staging(name)
-            converter = RowConverter(name, layout, self._target.converters, self._state.salt)
+            if not (changes := {key: stored for key, stored in batch[name].items() if deletes != bool(stored)}):
+                continue
+            target, layout, notes = self._target, tables.layouts[name], tables.notes.setdefault(name, ValueNotes())
+            converter = RowConverter(
+                name,
+                layout,
+                target.converters,
+                self._state.salt,
+                allows=partial(self._allows, name),
+                has_zones=None if target.is_typed else notes.has_zones,
+            )
             if deletes:
-                if keys := [converter.key(key) for key, stored in batch[name].items() if not stored]:
-                    self._target.delete(table, layout, keys)
-            elif rows := [converter.row(key, stored) for key, stored in batch[name].items() if stored]:
-                self._target.upsert(table, layout, rows)
+                target.delete(self._table_of(tables, name), layout, list(filter(None, map(converter.key, changes))))
+            else:
+                rows = list(filter(None, map(converter.row, changes, changes.values())))
+                target.upsert(self._table_of(tables, name), layout, rows)
+            if outdated := [converter.original_key(key, each) for each in notes.with_originals for key in changes]:
+                target.delete(self._table_of(tables, VALUES), VALUES_LAYOUT, outdated)
+            if converter.originals:
+                target.upsert(self._table_of(tables, VALUES), VALUES_LAYOUT, converter.originals)
+                notes.with_originals.update(column for _, column, *_ in converter.originals)
+
+    def _table_of(self, tables: _Tables, name: str) -> str:
+        return name if tables is self._state.live else _staging(name)
+
+    def _allows(self, name: str, widening: str) -> bool:
+        """Return True if a table has a widening, or if none of the users' objects is in its way."""
+        live = self._state.live.layouts.get(name) if self._state.live else None
+        if widening == KEY:
+            return bool(live and live.key == [KEY]) or self._target.can_change(name, None)
+        column, _, kind = widening.rpartition(": ")
+        has_it = live and live.columns.get(column) in {ColumnType.LONG_DECIMAL, ColumnType.TEXT} - {kind}
+        return not column or bool(has_it and self._target.is_typed) or self._target.can_change(name, column)
 
     # Waiting for a migration, which only the app's code can do.
 
@@ -346,6 +405,8 @@ class SqlMirror:
         if not self._is_settled(list(schemas.values())):
             return None
         self._waiting = None
+        for name, widenings in state.widenings.items():
+            widenings[:] = [each for each in widenings if self._allows(name, each)]
         layouts, versions = self._layouts(schemas.values()), {log: _versions(each) for log, each in schemas.items()}
         for name in layouts:
             self._target.has_table(name)
@@ -363,13 +424,16 @@ class SqlMirror:
                 self._drop_staged()
                 staged = state.staged = _Tables(layouts, versions, positions, head.time_ns, self._with_private)
                 staged.replicated, staged.ahead = _replicated(schemas.values()), self._keys_of(copy.undelivered)
-                for name, layout in layouts.items():
+                for name, layout in staged.all_layouts.items():
                     self._target.create(_staging(name), layout)
         for name in layouts:
             while (misfit := self._copy_table(copy, staged, name)) is not None:
                 with self._transaction():
                     state.widenings.setdefault(name, []).append(misfit.widening)
                     staged.layouts[name], state.copied[name] = self._layouts(schemas.values())[name], {}
+                    self._target.execute(
+                        f"DELETE FROM {_staging(VALUES)} WHERE table_name = {self._target.parameter}", name
+                    )
                     self._target.drop(_staging(name))
                     self._target.create(_staging(name), staged.layouts[name])
         return staged
@@ -393,8 +457,8 @@ class SqlMirror:
         return None
 
     def _publish(self, staged: _Tables) -> None:
-        state, target, new = self._state, self._target, staged.layouts
-        old = state.live.layouts if state.live else {}
+        state, target, new = self._state, self._target, staged.all_layouts
+        old = state.live.all_layouts if state.live else {}
         with self._transaction():
             for name in old.keys() - new:
                 target.drop(name)
@@ -419,13 +483,16 @@ class SqlMirror:
             for done, name in enumerate(new):
                 self._on_progress("Indexing tables", done, len(new))
                 target.drop(_staging(name))
+                if name in kept:
+                    # The records that the mirror has missed may include a purge.
+                    target.erase_remnants(name, new[name])
                 target.reindex(name, indexes[name], new[name].indexes)
             state.live, state.staged, state.copied = staged, None, {}
             state.widenings = {name: each for name, each in state.widenings.items() if name in new}
         self._must_copy = False
 
     def _drop_staged(self) -> None:
-        for name in self._state.staged.layouts if self._state.staged else ():
+        for name in self._state.staged.all_layouts if self._state.staged else ():
             self._target.drop(_staging(name))
         self._state.staged, self._state.copied = None, {}
 
@@ -444,14 +511,15 @@ class SqlMirror:
             return None
         try:
             [encoded] = self._encoded = stored_states(self._target)
-            if (state := msgspec.json.decode(encoded, type=_State)).format != _FORMAT:
+            if (state := msgspec.json.decode(encoded, type=_State)).format > _FORMAT:
                 raise ValueError("another format")
         except (ValueError, TypeError) as error:
             raise Rejected(
                 f"The table {STATUS} in {self._target.place} was changed, or written by a newer release. Use that "
                 "release, or drop the mirror's tables."
             ) from error
-        if state.staged and not all(self._target.is_own(_staging(name)) for name in state.staged.layouts):
+        state.format = _FORMAT
+        if state.staged and not all(self._target.is_own(_staging(name)) for name in state.staged.all_layouts):
             # No log continues from no position, so the copy begins again.
             state.staged.positions = {}
         return state

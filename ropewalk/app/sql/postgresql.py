@@ -10,7 +10,7 @@ Checked by: tests/app/sql/test_mirror.py, tests/app/sql/test_guest.py
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 import msgspec
@@ -21,12 +21,15 @@ from psycopg.pq import TransactionStatus
 
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.layout import ColumnType, IndexColumns, Misfit, SqlLayout
-from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, SqlRows, SqlTarget
-from ropewalk.app.sql.values import CONVERTERS
+from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, RowRefused, SqlRows, SqlTarget
+from ropewalk.app.sql.values import CONVERTERS, Inexact, stored_moment
 from ropewalk.errors import NotAccepted, Rejected, sentence
 from ropewalk.net.urls import without_password
 
 _NAME_BYTES_MAX: Final = 63
+_DIGITS_MAX: Final = 16_383
+"""The digits that `numeric` keeps after the decimal point."""
+
 _SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")
 _ESCAPED_NUL: Final = re.compile(r"(\\\\)|\\u0000")
 _DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 30}
@@ -70,12 +73,32 @@ def _interval(value: object) -> str:
     return f"{size.days} days {size.seconds}.{size.microseconds:06} seconds" + " ago" * (duration.days < 0)
 
 
+def _numeric(value: object) -> str:
+    text: str = CONVERTERS[ColumnType.DECIMAL](value)
+    if len(text) > _DIGITS_MAX:
+        raise Inexact(None, text)
+    return "NaN" if "NaN" in text else text
+
+
+def _timestamp(value: object) -> str:
+    try:
+        return str(CONVERTERS[ColumnType.DATETIME](value))
+    except OverflowError:
+        # In UTC it is in the day before or after Python's years.
+        moment = datetime.fromisoformat(CONVERTERS[ColumnType.TEXT](value))
+        rest = stored_moment(str(moment.replace(year=2000)))[4:]
+        return f"0001{rest} BC" if moment.year == 1 else f"10000{rest}"
+
+
 def _without_nul(json: str) -> str:
     return _ESCAPED_NUL.sub(lambda match: match[1] or "\ufffd", json) if "\\u0000" in json else json
 
 
 _CONVERTERS: Final = {
     **CONVERTERS,
+    ColumnType.DECIMAL: _numeric,
+    ColumnType.LONG_DECIMAL: _numeric,
+    ColumnType.DATETIME: _timestamp,
     ColumnType.DURATION: _interval,
     ColumnType.BYTES: lambda value: "\\x" + CONVERTERS[ColumnType.BYTES](value).hex(),
     ColumnType.TEXT_BYTES: lambda value: "\\x" + CONVERTERS[ColumnType.TEXT_BYTES](value).hex(),
@@ -86,7 +109,7 @@ _CONVERTERS: Final = {
 class PostgresTarget(SqlTarget):
     """See `SqlTarget` and `open_postgresql`."""
 
-    types, converters = _TYPES, _CONVERTERS
+    types, converters, parameter, is_typed = _TYPES, _CONVERTERS, "$1", True
 
     def __init__(self, connection: psycopg.Connection[Any], place: str, schema: str) -> None:
         # A raw cursor leaves a `%` in a name alone.
@@ -142,7 +165,7 @@ class PostgresTarget(SqlTarget):
             self.execute("SET CONSTRAINTS ALL IMMEDIATE")
             try:
                 super()._create_index(table, index, columns)
-            except NotAccepted as error:
+            except RowRefused as error:
                 if isinstance(error.__cause__, errors.ProgramLimitExceeded):
                     raise Misfit(table, f"index {index}") from error
                 raise
@@ -168,6 +191,20 @@ class PostgresTarget(SqlTarget):
         listed = self._selection(layout, layout.key)
         statement = f"DELETE FROM {self.name(table)} WHERE ({self.names(layout.key)}) IN ({listed})"
         self.execute(statement, _parameter(keys))
+
+    def can_change(self, table: str, column: str | None) -> bool:
+        if column is None:
+            return not self.execute(
+                "SELECT 1 FROM pg_constraint JOIN pg_depend ON refobjid IN (oid, conindid) "
+                "WHERE conrelid = to_regclass($1) AND contype = 'p' AND deptype = 'n'",
+                self.name(table),
+            )
+        used = self.execute(
+            "SELECT attname FROM pg_attribute JOIN pg_depend ON (refobjid, refobjsubid) = (attrelid, attnum) "
+            "WHERE attrelid = to_regclass($1) AND deptype = 'n'",
+            self.name(table),
+        )
+        return self.name(column) not in {quoted_name(each) for [each] in used}
 
     def analyze(self, table: str) -> None:
         self.execute(f"ANALYZE {self.name(table)}")
@@ -307,7 +344,11 @@ def _translated(place: str) -> Iterator[None]:
         reason = sentence(" ".join((error.diag.message_primary or str(error)).split()))
         if isinstance(error, errors.DependentObjectsStillExist | errors.FeatureNotSupported):
             reason += f" {sentence(error.diag.message_detail)} Drop that object, and start the mirror again."
-        elif isinstance(error, psycopg.IntegrityError):
-            reason += " Change that constraint or your rows, and start the mirror again."
+        if isinstance(error, psycopg.IntegrityError):
+            reason += " Change that constraint or the rows, and start the mirror again."
+        if isinstance(
+            error, psycopg.IntegrityError | psycopg.DataError | errors.RaiseException | errors.ProgramLimitExceeded
+        ):
+            raise RowRefused(f"Can't write to {place}: {reason}") from error
         is_transient = isinstance(error, psycopg.OperationalError | errors.ReadOnlySqlTransaction)
         raise (NotAccepted if is_transient else Rejected)(f"Can't write to {place}: {reason}") from error

@@ -1,21 +1,43 @@
-"""Read-only statements on a SQLite mirror, with exact sums.
+"""Read-only statements on a SQLite mirror, with exact decimals, and times that compare as moments.
 
 Checked by: tests/app/sql/test_queries.py
 """
 
 import re
 import sqlite3
-from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from decimal import Decimal
+from itertools import chain
+from operator import call
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
+from ropewalk.app.sql.columns import MirrorColumn, StatementColumns
 from ropewalk.app.sql.decimals import ExactArithmetic
+from ropewalk.app.sql.layout import ColumnType
+from ropewalk.app.sql.originals import copy_with, number_reader, short_decimals, time_reader
+from ropewalk.app.sql.rewriting import RewrittenStatement, compare_moments
+from ropewalk.app.sql.stand_ins import StandIns
+from ropewalk.app.sql.tokens import flattened, parse
 from ropewalk.errors import Rejected, sentence
 
-_PRAGMAS: Final = ("table_info", "table_xinfo", "table_list", "index_list", "index_info", "index_xinfo")
+_PRAGMAS: Final = (
+    "table_info",
+    "table_xinfo",
+    "table_list",
+    "index_list",
+    "index_info",
+    "index_xinfo",
+    "database_list",
+)
 _PROGRESS_STEPS: Final = 100_000
 """SQLite's instructions between two calls into Python, which notice Ctrl-C: a few milliseconds."""
+
+_TRIALS: Final = 3
+"""Runs that find the sums of long decimals. Each may select other rows, or add the sums of the one before."""
 
 _QUOTED: Final = re.compile(r"""'[^']*'|(?:"[^"]*")+|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 _FRAME_WITHOUT_ROW: Final = re.compile(
@@ -32,43 +54,142 @@ class SqlAnswer(NamedTuple):
 
 
 @contextmanager
-def open_answer(file: Path | Mapping[str, Path], statement: str) -> Iterator[SqlAnswer]:
+def open_answer(file: Path | Mapping[str, Path], statement: str, *, with_zones: bool = False) -> Iterator[SqlAnswer]:
     """Run one statement on a mirror, or on several by their apps' names.
 
-    Raises Rejected, also while its rows are read, if it is invalid or would write.
+    `with_zones` adds the offset to times that have a zone. Raises Rejected, also while the rows are read, if the
+    statement is invalid or would write.
     """
-    files = {"main": file} if isinstance(file, Path) else file
-    urls = {app: f"{each.resolve().as_uri()}?mode=ro" for app, each in files.items()}
-    # Python's sqlite3 crashes if a window function that is written in Python begins with an empty frame.
-    words = _QUOTED.sub(" ", statement)
-    is_unsafe = bool(re.search(r"(?i)\bover\b", words) and _FRAME_WITHOUT_ROW.search(words))
-    is_inexact = is_unsafe and bool(re.search(r"(?i)\bsum\s*\(", words))
-    warning = "With this window frame or FILTER, sum() adds in floating point. Round it." if is_inexact else ""
-    arithmetic = None
+    query = _Query(statement)
     try:
-        with closing(
-            sqlite3.connect(urls.popitem()[1] if len(urls) == 1 else ":memory:", uri=True, isolation_level=None)
-        ) as database:
-            arithmetic = ExactArithmetic(database, with_windows=not is_unsafe, replaces_sum=not is_unsafe)
-            _attach(database, urls)
-            database.execute("PRAGMA query_only = ON")
-            database.set_authorizer(_authorize)
-            database.set_progress_handler(arithmetic.compact, _PROGRESS_STEPS)
-            with closing(database.execute(statement)) as cursor:
-                if cursor.description is None:
-                    raise Rejected("This is not a query. Use SELECT.")
-                warning = f"{_quoting_warning(database, statement)} {warning}".strip()
-                rows = (list(map(arithmetic.exact, row)) for row in cursor)
-                yield SqlAnswer([each[0] for each in cursor.description], rows, warning)
+        with query:
+            yield query.answer({"main": file} if isinstance(file, Path) else file, with_zones=with_zones)
+    except RecursionError:
+        raise Rejected("The statement is nested too deeply.") from None
     except (sqlite3.Error, UnicodeEncodeError) as error:
         code = getattr(error, "sqlite_errorcode", None)
-        if arithmetic and arithmetic.error:
-            raise Rejected(arithmetic.error) from error
+        if query.arithmetic and query.arithmetic.error:
+            raise Rejected(query.arithmetic.error) from error
         if code == sqlite3.SQLITE_INTERRUPT:
             raise KeyboardInterrupt from None
         if code in (sqlite3.SQLITE_READONLY, sqlite3.SQLITE_AUTH):
             raise Rejected("The copy is read-only. Change data with the app's commands.") from error
         raise Rejected(f"SQLite: {sentence(error)}") from error
+
+
+class _Query(ExitStack):
+    """One statement, with its connections and temporary files."""
+
+    def __init__(self, statement: str) -> None:
+        super().__init__()
+        self._statement, self._stand_ins = statement, StandIns()
+        self._reads: set[tuple[str, str, str]] = set()
+        self._has_sum = False
+        self.arithmetic: ExactArithmetic | None = None
+        # Python's sqlite3 crashes if a window function that is written in Python begins with an empty frame.
+        words = _QUOTED.sub(" ", statement)
+        self._is_unsafe = bool(re.search(r"(?i)\bover\b", words) and _FRAME_WITHOUT_ROW.search(words))
+
+    def answer(self, files: Mapping[str, Path], *, with_zones: bool) -> SqlAnswer:
+        files = {"main": next(iter(files.values()))} if len(files) == 1 else files
+        mirror = database = self._connect(files)
+        mirror.execute(_explained(self._statement)).close()
+        if parse(self._statement)[0].word in ("select", "with", "values"):
+            # Cells and their originals must be of one moment.
+            mirror.execute("BEGIN")
+        columns = StatementColumns(mirror, self._statement, set(self._reads))
+        statement = RewrittenStatement(self._statement, columns)
+        if any(each.is_long for each in columns.read):
+            numbers = [each for each in columns.read if each.is_long or each.kind is ColumnType.DECIMAL]
+            database = self._with_stand_ins(mirror, files, numbers, statement)
+        cursor = self.enter_context(closing(database.execute(statement.text, self._parameters(statement))))
+        if cursor.description is None:
+            raise Rejected("This is not a query. Use SELECT.")
+        names = [statement.name_of(each[0]) for each in cursor.description]
+        readers = self._readers(mirror, columns, names, with_zones=with_zones)
+        rows = (list(map(call, readers, row)) for row in cursor)
+        return SqlAnswer(names, rows, " ".join(self._warnings(mirror, columns)).strip())
+
+    def _connect(self, files: Mapping[str, Path]) -> sqlite3.Connection:
+        urls = {app: f"{each.resolve().as_uri()}?mode=ro" for app, each in files.items()}
+        database = sqlite3.connect(urls.pop("main", ":memory:"), uri=True, isolation_level=None)
+        self.callback(database.close)
+        is_safe = not self._is_unsafe
+        self.arithmetic = ExactArithmetic(database, self._stand_ins, with_windows=is_safe, replaces_sum=is_safe)
+        database.create_collation("ropewalk_moment", compare_moments)
+        _attach(database, urls)
+        database.execute("PRAGMA query_only = ON")
+        database.set_authorizer(self._authorize)
+        database.set_progress_handler(self.arithmetic.compact, _PROGRESS_STEPS)
+        return database
+
+    def _authorize(self, action: int, name: str | None, detail: str | None, schema: str | None, _: object) -> int:
+        """Note what is read. Deny what a read-only connection still allows: writing other files, and settings."""
+        if action == sqlite3.SQLITE_READ and schema and name and detail:
+            self._reads.add((schema, name, detail))
+        self._has_sum |= (action, detail) == (sqlite3.SQLITE_FUNCTION, "sum")
+        is_setting = action == sqlite3.SQLITE_PRAGMA and (name or "").lower() not in _PRAGMAS
+        return sqlite3.SQLITE_DENY if is_setting or action == sqlite3.SQLITE_ATTACH else sqlite3.SQLITE_OK
+
+    def _with_stand_ins(
+        self,
+        mirror: sqlite3.Connection,
+        files: Mapping[str, Path],
+        columns: list[MirrorColumn],
+        statement: RewrittenStatement,
+    ) -> sqlite3.Connection:
+        """Return the mirror, or a copy in which each of the statement's decimals has a double of its own."""
+        database, stand_ins = mirror, self._stand_ins
+        for number, value in chain.from_iterable(each.originals(mirror, "number, value") for each in columns):
+            stand_ins.add(number, Decimal(value))
+        for _ in range(_TRIALS):
+            parameters = self._parameters(statement)
+            if self._has_sum and self.arithmetic:
+                self.arithmetic.is_trial = True
+                deque(database.execute(statement.text, parameters), maxlen=0)
+                self.arithmetic.is_trial = False
+            if not stand_ins.is_crowded:
+                break
+            literals = [each for each in statement.literals.values() if isinstance(each, Decimal)]
+            stand_ins.spread(chain(literals, *(short_decimals(mirror, each) for each in columns)))
+            folder = self.enter_context(TemporaryDirectory(prefix="ropewalk-sql-"))
+            copies = {each.schema: Path(folder, str(at)) for at, each in enumerate(columns)}
+            for schema, copy in copies.items():
+                copy_with(mirror, [each for each in columns if each.schema == schema], stand_ins, copy)
+            database = self._connect({**files, **copies})
+        return database
+
+    def _parameters(self, statement: RewrittenStatement) -> dict[str, str | float]:
+        literals = statement.literals.items()
+        return {name: each if isinstance(each, str) else self._stand_ins.double_of(each) for name, each in literals}
+
+    def _readers(
+        self, mirror: sqlite3.Connection, columns: StatementColumns, names: list[str], *, with_zones: bool
+    ) -> list[Callable[[Any], Any]]:
+        """Return a function for each column of the result, which turns SQLite's values into the app's."""
+        if not any(each.is_long or (each.is_time and with_zones) for each in columns.read):
+            return [self._stand_ins.exact] * len(names)
+        has_union, readers = any(token.word == "union" for token in flattened(columns.tokens)), []
+        for sources in columns.of_result(names):
+            if with_zones and (times := [each for each in sources if each.is_time]):
+                readers.append(time_reader(mirror, times))
+            elif {(each.kind, each.is_long) for each in sources} == {(ColumnType.FLOAT, False)} and not has_union:
+                readers.append(lambda value: value)
+            else:
+                readers.append(number_reader(sources, self._stand_ins))
+        return readers
+
+    def _warnings(self, mirror: sqlite3.Connection, columns: StatementColumns) -> Iterator[str]:
+        yield _quoting_warning(mirror, self._statement)
+        if self._is_unsafe and self._has_sum:
+            yield "With this window frame or FILTER, sum() adds in floating point. Round it."
+        for each in columns.read:
+            if each.kind is ColumnType.LONG_DECIMAL:
+                yield f"Release 0.4.0 stored {each.name} as text. Run `ropewalk mirror` to make it a number."
+
+
+def _explained(statement: str) -> str:
+    return statement if [each.word for each in parse(statement)[:1]] == ["explain"] else f"EXPLAIN {statement}"
 
 
 def tables_query(apps: Sequence[str]) -> str:
@@ -91,7 +212,7 @@ def _quoting_warning(database: sqlite3.Connection, statement: str) -> str:
     if (strict := _QUOTED.sub(in_backticks, statement)) == statement:
         return ""
     try:
-        database.execute(strict if re.match(r"(?i)\s*explain\b", strict) else f"EXPLAIN {strict}").close()
+        database.execute(_explained(strict)).close()
     except sqlite3.Error as error:
         return f"Warning: {error}. SQLite reads it as text. Correct the name, or put text in single quotes."
     return ""
@@ -127,9 +248,3 @@ def split_statements(text: str) -> tuple[list[str], str]:
 
 def _has_code(text: str) -> bool:
     return bool(_QUOTED.sub(lambda match: "" if match[0][0] in "-/" else match[0], text).strip())
-
-
-def _authorize(action: int, name: str | None, *_: object) -> int:
-    """Deny what a read-only connection still allows: writing other files, and changing its settings."""
-    is_setting = action == sqlite3.SQLITE_PRAGMA and (name or "").lower() not in _PRAGMAS
-    return sqlite3.SQLITE_DENY if is_setting or action == sqlite3.SQLITE_ATTACH else sqlite3.SQLITE_OK

@@ -9,15 +9,18 @@ import sqlite3
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from decimal import Decimal
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
-from ropewalk.app.sql.decimals import as_number, compare
+from ropewalk.app.sql.decimals import compare
 from ropewalk.app.sql.layout import ColumnType, SqlLayout
-from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, SqlRows, SqlTarget
+from ropewalk.app.sql.stand_ins import DIGITS, is_short, stand_in
+from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, RowRefused, SqlRows, SqlTarget
 from ropewalk.app.sql.tokens import items, parse
-from ropewalk.app.sql.values import CONVERTERS
+from ropewalk.app.sql.values import CONVERTERS, Inexact
 from ropewalk.errors import NotAccepted, Rejected
 
 _TRANSIENT: Final = (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR, sqlite3.SQLITE_CANTOPEN)
@@ -45,15 +48,35 @@ _TYPES: Final = dict.fromkeys(ColumnType, "TEXT") | {
     ColumnType.FLOAT: "REAL",
     # Not NUMERIC, which would store 9.00 as an integer, so that half of it would be 4.
     ColumnType.DECIMAL: "REAL",
-    ColumnType.LONG_DECIMAL: "TEXT COLLATE decimal",
     ColumnType.BOOLEAN: "BOOLEAN",
     ColumnType.DURATION: "REAL",
     ColumnType.BYTES: "BLOB",
     ColumnType.TEXT_BYTES: "BLOB",
 }
+
+
+def _decimal(value: object) -> float:
+    if (text := CONVERTERS[ColumnType.DECIMAL](value)).endswith("NaN"):
+        raise ValueError("SQLite would store NULL")
+    if len(text) > DIGITS and not is_short(number := Decimal(text)):
+        raise Inexact(stand_in(number), text)
+    return float(text)
+
+
+def _number(kind: ColumnType, value: object) -> Any:
+    try:
+        return CONVERTERS[kind](value)
+    except (ValueError, OverflowError):
+        if isinstance(value, int):
+            raise Inexact(stand_in(Decimal(value)), str(value)) from None
+        raise
+
+
 _CONVERTERS: Final = {
     **CONVERTERS,
-    ColumnType.DECIMAL: lambda value: as_number(CONVERTERS[ColumnType.DECIMAL](value)),
+    ColumnType.DECIMAL: _decimal,
+    ColumnType.INTEGER: partial(_number, ColumnType.INTEGER),
+    ColumnType.FLOAT: partial(_number, ColumnType.FLOAT),
     ColumnType.DURATION: lambda value: CONVERTERS[ColumnType.DURATION](value).total_seconds(),
 }
 
@@ -61,7 +84,7 @@ _CONVERTERS: Final = {
 class SqliteTarget(SqlTarget):
     """See `SqlTarget` and `open_sqlite`."""
 
-    types, converters = _TYPES, _CONVERTERS
+    types, converters, parameter, is_typed = _TYPES, _CONVERTERS, "?", False
 
     def __init__(self, connection: sqlite3.Connection, file: Path) -> None:
         self._connection, self.place = connection, str(file)
@@ -110,6 +133,14 @@ class SqliteTarget(SqlTarget):
         condition = " AND ".join(f"{self.name(column)} = ?" for column in layout.key)
         with _translated(self.place):
             self._connection.executemany(f"DELETE FROM {self.name(table)} WHERE {condition}", keys)
+
+    def can_change(self, table: str, column: str | None) -> bool:
+        del table
+        return column is None
+
+    def erase_remnants(self, table: str, layout: SqlLayout) -> None:
+        # `secure_delete` misses the copies that a page's split leaves behind. VACUUM would renumber users' rows.
+        self._alter(table, table, layout, layout, layout.key)
 
     def _alter(self, table: str, staging: str, old: SqlLayout, new: SqlLayout, key: Sequence[str]) -> None:
         """Rebuild the table, with users' columns, indexes and triggers. SQLite can't change a column's type."""
@@ -179,6 +210,7 @@ def open_sqlite(file: Path, *, wait_s: float = LOCK_WAIT_S) -> Iterator[SqliteTa
             stack.callback(_remove_if_empty, file)
         with _translated(str(file)):
             connection = sqlite3.connect(file.resolve(), timeout=LOCK_WAIT_S, isolation_level=None)
+        # Release 0.4.0 gave some columns this collation.
         stack.enter_context(closing(connection)).create_collation("decimal", compare)
         yield (target := SqliteTarget(connection, file))
         target.truncate_log()
@@ -217,4 +249,5 @@ def _translated(place: str) -> Iterator[None]:
         yield
     except sqlite3.Error as error:
         is_transient = getattr(error, "sqlite_errorcode", 0) & 0xFF in _TRANSIENT
-        raise (NotAccepted if is_transient else Rejected)(f"SQLite can't write {place}: {error}.") from error
+        refusal = RowRefused if isinstance(error, sqlite3.IntegrityError) else Rejected
+        raise (NotAccepted if is_transient else refusal)(f"SQLite can't write {place}: {error}.") from error

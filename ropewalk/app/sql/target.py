@@ -34,6 +34,10 @@ class OtherMirror(NotAccepted):
         super().__init__(f"Another mirror is writing to {place}. Stop that one first.")
 
 
+class RowRefused(Rejected):
+    """The database has refused a change, usually because of a user's constraint, index or trigger."""
+
+
 class SqlTarget(ABC):
     """An open database. `place` names it in messages.
 
@@ -43,6 +47,10 @@ class SqlTarget(ABC):
     place: str
     types: ClassVar[Mapping[ColumnType, str]]
     converters: ClassVar[Converters]
+    parameter: ClassVar[str]
+    """The placeholder of a statement's only parameter."""
+    is_typed: ClassVar[bool]
+    """True if a column holds only values of its type."""
 
     @abstractmethod
     def execute(self, statement: str, *parameters: object) -> list[Any]:
@@ -63,6 +71,10 @@ class SqlTarget(ABC):
     @abstractmethod
     def delete(self, table: str, layout: SqlLayout, keys: SqlRows) -> None:
         """Delete the rows with these keys."""
+
+    @abstractmethod
+    def can_change(self, table: str, column: str | None) -> bool:
+        """Return True if a column may get a wider type, or for None, if the table may get another primary key."""
 
     @abstractmethod
     def _alter(self, table: str, staging: str, old: SqlLayout, new: SqlLayout, key: Sequence[str]) -> None:
@@ -179,6 +191,9 @@ class SqlTarget(ABC):
 
     def analyze(self, table: str) -> None:  # noqa: B027
         """Update the planner's statistics of a table, if the database depends on them."""
+
+    def erase_remnants(self, table: str, layout: SqlLayout) -> None:  # noqa: B027
+        """Remove what is left of a table's deleted rows, if the mirror can reach the database's files."""
 
     def delete_missing(self, table: str, staging: str, key: Sequence[str]) -> None:
         """Delete the rows that a staging table doesn't have."""

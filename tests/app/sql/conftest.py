@@ -10,7 +10,6 @@ import pytest
 
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.app.sql.changes import ChangeReader
-from ropewalk.app.sql.decimals import compare
 from ropewalk.app.sql.mirror import SqlMirror
 from ropewalk.app.sql.postgresql import open_postgresql
 from ropewalk.app.sql.sqlite import open_sqlite
@@ -72,7 +71,6 @@ class Target:
     def __call__(self, statement):
         if self.is_sqlite:
             connection = sqlite3.connect(self.place, isolation_level=None, timeout=60)
-            connection.create_collation("decimal", compare)
         else:
             connection = psycopg.connect(self.place, autocommit=True)
         with closing(connection):

@@ -6,10 +6,12 @@ import sqlite3
 import subprocess
 import time
 from contextlib import closing
+from random import Random
 
 import pytest
 
 from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.app.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.sql.target import OtherMirror
 from ropewalk.host.system import free_ports
 from tests.app.sql.conftest import Target
@@ -99,6 +101,35 @@ def test_a_row_gets_its_new_parent_before_the_old_one_is_deleted(billing, postgr
     assert (postgresql("SELECT memo FROM entry"), postgresql.events()) == ([("new",)] * 2, {})
 
 
+def test_odd_values_change_no_column_that_users_depend_on(billing, postgresql):
+    billing.mirror(postgresql)
+    postgresql("CREATE VIEW mine AS SELECT id, xmin_, (at AT TIME ZONE 'UTC')::text AS at FROM sample ORDER BY id")
+    postgresql("CREATE TABLE note (id text REFERENCES sample)")
+    billing.call("sample", id="a", fields={"xmin": 10**30, "at": "9999-12-31T23:59:59-05:00"})
+    billing.call("sample", id="b", fields={"xmin": 1, "at": "0001-01-01T00:00:00+20:00"})
+    billing.call("sample", id="\0", fields={})
+    for options in (), ("--private",):
+        output = billing.mirror(postgresql, *options)
+        assert all(each in output for each in ("1 in the key of Sample", "1 in Sample.xmin"))
+        assert postgresql("TABLE mine") == [("a", None, "10000-01-01 04:59:59"), ("b", 1, "0001-12-31 04:00:00 BC")]
+    assert ('["a"]', str(10**30)) in postgresql("SELECT row_key, value FROM _ropewalk_values")
+    billing.call("sample", id="a", fields={"xmin": 2})
+    billing.call("sample", id="\0")
+    assert "fit" not in billing.mirror(postgresql, "--private")
+    assert postgresql("SELECT xmin_ FROM mine") == [(2,), (1,)]
+
+
+def test_a_value_that_a_users_constraint_refuses_stops_the_mirror_until_it_is_corrected(billing, target):
+    billing.mirror(target)
+    target("CREATE UNIQUE INDEX mine ON Entry (amount)")
+    billing.book("ab")
+    assert "unique" in billing.mirror(target, exit_code=1).lower()
+    billing.book("b", "7.00")
+    with billing.open_mirror(target, batch_bytes=1) as mirror:
+        assert mirror.advance()
+    assert len(target("SELECT * FROM Entry")) == 4
+
+
 def test_a_pooled_connection_keeps_no_setting_or_lock(billing, database, postgresql, pooler):
     pooled = Target(postgresql.url.replace(f":{database.port}/", f":{pooler}/"))
     neighbor = Target(pooled.url.partition("?")[0])
@@ -141,3 +172,18 @@ def test_a_deleted_row_leaves_the_files_while_another_program_has_them_open(bill
         billing.call("cancel", account="a", number=1)
         billing.mirror(file)
         assert not has_secret()
+
+
+def test_no_remnant_of_a_deleted_row_stays_in_a_rebuilt_table(file):
+    layout, random = SqlLayout({"id": ColumnType.TEXT, "name": ColumnType.TEXT}, ["id"], [], {}), Random(1)
+    rows = [[str(random.random()), random.choice(["gone", "kept"]) * random.randrange(2, 12)] for _ in range(40_000)]
+    with file.open() as target, target.transaction():
+        target.create("t", layout)
+        target.reindex("t", {}, {"name": [("id", False), ("name", False)]})
+        target.upsert("t", layout, rows)
+        target.delete("t", layout, [[key] for key, name in rows if "gone" in name])
+    kept = file("SELECT rowid, * FROM t ORDER BY 1")
+    assert b"gone" in file.place.read_bytes()
+    with file.open() as target, target.transaction():
+        target.erase_remnants("t", layout)
+    assert (b"gone" in file.place.read_bytes(), file("SELECT rowid, * FROM t ORDER BY 1")) == (False, kept)

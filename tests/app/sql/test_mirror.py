@@ -54,15 +54,17 @@ def test_columns_are_typed_and_widened_for_values_that_do_not_fit(billing, targe
     billing.call("sample", id="a\ufffd", fields={"price": "100", "opens": "08:00:00Z"})
     assert "wider layout" in billing.mirror(target)
     rows = target("SELECT * FROM Sample WHERE price > 9 ORDER BY price")
-    assert [(str(row[1]), str(row[2])) for row in rows] == [
-        (str(10**30), long),
-        (str(2**62), "12.50"),
-        ("None", "100"),
-    ]
+    if target.is_sqlite:
+        assert [row[1:3] for row in rows] == [(1e30, pytest.approx(9)), (2**62, 12.5), (None, 100)]
+        printed = run("sql", "--json", "--mirror", target.place, "SELECT xmin, price FROM Sample WHERE price < 10")
+        assert json.loads(printed.output) == {"xmin": 10**30, "price": long}
+    else:
+        assert [f"{row[1]} {row[2]}" for row in rows] == [f"{10**30} {long}", f"{2**62} 12.50", "None 100"]
     assert "red" in str(rows[0])
     billing.call("sample", id="a\0")
     assert "again" not in billing.mirror(target)
     assert sorted(target("SELECT id FROM Sample")) == [("007",), ("a\ufffd",)]
+    assert target("SELECT * FROM _ropewalk_values") == []
 
 
 def test_changes_new_tables_and_new_indexes_need_no_copy(billing, target):

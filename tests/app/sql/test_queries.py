@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from ropewalk.app.sql.decimals import as_number
 from ropewalk.app.sql.queries import open_answer, split_statements
 from ropewalk.errors import Rejected
 
@@ -28,7 +27,7 @@ def ask(tmp_path):
 def test_sums_of_decimals_are_exact(ask, count, places):
     random = Random(count)
     numbers = [Decimal(random.randrange(-(10**14), 10**15)).scaleb(-places) for _ in range(count)]
-    assert Decimal(ask("SELECT sum(x) FROM t", [None, *(as_number(f"{each:f}") for each in numbers)])) == sum(numbers)
+    assert Decimal(ask("SELECT sum(x) FROM t", [None, *map(float, numbers)])) == sum(numbers)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,198 @@
+"""The changes to a statement that make SQLite compare times as moments, and decimals with all their digits.
+
+    made >= '2027-01-05T09:00:00+02:00'     the literal gets the stored form, so an index still serves
+    max(made) > extra ->> 'since'           the comparison gets a collation that reads every ISO form
+    amount = 3.333333333333333333           the literal becomes the decimal's stand-in
+    'EUR ' || amount                        a stand-in becomes its digits
+    decimal_mul(amount, 2) > 100            the text gets the collation `decimal`
+
+Promise:    a column of text is compared with a literal as it is written. Result columns keep their names.
+Checked by: tests/app/sql/test_types.py
+"""
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from decimal import Decimal
+from functools import lru_cache
+from typing import Final
+
+from ropewalk.app.sql.columns import StatementColumns
+from ropewalk.app.sql.layout import ColumnType
+from ropewalk.app.sql.stand_ins import is_short
+from ropewalk.app.sql.tokens import (
+    COMPARISONS,
+    SqlToken,
+    Tokens,
+    call_of,
+    flattened,
+    items,
+    levels,
+    operand_at,
+    operand_before,
+)
+from ropewalk.app.sql.values import stored_moment
+
+_MOMENT: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt ]")
+_NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
+_INSERTED: Final = re.compile(
+    r' COLLATE ropewalk_moment|\w+\(/\*ropewalk\*/|/\*ropewalk\*/(\)| AS TEXT\) COLLATE "decimal")'
+)
+_DECIMAL_FUNCTIONS: Final = ("decimal_add", "decimal_sub", "decimal_mul", "decimal_sum")
+
+
+def compare_moments(left: str, right: str) -> int:
+    """Compare texts, with datetimes in their stored form."""
+    one, other = _normalized(left), _normalized(right)
+    return (one > other) - (one < other)
+
+
+@lru_cache(maxsize=64)
+def _normalized(text: str) -> str:
+    if not _MOMENT.match(text):
+        return text
+    if len(text) >= len("2027-01-05 09:00"):
+        with suppress(ValueError):
+            return stored_moment(text.upper())
+    return f"{text[:10]} {text[11:]}"
+
+
+class RewrittenStatement:
+    """A statement's new `text`, and the `literals` that have become its named parameters."""
+
+    def __init__(self, statement: str, columns: StatementColumns) -> None:
+        self._statement, self._columns = statement, columns
+        self._edits: set[tuple[int, int, str]] = set()
+        self.literals: dict[str, str | Decimal] = {}
+        tokens = columns.tokens
+        self._has_moments = any(each.kind == "text" and _MOMENT.match(each.value) for each in flattened(tokens))
+        has_long = any(each.is_long for each in columns.read)
+        for level in levels(tokens):
+            self._wrap_decimals(level)
+            for operands in _comparisons(level):
+                self._compare_moments(operands)
+                if has_long:
+                    self._compare_decimals(operands)
+        pieces, done = [], 0
+        # At one position, a closing parenthesis goes before a collation.
+        for start, end, text in sorted(self._edits, key=lambda edit: (*edit[:2], edit[2][0] != "/")):
+            pieces += [statement[done:start], text]
+            done = end
+        self.text = "".join([*pieces, statement[done:]])
+
+    def name_of(self, column: str) -> str:
+        """Return the name that a column of the result has in the original statement."""
+        column = _INSERTED.sub("", column.replace("/*ropewalk:*/", ""))
+        return re.sub(r":ropewalk_(\d+)_(\d+)", lambda at: self._statement[int(at[1]) : int(at[2])], column)
+
+    def _compare_moments(self, operands: list[Tokens]) -> None:
+        literals = [each[0] for each in operands if len(each) == 1 and each[0].kind == "text"]
+        others = [each for each in operands if not _is_constant(each)]
+        if others and all(map(self._has_stored_form, others)):
+            for token in literals:
+                if (stored := _normalized(token.value)) != token.value:
+                    self._bind(token, stored)
+            return
+        has_time = any(column.is_time for each in others for column in self._columns.sources(each))
+        has_text = any(self._columns.plain(each) or self._columns.sources(each) for each in others)
+        may_be_time = all(_MOMENT.match(each[-1].value) for each in operands if _is_constant(each))
+        has_collation = any(
+            token.word in ("collate", *_DECIMAL_FUNCTIONS) for each in operands for token in flattened(each)
+        )
+        if may_be_time and not has_collation and (has_time or (self._has_moments and not has_text)):
+            self._insert(operands[0][-1].end, " COLLATE ropewalk_moment")
+
+    def _has_stored_form(self, operand: Tokens) -> bool:
+        if columns := self._columns.plain(operand):
+            return all(each.is_time for each in columns)
+        return call_of(operand)[0] in ("date", "datetime")
+
+    def _compare_decimals(self, operands: list[Tokens]) -> None:
+        columns = [
+            column
+            for token in flattened([token for each in operands for token in each])
+            for column in self._columns.sources([token])
+        ]
+        has_decimal = any(each.is_long or each.kind is ColumnType.DECIMAL for each in columns)
+        has_integer = any(each.kind is ColumnType.INTEGER for each in columns)
+        # Only a column converts a quoted number.
+        is_converted = has_decimal and any(map(self._columns.plain, operands))
+        if any(call_of(each)[0] in ("cast", *_DECIMAL_FUNCTIONS) for each in operands):
+            return
+        for token in (each[-1] for each in operands if _is_constant(each) and _NUMBER.fullmatch(each[-1].value)):
+            value = Decimal(token.value)
+            is_integer = token.value.lstrip("+-").isdigit() and value.copy_abs() < 2**63
+            if (token.kind == "text" and not is_converted) or (is_integer and (has_integer or value.adjusted() < 14)):
+                continue
+            if has_decimal or not (columns or is_integer or is_short(value)):
+                self._bind(token, value)
+
+    def _wrap_decimals(self, level: Tokens) -> None:
+        words = [*(token.word for token in level), "", "", ""]
+        for at, token in enumerate(level):
+            function, arguments = call_of(level[at : at + 2])
+            if function in _DECIMAL_FUNCTIONS:
+                last = at + 1
+                while words[last + 1] in ("filter", "over") and last + 2 < len(level):
+                    last += 2
+                self._insert(token.start, "CAST(/*ropewalk*/")
+                self._insert(level[last].end, '/*ropewalk*/ AS TEXT) COLLATE "decimal"')
+            elif function == "group_concat":
+                self._as_digits(arguments[0])
+            elif function == "cast" and arguments[0][-1].word == "text":
+                self._as_digits(arguments[0][:-2])
+            elif "||" in (words[at - 1], words[at + 1]) and token.is_name and not function:
+                self._as_digits([token])
+
+    def _as_digits(self, expression: Tokens) -> None:
+        if any(each.is_long for each in self._columns.sources(expression)):
+            self._insert(expression[0].start, "ropewalk_digits(/*ropewalk*/")
+            self._insert(expression[-1].end, "/*ropewalk*/)")
+
+    def _bind(self, token: SqlToken, value: str | Decimal) -> None:
+        self.literals[name := f"ropewalk_{token.start}_{token.end}"] = value
+        self._edits.add((token.start, token.end, f":{name}/*ropewalk:*/"))
+
+    def _insert(self, position: int, text: str) -> None:
+        # The comment separates it from a word that follows without a space.
+        self._edits.add((position, position, f"{text}/*ropewalk:*/"))
+
+
+def _is_constant(operand: Tokens) -> bool:
+    *signs, last = operand
+    return all(each.word in ("+", "-") for each in signs) and (
+        last.kind in ("text", "number") or last.word in ("null", "true", "false")
+    )
+
+
+def _comparisons(level: Tokens) -> Iterator[list[Tokens]]:
+    """Yield the operands of each comparison. The first one decides the collation."""
+    for at, token in enumerate(level):
+        function, operands = call_of(level[at : at + 2])
+        if token.word in COMPARISONS:
+            start = at + 1
+            while level[start].word in ("not", "distinct", "from"):
+                start += 1
+            operands = [operand_before(level, at - (level[at - 1].word == "not")), right := operand_at(level, start)]
+            if token.word == "between":
+                operands.append(operand_at(level, start + len(right) + 1))
+            elif token.word == "in" and right and right[0].inner and not _is_query(right[0]):
+                operands[1:] = items(right[0].inner)
+        elif token.kind == "case":
+            starts = [0, *(place + 1 for place, each in enumerate(token.inner) if each.word == "when")]
+            operands = [operand_at(token.inner, start) for start in starts]
+        elif function not in ("min", "max", "nullif"):
+            continue
+        if len(operands) > 1 and all(operands):
+            rows = list(map(_row_values, operands))
+            if len(set(map(len, rows))) == 1 and not all(_is_query(each[0]) for each in operands):
+                yield from map(list, zip(*rows, strict=True))
+
+
+def _row_values(operand: Tokens) -> list[Tokens]:
+    is_row = len(operand) == 1 and operand[0].kind == "group" and operand[0].inner and not _is_query(operand[0])
+    return items(operand[0].inner) if is_row else [operand]
+
+
+def _is_query(token: SqlToken) -> bool:
+    return bool(token.inner) and token.inner[0].word in ("select", "with", "values")
