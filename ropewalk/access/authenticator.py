@@ -102,7 +102,7 @@ class CachingGuard(ABC):
         """Return the caller of a request, as `Guard.identify` does."""
         host, authorization, who = _credential_headers(scope["headers"])
         if host not in self._hosts:
-            self._check_host(host)
+            self._check_host(host, scope)
         try:
             verify = self._verified if is_public else self._verified_after_election
             verified = self._cached(authorization, who) or await verify(scope, authorization, who)
@@ -187,8 +187,10 @@ class CachingGuard(ABC):
     def _rate_of(self, verified: Verified) -> float:
         return self.access.settings.rate if verified.rate is None else verified.rate
 
-    def _check_host(self, host: bytes) -> None:
+    def _check_host(self, host: bytes, scope: Scope) -> None:
         """Raise Problem (403) unless the Host header is listed or an address. That prevents DNS rebinding."""
+        if not host and scope.get("path", "").endswith("/health"):
+            return  # HAProxy's health check has no Host header. A browser always sends one.
         try:
             name = urlsplit(f"//{host.decode('latin-1')}").hostname or ""
         except ValueError:

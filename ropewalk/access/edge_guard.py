@@ -95,7 +95,7 @@ class EdgeGuard(CachingGuard):
         """Raise Problem for a foreign host (403), or unless the node is known to have access control (503)."""
         host = next((value for name, value in scope["headers"] if name == b"host"), b"")
         if host not in self._hosts:
-            self._check_host(host)
+            self._check_host(host, scope)
         if self._anonymous_at_node is None:
             raise access_unknown(_UNVERIFIED)
 

@@ -243,7 +243,11 @@ class CommandClient:
         try:
             if not response.headers.get("Content-Type", "").startswith(media):
                 raise foreign_response_error(response)
-            yield response.iter_raw()
+            yield response.iter_bytes()
+        except httpx.DecodingError as error:
+            raise NotDone(
+                f"A proxy has damaged the compressed response ({error}). Try again.", "not_accepted"
+            ) from error
         except httpx.TransportError as error:
             raise _unanswered(error, asked, url=self._http.base_url) from error
         finally:

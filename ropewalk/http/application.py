@@ -6,7 +6,7 @@
 
 Several services on one port have these paths below their names, `/orders/commands/…`.
 
-A request meets one dictionary, its handler and nothing else: no middleware, and no span unless tracing is on. Under
+A request meets one dictionary, its budget and its handler: no middleware, and no span unless tracing is on. Under
 access control, this is the one place where its caller is identified and its permission is checked, before its body is
 read. Plain single commands take a shorter way, with the same checks: `ropewalk.http.direct_commands`.
 
@@ -44,6 +44,7 @@ from ropewalk.http.authorization import (
     verified_caller,
 )
 from ropewalk.http.backup_routes import BACKUP_OPERATIONS
+from ropewalk.http.budgets import CLAIM, EXEMPT_PATHS, admit
 from ropewalk.http.cluster_routes import CLUSTER_OPERATIONS
 from ropewalk.http.connections import FastPath
 from ropewalk.http.cors import ORIGINS, add_cors_headers, is_allowed, preflight_response
@@ -53,6 +54,7 @@ from ropewalk.http.direct_commands import CommandHandler, DirectRoute
 from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
 from ropewalk.http.health import Health
+from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.long_polls import LONG_POLLS, LongPolls
 from ropewalk.http.openapi import Document, openapi
 from ropewalk.http.problems import ERROR_RESPONSE, MEDIA_TYPE, Problem, no_such_path, problem_response
@@ -166,25 +168,35 @@ class Application:
         operation = self._operation(scope)
         is_welcome = operation.origins and is_allowed(request, operation.origins)
         # Browsers send a preflight request without credentials.
-        response = preflight_response(request) if is_welcome else None
-        if response is None:
-            if self._guard is not None and not admitted_at_once(self._guard, operation, scope):
-                operation = await self._permitted(self._guard, operation, scope)
-            if (
-                not is_welcome
-                and operation.method not in _READING
-                and (problem := cross_site_problem(scope, compares_origin=not operation.checks_origin))
-            ):
-                operation = _refusing(operation, problem)
-            is_traced = self._is_tracing or self._samples is not None
-            answering = (self._perhaps_traced if is_traced else self._answered)(operation, request)
-            if self._guard is not None and operation.needs != "public":
-                await answer_while_permitted(self._guard, answering, operation, request, send)
-                return
-            response = await answering
-        if operation.origins:
-            add_cors_headers(response, request, operation.origins)
-        await send_response(response, scope, receive, send)
+        response, claim = preflight_response(request) if is_welcome else None, None
+        try:
+            if response is None:
+                if self._guard is not None and not admitted_at_once(self._guard, operation, scope):
+                    operation = await self._permitted(self._guard, operation, scope)
+                if (
+                    not is_welcome
+                    and operation.method not in _READING
+                    and (problem := cross_site_problem(scope, compares_origin=not operation.checks_origin))
+                ):
+                    operation = _refusing(operation, problem)
+                if operation.path not in EXEMPT_PATHS and not isinstance(operation.handler, _Refusal):
+                    try:
+                        claim = admit(scope, scope.get(VERIFIED))
+                        send = partial(claim.send, send)
+                    except RopewalkError as error:
+                        operation = _refusing(operation, error, is_reported=False)
+                is_traced = self._is_tracing or self._samples is not None
+                answering = (self._perhaps_traced if is_traced else self._answered)(operation, request)
+                if self._guard is not None and operation.needs != "public":
+                    await answer_while_permitted(self._guard, answering, operation, request, send)
+                    return
+                response = await answering
+            if operation.origins:
+                add_cors_headers(response, request, operation.origins)
+            await send_response(response, scope, receive, send)
+        finally:
+            if claim is not None:
+                claim.close()
 
     async def _permitted(self, guard: Guard, operation: Operation, scope: Scope) -> Operation:
         """Identify the caller, and return the operation if the caller may use it, else one that refuses."""
@@ -231,9 +243,12 @@ class Application:
     async def _answered(self, operation: Operation, request: Request) -> Response:
         request.scope[ERROR_RESPONSE] = self.error_response
         try:
-            return await self._handled(operation, request)
+            response = await self._handled(operation, request)
+            if (size := len(getattr(response, "body", b""))) > UNCOUNTED_BYTES and CLAIM in request.scope:
+                request.scope[CLAIM].hold_response(size, has_effect=operation.changes and operation.method != "GET")
         except Exception as error:  # noqa: BLE001 - `error_response` logs it
             return self.error_response(operation, request, error)
+        return response
 
     def error_response(self, operation: Operation, request: Request, error: Exception) -> Response:
         """Return the response for an error that an operation raised, and log an unexpected one."""

@@ -26,9 +26,12 @@ Checked by: tests/http/test_connections.py, tests/http/test_buffered_body.py, te
 import asyncio
 import heapq
 import re
+import socket
 import ssl
+import sys
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
 from http import HTTPStatus
@@ -40,9 +43,9 @@ import msgspec
 from starlette.types import ASGIApp, Scope
 
 from ropewalk.errors import NotAccepted, RopewalkError
-from ropewalk.host.open_files import open_files_max
 from ropewalk.http import limits
 from ropewalk.http.authorization import CERTIFICATE, RECEIVED
+from ropewalk.http.budgets import BUDGETS, CLAIM, Budgets
 from ropewalk.http.direct_commands import UNUSUAL_HEADERS, DirectCommands, DirectRequest, DirectRoute
 from ropewalk.http.problems import Problem, bad_request, problem_response
 from ropewalk.http.public_urls import CONFIGURED, PublicUrl
@@ -56,6 +59,12 @@ from ropewalk.observability.metrics import http_connections, http_refused
 
 _SWEEP_S: Final = 1.0
 _EVICTED_SHARE: Final = 64
+_NEW_SHARE: Final = 8
+"""While fewer than one in this many connections are unused, they are taken to be new, and are evicted last."""
+
+_BYTES_ACKED: Final = slice(120, 128)
+"""The place of `tcpi_bytes_acked` in Linux's `struct tcp_info`."""
+
 _WHOLE_BYTES_MAX: Final = 65_536
 """The largest body that is copied so that it can be written together with its headers."""
 
@@ -115,7 +124,8 @@ class Connections:
         self.loop = asyncio.get_running_loop()
         self.now_s = self.loop.time
         self.piece_bytes = min(limits.PIECE_BYTES, bounds.head_bytes_max)
-        self._max = max(1, min(bounds.connections_max, open_files_max() - limits.FILES_KEPT))
+        self.budgets = Budgets(bounds.connections_max)
+        self._max = max(1, self.budgets.connections_max)
         self.turns = FairScheduler()
         self._open: set[Connection] = set()
         self._holding: list[Connection] = []
@@ -137,22 +147,19 @@ class Connections:
         return connection if self._tls is None else TlsTransport(self._tls, connection, connection.secured)
 
     def opened(self, connection: "Connection") -> None:
-        """Register a new connection. Over the limit, evict idle connections or refuse it."""
+        """Register a new connection. Over the limit, evict others or refuse it."""
         self._open.add(connection)
         if self._is_closing:
             connection.shutdown()
         if len(self._open) <= self._max:
             return
-        idle = [
-            each
-            for each in self._open
-            if (each.is_idle or each.has_eof)
-            and each is not connection
-            and not each.transport.get_write_buffer_size()
-        ]
-        for each in heapq.nsmallest(1 + self._max // _EVICTED_SHARE, idle, key=_usefulness):
+        spare = [each for each in self._open if each.is_evictable and each is not connection]
+        order = partial(
+            _usefulness, spares_unused=sum(not each.has_served for each in spare) < self._max / _NEW_SHARE
+        )
+        for each in heapq.nsmallest(1 + self._max // _EVICTED_SHARE, spare, key=order):
             self._open.discard(each)
-            each.transport.close()
+            (each.transport.abort if each.transport.get_write_buffer_size() else each.transport.close)()
         if len(self._open) > self._max + limits.REFUSED_MAX:
             connection.transport.abort()
         elif len(self._open) > self._max:
@@ -188,6 +195,17 @@ class Connections:
             for connection in list(self._open):
                 connection.check(now_s)
             http_connections.set(len(self._open))
+            self._drop_unread()
+
+    def _drop_unread(self) -> None:
+        """Abort the oldest unread responses that no budget counts, as those of fast paths, beyond the limit."""
+        unread = [each for each in self._open if each.transport.get_write_buffer_size() and each.is_evictable]
+        left = self.budgets.bytes_max
+        for each in sorted(unread, key=lambda each: -each.since_s):
+            if left < 0:
+                each.transport.abort()
+            else:
+                left -= each.transport.get_write_buffer_size()
 
     async def close(self, *, within_s: float) -> None:
         """Close each connection when its complete requests are answered, and abort the rest after `within_s`."""
@@ -210,9 +228,10 @@ def _date_line() -> bytes:
     return f"date: {formatdate(usegmt=True)}\r\n".encode()
 
 
-def _usefulness(connection: "Connection") -> tuple[bool, float]:
-    """Return an idle connection's eviction key: never-used connections go first, then the longest idle."""
-    return connection.has_served, connection.since_s
+def _usefulness(connection: "Connection", *, spares_unused: bool) -> tuple[bool, bool, bool, float]:
+    """Return an eviction key: never-used connections go first unless they are spared, then the longest idle."""
+    is_new = spares_unused and not connection.has_served
+    return is_new, connection.transport.get_write_buffer_size() > 0, connection.has_served, connection.since_s
 
 
 class Connection(asyncio.Protocol):
@@ -251,7 +270,8 @@ class Connection(asyncio.Protocol):
         self._body_bytes = 0
         self._fields_bytes = 0
         self._held = b""
-        self._unsent = 0
+        self._progress = 0, b""
+        self._linger_s = limits.LINGER_S
         self._unsent_since_s = 0.0
         self.has_served = self.has_eof = False
         self.since_s = owner.now_s()
@@ -261,6 +281,16 @@ class Connection(asyncio.Protocol):
         """True if no request is being received or answered."""
         is_answered = self.cycle is None or self.cycle.response_complete
         return is_answered and not (self._is_receiving or self._is_refused or self._held)
+
+    @property
+    def is_evictable(self) -> bool:
+        """True if no work is under way. No budget counts a partial head, a refused body or an unread remainder."""
+        running, is_unread = self._running, self.transport.get_write_buffer_size() > 0
+        if running is None or running.response_complete or running.disconnected:
+            return not self._held
+        if is_unread:
+            return running.scope is not None and CLAIM not in running.scope
+        return self.has_eof
 
     @property
     def _is_answered(self) -> bool:
@@ -282,6 +312,7 @@ class Connection(asyncio.Protocol):
             "http_version": "1.1",
             "extensions": EXTENSIONS,
             ASKS: self.client,
+            BUDGETS: self._owner.budgets,
         }
         if self._owner.public_url is not None:
             self._common_scope[CONFIGURED] = self._owner.public_url
@@ -622,6 +653,10 @@ class Connection(asyncio.Protocol):
         if self.transport.is_closing():
             return
         self.since_s = self._owner.now_s()
+        if self._running is not None and not self._running.keep_alive:
+            self._linger_s = self._owner.bounds.request_s
+            self._linger()
+            return
         if self.pipeline:
             self._start(self.pipeline.popleft())
         elif self._refusal:
@@ -632,6 +667,7 @@ class Connection(asyncio.Protocol):
     def shutdown(self) -> None:
         """Respond to the fully received requests, then close the connection."""
         self.write_held()
+        self._linger_s = limits.LINGER_S
         if self.is_idle or (self._is_receiving and self._is_answered):
             self.transport.close()
         elif self._is_receiving:
@@ -644,7 +680,7 @@ class Connection(asyncio.Protocol):
         """Enforce the connection's timeouts."""
         self.write_held()
         bounds, waited_s = self._owner.bounds, now_s - self.since_s
-        if self._is_unread(now_s) or (self._is_refused and not self._refusal and waited_s > limits.LINGER_S):
+        if self._is_unread(now_s) or (self._is_refused and not self._refusal and waited_s > self._linger_s):
             self.transport.abort()
         elif self._is_receiving and not self._is_refused:
             if self.flow.read_paused:
@@ -663,8 +699,10 @@ class Connection(asyncio.Protocol):
     def _is_unread(self, now_s: float) -> bool:
         """Return True if the client has read none of its response for too long."""
         unsent = self.transport.get_write_buffer_size() + self._files.left
-        if not unsent or unsent != self._unsent:
-            self._unsent, self._unsent_since_s = unsent, now_s
+        # The kernel's buffer has megabytes, and takes more from ours only when a third of it is free.
+        progress = unsent, _bytes_acked(self.transport) if unsent else b""
+        if not unsent or progress != self._progress:
+            self._progress, self._unsent_since_s = progress, now_s
         return now_s - self._unsent_since_s > self._owner.bounds.unread_s
 
     # Refusals.
@@ -675,6 +713,8 @@ class Connection(asyncio.Protocol):
             return
         if why:
             http_refused.labels(why).inc()
+        if why in ("head", "unreadable"):
+            self._linger_s = self._owner.bounds.request_s
         self._is_refused = True
         self._rest = b""
         self._refusal = _written(error)
@@ -695,11 +735,23 @@ class Connection(asyncio.Protocol):
     def _say_refusal(self) -> None:
         self.write_held()
         self.transport.write(self._refusal)
-        self._refusal = b""
+        self._linger()
+
+    def _linger(self) -> None:
+        """Stop sending, and drop what still arrives. A close would make the client's system discard the response."""
+        self._is_refused, self._refusal, self._rest = True, b"", b""
         self.since_s = self._owner.now_s()
-        # Whoever still sends reads this only if we go on reading: a closed port makes its system forget what came.
-        self.transport.write_eof()
+        with suppress(OSError):
+            self.transport.write_eof()
         self.flow.resume_reading()
+
+
+def _bytes_acked(transport: asyncio.Transport) -> bytes:
+    """Return a value that changes when the peer acknowledges data, on Linux."""
+    if sys.platform == "linux" and (tcp := transport.get_extra_info("socket")) is not None:
+        with suppress(OSError):
+            return bytes(tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _BYTES_ACKED.stop)[_BYTES_ACKED])
+    return b""
 
 
 def _address(transport: asyncio.Transport, name: str) -> tuple[str, int] | None:

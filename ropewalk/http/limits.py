@@ -22,8 +22,30 @@ Parsing pauses while requests are queued, which slows a fast sender down.
 CONNECTIONS_MAX: Final = 8_192
 """Maximum number of open connections, or fewer if the process's open-file limit is lower.
 
-Beyond it, a new connection evicts those that have been idle longest. If none is idle, it gets status 503.
+Beyond it, a new connection evicts those that have been idle longest. If none is idle, it gets status 503. Set
+it with ROPEWALK_CONNECTIONS.
 """
+
+BUFFERED_BYTES_MAX: Final = 512 * 1_048_576
+"""Bodies, unread responses and live results that one process holds for all callers. Set it with ROPEWALK_BUFFER_MB.
+
+Copies can take as much memory again.
+"""
+
+UNCOUNTED_BYTES: Final = 16_384
+"""Size up to which a body or response counts in no budget. The number of connections bounds those."""
+
+LIMITED_PERCENT: Final = 50
+"""A tenant's share of the requests and bytes that others leave free, and each of its callers' share of that.
+
+So one limited key gets about 1,900 open requests and 120 MiB. Set it with ROPEWALK_LIMITED_PERCENT.
+"""
+
+UNLIMITED_PERCENT: Final = 90
+"""The share of a caller that has no owner limit, which is often a whole program."""
+
+RESERVED_PERCENT: Final = 3
+"""The share of connections that is kept for `/health` and `/metrics`. Admins have as much again to themselves."""
 
 FILES_KEPT: Final = 256
 """File descriptors reserved for logs, snapshots and blobs, which connections may not use."""
@@ -48,10 +70,13 @@ Cloud after 300 s, and Google Cloud after 600 s.
 """
 
 UNREAD_S: Final = 30.0
-"""How long a client may leave its answer unread before the connection is closed."""
+"""How long a client may take no byte of its answer before the connection is closed."""
 
 LINGER_S: Final = 2.0
-"""How long a refused connection is still read before it is closed. Otherwise the client might lose the refusal."""
+"""How long a refused connection is still read before it is closed. Otherwise the client might lose the refusal.
+
+A request that is refused for its content gets `REQUEST_S` to finish sending.
+"""
 
 FORWARDED_BYTES_MAX: Final = 67_108_864
 """Maximum size of a request or response body that an edge node or proxy forwards.

@@ -184,7 +184,8 @@ class RequestCycle(ResponseState):
         """End the response, and let the connection close or go on."""
         self.response_started = self.response_complete = True
         self._changed.set()
-        if not self.keep_alive:
+        # A close while the body still arrives would reset the connection, so the connection lingers instead.
+        if not (self.keep_alive or self.more_body):
             self._transport.close()
         self._on_complete()
 

@@ -25,6 +25,8 @@ from ropewalk.core.machine import NO_ID
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
 from ropewalk.http.authorization import VERIFIED
+from ropewalk.http.budgets import hold
+from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.problems import Problem, bad_request
 from ropewalk.http.responses import whole_response
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
@@ -86,13 +88,16 @@ def has_media_type(request: Request, media: str) -> bool:
 
 
 async def body_of(request: Request, *, bytes_max: int = COMMAND_BYTES_MAX, advice: str = _ADVICE) -> bytes:
-    """Read and return the whole request body. Raises Problem (413) if it exceeds `bytes_max`."""
-    _check_announced(request, bytes_max, advice)
+    """Read and return the whole request body. Raises Problem: 413 if it exceeds `bytes_max`, 429 beyond a budget."""
+    if (announced := _check_announced(request, bytes_max, advice)) > UNCOUNTED_BYTES:
+        hold(request.scope, announced)
     body, has_more = await _piece(request)
     if not has_more and len(body) <= bytes_max:
         return body
     pieces, size = [body], len(body)
     while has_more and size <= bytes_max:
+        if not announced:
+            hold(request.scope, len(pieces[-1]))
         piece, has_more = await _piece(request)
         pieces.append(piece)
         size += len(piece)
@@ -296,10 +301,11 @@ def _bad_key(detail: str) -> Problem:
     return Problem(HTTPStatus.BAD_REQUEST, "bad_key", detail, more=ABOUT_KEYS)
 
 
-def _check_announced(request: Request, bytes_max: int, advice: str) -> None:
+def _check_announced(request: Request, bytes_max: int, advice: str) -> int:
     announced = header(request, b"content-length")
-    if announced is not None and announced.isdigit():
-        check_size(int(announced), bytes_max=bytes_max, advice=advice)
+    size = int(announced) if announced is not None and announced.isdigit() else 0
+    check_size(size, bytes_max=bytes_max, advice=advice)
+    return size
 
 
 async def _piece(request: Request) -> tuple[bytes, bool]:

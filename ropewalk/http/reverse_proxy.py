@@ -18,6 +18,7 @@ import random
 import ssl
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
@@ -26,9 +27,11 @@ import msgspec
 from starlette.requests import Request
 from starlette.types import Receive, Scope, Send
 
+from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX, DEADLINE_MAX_S
 from ropewalk.core.text_files import to_utf_8
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
+from ropewalk.http.budgets import EXEMPT_PATHS, admit
 from ropewalk.http.disconnect import unless_disconnected
 from ropewalk.http.limits import FORWARDED_BYTES_MAX, FORWARDED_RUNNING_MAX, HELD_BYTES_MAX
 from ropewalk.http.long_polls import LongPolls
@@ -313,14 +316,22 @@ class ReverseProxy:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Answer one request."""
-        request = Request(scope, receive)
+        request, claim = Request(scope, receive), None
         try:
-            answer = await self._answer(request)
+            if scope["path"] not in EXEMPT_PATHS:
+                # Only the node verifies a credential. A wrong one gets a short answer at once.
+                credential = header(request, b"authorization")
+                claim = admit(scope, Caller(f"forwarded:{credential}") if credential else None)
+            if (answer := await self._answer(request)) is not None:
+                if claim is not None:
+                    claim.hold_response(len(answer.body), has_effect=scope["method"] not in ("GET", "HEAD"))
+                    send = partial(claim.send, send)
+                await respond(scope, send, answer.status, passed_back(answer.headers), answer.body)
         except RopewalkError as error:
             await problem_response(error)(scope, receive, send)
-        else:
-            if answer is not None:
-                await respond(scope, send, answer.status, passed_back(answer.headers), answer.body)
+        finally:
+            if claim is not None:
+                claim.close()
 
     async def _answer(self, request: Request) -> Response | None:
         """Forward a request and return the node's response, or None if the caller has disconnected."""

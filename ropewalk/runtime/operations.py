@@ -9,11 +9,12 @@ Checked by: tests/http/test_edge.py
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import msgspec
 
 from ropewalk.core.callers import ROLES_WITH, Caller, Permission
+from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import RopewalkError, invalid
 from ropewalk.net.resilience.deadlines import HEADER
 
@@ -112,20 +113,37 @@ KEY_PARAMETER: Final = Parameter(
     IDEMPOTENCY_KEY,
     "A string in double quotes, new for each request. A repeat with the same key and body gets "
     "the first answer; with another body it is refused with 422.",
+    Annotated[str, msgspec.Meta(pattern=r'^("([ !#-\[\]-~]|\\["\\])+"|[!#-~]([ -~]*[!-~])?)$')],
     place="header",
 )
-DEADLINE_PARAMETER: Final = Parameter(DEADLINE, "How many seconds the caller waits at most.", float, place="header")
+DEADLINE_PARAMETER: Final = Parameter(
+    DEADLINE,
+    "How many seconds the caller waits at most.",
+    Annotated[float, msgspec.Meta(ge=0.001, le=DEADLINE_MAX_S)],
+    place="header",
+)
 PRIORITY_PARAMETER: Final = Parameter(
     PRIORITY,
     "critical, interactive (the default) or bulk. Under overload, bulk is refused first.",
+    # Not an enum, which would change the argument's type in generated clients.
+    Annotated[str, msgspec.Meta(pattern="^(critical|interactive|bulk)$")],
     place="header",
 )
 TOKEN_PARAMETER: Final = Parameter(
-    TOKEN, "The token of an earlier answer. The answer includes at least what that one did.", place="header"
+    TOKEN,
+    "The token of an earlier answer. The answer includes at least what that one did.",
+    Annotated[str, msgspec.Meta(pattern="^([^,]+:[0-9]+(,[^,]+:[0-9]+)*)?$")],
+    place="header",
 )
 LEVEL_PARAMETERS: Final = (
-    Parameter("level", "strong (the default) includes all acknowledged changes; stale may be older."),
-    Parameter("max_age_s", "With level=stale: how old the answer may be, in seconds.", float),
+    Parameter(
+        "level",
+        "strong (the default) includes all acknowledged changes; stale may be older.",
+        Annotated[str, msgspec.Meta(pattern="^(strong|stale)$")],
+    ),
+    Parameter(
+        "max_age_s", "With level=stale: how old the answer may be, in seconds.", Annotated[float, msgspec.Meta(ge=0)]
+    ),
     TOKEN_PARAMETER,
     DEADLINE_PARAMETER,
 )

@@ -34,7 +34,8 @@ class LiveClient:
 
     def __init__(self, urls: Sequence[str], headers: Mapping[str, str], credentials: ClientCredentials) -> None:
         self._urls, self._credentials = random.sample(urls, len(urls)), credentials
-        self._headers = {**headers, "Accept": f"{EVENT_STREAM}, {MEDIA_TYPE}"}
+        # A proxy that compresses may hold events back until it has a full block.
+        self._headers = {**headers, "Accept": f"{EVENT_STREAM}, {MEDIA_TYPE}", "Accept-Encoding": "identity"}
         self._tls_context = cache(credentials.tls_context)
 
     async def subscribe(self, call: messages.Call, watcher: Watcher, *, deadline_s: float) -> None:

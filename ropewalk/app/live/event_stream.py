@@ -24,6 +24,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.host.tasks import open_tasks
 from ropewalk.http.authorization import UNCOUNTED, VERIFIED
+from ropewalk.http.budgets import CLAIM
 from ropewalk.http.disconnect import unless_disconnected
 from ropewalk.http.long_polls import LONG_POLLS, LongPolls
 from ropewalk.http.problems import problem_response
@@ -49,8 +50,11 @@ async def stream_response(request: Request, bodies: AsyncGenerator[bytes, None],
     try:
         if (first := await anext(bodies, None)) is None:
             raise NotAccepted("The app is shutting down. Retry, or use another node.", retry_after_s=1.0)
-    except NotAccepted:
-        if header(request, b"accept") != EVENT_STREAM:
+        _hold(request.scope, first)
+    except RopewalkError as error:
+        first = None  # Or it stays in memory while the subscription ends.
+        await bodies.aclose()
+        if not isinstance(error, NotAccepted) or header(request, b"accept") != EVENT_STREAM:
             raise
         # An `EventSource` gives up for good at any status but 200, and tries again after an empty stream.
         return Response(b"retry: 1000\n\n", media_type=EVENT_STREAM, headers={"cache-control": "no-store"})
@@ -70,7 +74,7 @@ class _EventStream(Response):
     media_type = EVENT_STREAM
 
     def __init__(self, first: bytes, bodies: AsyncGenerator[bytes, None], endings: tuple[Ending, ...]) -> None:
-        self._first, self._bodies, self._endings = first, bodies, endings
+        self._first, self._bodies, self._endings = [first], bodies, endings
         self.status_code, self.background = 200, None
         # nginx buffers a response unless it has this header.
         self.init_headers({"cache-control": "no-store", "x-accel-buffering": "no"})
@@ -79,7 +83,7 @@ class _EventStream(Response):
         async with aclosing(self._bodies):
             await send({"type": "http.response.start", "status": self.status_code, "headers": self.raw_headers})
             with suppress(NotAccepted, OSError), scope.get(LONG_POLLS, LongPolls()).one(changes=False):
-                await unless_disconnected(self._stream(send), receive)
+                await unless_disconnected(self._stream(scope, send), receive)
         # A client that has stopped reading is not waited for.
         with suppress(OSError):
             async with asyncio.timeout(_LAST_WRITE_S):
@@ -87,7 +91,7 @@ class _EventStream(Response):
         if self.background is not None:
             await self.background()
 
-    async def _stream(self, send: Send) -> None:
+    async def _stream(self, scope: Scope, send: Send) -> None:
         writing = asyncio.Lock()
 
         async def write(piece: bytes) -> None:
@@ -96,9 +100,17 @@ class _EventStream(Response):
 
         async def results() -> None:
             try:
-                await write(_RECONNECT + _data(self._first))
+                await write(_RECONNECT + _data(self._first.pop()))
                 async for body in self._bodies:
-                    await write(_data(body))
+                    try:
+                        _hold(scope, body)
+                    except RopewalkError:
+                        return  # The client connects again, and then learns why.
+                    event = _data(body)
+                    # An idle stream must not keep copies of its result.
+                    del body
+                    await write(event)
+                    del event
             except RopewalkError as error:
                 if not isinstance(error, NotAccepted):
                     await write(b"event: problem\n" + _data(bytes(problem_response(error).body)))
@@ -114,6 +126,11 @@ class _EventStream(Response):
             await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
             for task in running:
                 task.cancel()
+
+
+def _hold(scope: Scope, body: bytes) -> None:
+    if CLAIM in scope:
+        scope[CLAIM].hold_result((scope["path"], scope["query_string"]), len(body))
 
 
 def _data(json: bytes) -> bytes:

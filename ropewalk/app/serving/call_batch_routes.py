@@ -12,6 +12,7 @@ Checked by: tests/app/test_call_batches.py
 import asyncio
 from collections import defaultdict
 from collections.abc import Coroutine, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from operator import attrgetter
 from typing import Any, Final
@@ -21,7 +22,7 @@ from opentelemetry import trace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.app.calls.functions import Function, Options
+from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.rerouting import Rerouter
 from ropewalk.app.embedded import KEY_REUSED, partition_for, send
 from ropewalk.app.errors import Refuse
@@ -32,9 +33,11 @@ from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed, logged
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import PartitionMap, count_of
-from ropewalk.errors import OutcomeUnknown, Rejected
+from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import is_set_within
 from ropewalk.http.authorization import count_batch, verified_caller
+from ropewalk.http.budgets import hold
+from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.problems import ERROR_RESPONSE, bad_request
 from ropewalk.http.requests import (
     ENDS,
@@ -69,8 +72,13 @@ QUERIES_PATH: Final = "/queries/-/batch"
 CALLS_MAX: Final = 128
 """Calls in one batch. Larger batches save little more, and delay their first callers."""
 
+_ANSWERS_BYTES: Final = 4 * 1_048_576
+"""Size of answers at which a batch's other queries are declined. Large answers gain nothing from a batch."""
+
 _STRAGGLER_S: Final = 0.25
 """How long after a batch's first outcome the remaining calls are withdrawn, such as those that have no leader."""
+
+_UNCOUNTED_BYTES: Final = UNCOUNTED_BYTES // CALLS_MAX
 
 _RUNNING: Final[set["asyncio.Task[Any]"]] = set()
 """Tasks that batches have started. One that forwards calls may serve other requests too, and outlive its own."""
@@ -161,6 +169,8 @@ class _CallBatch:
         self._outcomes: dict[int, CallOutcome] = {}
         self._has_any, self._has_all = asyncio.Event(), asyncio.Event()
         self._rerouted: list[asyncio.Task[None]] = []
+        self._reads: list[asyncio.Task[None]] = []
+        self._answer_bytes = 0
         self._has_ended = False
 
     async def run(self, *, changes: bool) -> list[CallOutcome]:
@@ -186,7 +196,8 @@ class _CallBatch:
         places = range(len(self._calls))
         for place in () if is_complete else places - self._outcomes.keys():
             self._fail(place, OutcomeUnknown("The call took longer than the others of its batch."))
-        return [self._outcomes[place] for place in places]
+        # Cancelled tasks refer to this object until the garbage collector runs.
+        return [self._outcomes.pop(place) for place in places]
 
     def _accepted(self) -> _Accepted:
         """Return the place, call and request id of each valid and permitted call. Decline the others."""
@@ -247,6 +258,8 @@ class _CallBatch:
                 if outcome.position != position:
                     position, token = outcome.position, str(partition.token(outcome.position))
                 result = value_in(outcome.replies[0] or KEY_REUSED)
+                if len(result) > _UNCOUNTED_BYTES:
+                    self._hold(result, has_effect=True)
                 self._outcomes[place] = CallOutcome(msgspec.Raw(result), token)
             except Exception as error:  # noqa: BLE001 - it is this call's outcome
                 self._fail(place, error)
@@ -254,7 +267,9 @@ class _CallBatch:
 
     def _start_queries(self, accepted: _Accepted) -> list["asyncio.Task[None]"]:
         level = level_of(self._http)
-        return [_start_task(self._read(place, call, level)) for place, call, _ in accepted]
+        reads = [_start_task(self._read(place, call, level)) for place, call, _ in accepted]
+        self._reads += reads
+        return reads
 
     async def _read(self, place: int, call: Call, level: ReadLevel) -> None:
         try:
@@ -264,11 +279,27 @@ class _CallBatch:
             if read.answer == REROUTE:
                 self._reroute(place, call, NO_ID, DEFAULT_PRIORITY)
                 return
-            token = str(partition.token(read.position))
-            self._outcomes[place] = CallOutcome(msgspec.Raw(value_in(read.answer)), token)
+            self._keep_answer(place, value_in(read.answer), str(partition.token(read.position)))
         except Exception as error:  # noqa: BLE001 - it is this call's outcome
             self._fail(place, error)
         self._note_progress()
+
+    def _keep_answer(self, place: int, answer: bytes, token: str) -> None:
+        """Set a query's outcome. If the batch or its caller's budget is full, decline all that have none."""
+        with suppress(RopewalkError):
+            if len(answer) > _UNCOUNTED_BYTES:
+                self._hold(answer, has_effect=False)
+            self._outcomes[place] = CallOutcome(msgspec.Raw(answer), token)
+            self._answer_bytes += len(answer)
+            if self._answer_bytes < _ANSWERS_BYTES:
+                return
+        self._outcomes = dict.fromkeys(range(len(self._calls)), CallOutcome()) | self._outcomes
+        for task in self._reads:
+            task.cancel()
+
+    def _hold(self, result: bytes, *, has_effect: bool) -> None:
+        # Twice, for its copy in the response.
+        hold(self._http.scope, 2 * len(result), has_effect=has_effect)
 
     def _reroute(self, place: int, call: Call, request_id: bytes, priority: Priority) -> None:
         if not self._has_ended:
@@ -287,6 +318,7 @@ class _CallBatch:
                 deadline_s=left_s,
                 earlier=self._earlier_id(place),
             )
+            self._hold(reply, has_effect=isinstance(function, Command))
             self._outcomes[place] = CallOutcome(msgspec.Raw(value_in(reply)), str(token))
         except Exception as error:  # noqa: BLE001 - it is this call's outcome
             self._fail(place, error)

@@ -40,7 +40,9 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import VERIFIED, check_permission, may_not, not_signed_in
+from ropewalk.http.budgets import ClaimedResponse, admit
 from ropewalk.http.cross_site import cross_site_problem
+from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.openapi import COMPONENT, Document, reachable
 from ropewalk.http.problems import MEDIA_TYPE, Problem, bad_request
 from ropewalk.http.requests import (
@@ -85,6 +87,7 @@ def _endpoint(
     is_restricted = function.is_restricted
 
     async def endpoint(request: Request, response: Response) -> Response:
+        claim = None
         try:
             # Another site's page can send JSON only if the program's CORS settings let it.
             if is_command and not has_media_type(request, JSON) and (problem := cross_site_problem(request.scope)):
@@ -94,6 +97,8 @@ def _endpoint(
                 caller = await _verified_caller(opened, function, request)
             if caller is None and is_restricted:
                 _check_no_other_caller(function, request)
+            if caller is not None:
+                claim = admit(request.scope, caller)
             body, deadline_s = await _body_of(request), deadline_s_of(request)
             call = function.call_from(_url_arguments(function, request, body) if is_get else body or b"{}")
             if caller is not None:
@@ -110,8 +115,14 @@ def _endpoint(
                 answer = await stream_response(request, bodies, *_endings(opened, function, request))
             else:
                 answer = response_of(function, *await opened.call_with_token(function, call, options))
+            if claim is not None and (not hasattr(answer, "body") or len(answer.body) > UNCOUNTED_BYTES):
+                claim.hold_response(len(getattr(answer, "body", b"")), has_effect=is_command)
+                answer, claim = ClaimedResponse(answer, claim), None
         except RopewalkError as error:
             answer = error_response(error)
+        finally:
+            if claim is not None:
+                claim.close()
         if is_get and "cache-control" not in response.headers:
             answer.headers["cache-control"] = "no-store"
         # These are the headers and cookies that dependencies have set.
