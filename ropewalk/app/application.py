@@ -33,7 +33,7 @@ from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
-from ropewalk.app.rows.ignored import warn_of_sql_constraints
+from ropewalk.app.rows.sql_constraints import add_implied_indexes, warn_of_sql_constraints
 from ropewalk.app.serving.lifespan import Opening, fewer_collections
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.read_sets import note_clock
@@ -209,6 +209,7 @@ class App:
         definition.is_replicated = replicated
         definition.is_partition_local = self.partitions > 1 and partition_by is not None
         add_constraints(definition, self.code.tables.values(), references or {}, on_delete or {}, expires)
+        add_implied_indexes(definition)
         self.code.tables[name] = definition
         return Table(definition)
 
@@ -884,9 +885,7 @@ class App:
 
     def _check_types(self) -> None:
         for table in self.code.tables.values():
-            unique = [{*dict(each.fields)} for each in table.indexes if each.is_unique and each.key is None]
-            references = [{*dict(each.fields)} for each in table.indexes if each.target is not None]
-            warn_of_sql_constraints(table.row_type, [{*table.key}, *unique], references)
+            warn_of_sql_constraints(table)
         for function in self.code.functions.values():
             _ = function.codecs
         for command in self.code.commands.values() if self.code.workflows else ():

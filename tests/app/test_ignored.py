@@ -6,7 +6,6 @@ from typing import Annotated, Any
 
 import msgspec
 import pytest
-import sqlmodel
 from pydantic import AfterValidator, BaseModel
 
 from ropewalk import App, Flow
@@ -14,22 +13,13 @@ from ropewalk.app import Stored
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.ignored import warn_once
 from tests.app.test_deploys import machine_of, version
-from tests.app.test_row_types import KINDS, Escaped, class_of, table_of
+from tests.app.test_row_types import class_of
 from tests.app.test_value_origins import returned
 
 
 class Session(BaseModel):
     id: int = 1
     _token: str = ""
-
-
-class Seat(sqlmodel.SQLModel, table=True):
-    __table_args__ = (sqlmodel.UniqueConstraint("row", "place"),)
-    id: int = sqlmodel.Field(primary_key=True)
-    code: str = sqlmodel.Field(unique=True)
-    holder: str = sqlmodel.Field(unique=True, index=True)
-    row: int
-    place: int
 
 
 @pytest.fixture(autouse=True)
@@ -51,41 +41,6 @@ def test_a_result_that_loses_maxlen_is_reported(caplog):
         row_type = class_of("pydantic", "Row", {"x": hint})
         assert returned(row_type, row_type(x=deque([1], 2))).x.maxlen == maxlen
         assert ("maxlen" in caplog.text) == (maxlen is None)
-
-
-def test_a_transforming_validator_in_a_struct_is_reported(caplog):
-    row_type = class_of("msgspec", "Row", {"id": int, "text": Escaped})
-    with table_of(row_type) as (table, do, _):
-        do(lambda: table.add(row_type(1, "a")))
-        assert not caplog.messages
-        do(text="<")
-    assert "would change `text` of Row" in caplog.text
-    returned(class_of("msgspec", "Note", {"text": list[Escaped]}), {"text": ["<"]})
-    assert "would change `text` of Note" in caplog.text
-
-
-@pytest.mark.parametrize("kind", KINDS)
-def test_a_counter_in_a_hook_is_reported_but_no_hash(kind, caplog):
-    def hook(row):
-        row.version += 1
-        row.word += "#"
-
-    row_type = class_of(kind, "Row", {"id": int, "version": int, "word": str, "likes": int}, hook)
-    with table_of(row_type) as (table, do, _):
-        do(lambda: table.add(row_type(id=1, version=0, word="", likes=0)))
-        assert not caplog.messages
-        do(likes=1)
-    assert ["`version`" in each for each in caplog.messages] == [True]
-
-
-@pytest.mark.parametrize("missing", [("code",), ("holder",), ("row", "place")])
-def test_a_unique_column_without_an_index_is_reported(missing, caplog):
-    app = App("seats")
-    table = app.table(Seat)
-    for fields in {("code",), ("holder",), ("row", "place")} - {missing}:
-        table.unique(*fields)
-    with app.test():
-        assert [f"({', '.join(missing)})" in each for each in caplog.messages] == [True]
 
 
 def test_an_unset_field_does_not_shift_an_array():

@@ -128,7 +128,7 @@ def generated_row_type(kind, seed):
     hint, make = generated(rng, kind, 3)
     if kind == "pydantic" and rng.random() < 0.5:
         hint = Annotated[hint, PlainSerializer(lambda _: "****"), AfterValidator(deepcopy)]
-    hook = rng.choice([None, lambda row: setattr(row, "cents", row.cents + 1000)])
+    hook = rng.choice([None, lambda row: setattr(row, "cents", row.cents * 100)])
     return class_of(kind, "Row", {"id": int, "cents": int, "likes": int, "x": hint}, hook), make
 
 

@@ -29,6 +29,7 @@ from ropewalk.app.rows.forms import check_limits, contents, same
 from ropewalk.app.rows.ignored import warn_of_private_attributes
 from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows, marks_of
+from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.transactions.row_copies import STAMP_REQUEST, UPGRADES, AppTables, RowCopies
 from ropewalk.app.transactions.transaction import Transaction
@@ -59,6 +60,8 @@ class Arguments:
         self._required = {name for name, each in self._parameters.items() if each.default is each.empty}
         self._has_decimals = any(each.has_decimals for each in self._codecs.values())
         self.has_code = any(each.has_code and each.classes for each in self._codecs.values())
+        self.restored = [name for name, each in self._codecs.items() if is_stored_row(each.type)]
+        """The parameters of type `Stored[…]`."""
         self._has_private = any(
             getattr(cls, "__private_attributes__", None) for each in self._codecs.values() for cls in each.classes
         )
@@ -278,7 +281,7 @@ class Arguments:
             if name not in values:
                 codec, json = self._codecs[name], bytes(raw)
                 try:
-                    values[name] = codec.load(json)
+                    values[name] = codec.load_argument(json)
                     if codec.nested_stored:
                         codec.check_nested_stored(values[name])
                     if codec.has_decimals or (

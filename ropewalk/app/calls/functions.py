@@ -41,7 +41,7 @@ from ropewalk.app.errors import AppUsageError, Refuse, line_of, line_that_raised
 from ropewalk.app.messages import Call, value_in
 from ropewalk.app.rows.codecs import INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.rows.ignored import warn_once
-from ropewalk.app.rows.origins import TRACKED, nested_rows, remember
+from ropewalk.app.rows.origins import TRACKED, nested_rows, note_restored, remember_argument
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.sharding.routing import BATCH_KEY, RoutingRule, default_rule, hinted_rule, possible_rules
 from ropewalk.app.store.keys import IMMUTABLE, InvalidKey, encode_key
@@ -432,7 +432,9 @@ class Function(Generic[P, R]):
             self._check_unguarded_rows(transaction.caller, arguments)
         codec, is_command = self.results.codec, transaction.id is not None
         for each in nested_rows(arguments) if is_command and self.arguments.has_code else ():
-            remember(each, transaction.origins)
+            remember_argument(each, transaction.origins)
+        for name in self.arguments.restored:
+            note_restored(arguments.get(name), transaction.origins)
         token = TRACKED.set(transaction.origins if is_command else None)
         try:
             result: Any = self.function(**arguments)  # type: ignore[call-arg]

@@ -148,6 +148,8 @@ def _reconciled_table(
     elif kept - known or (backfill and known - kept) or not before.types:
         # Without types it is of release 0.3.0, whose rows may lack their defaults.
         backfill = (backfill or Backfill()).restarted()
+    elif backfill is None and not inherits and definition.row_rules not in ("", before.row_rules):
+        backfill = Backfill()
     if not has_rows:
         backfill, indexes = None, _finished(indexes, ())
     return replace(
@@ -167,6 +169,7 @@ def _reconciled_table(
         positions=positions_of(definition.codec),
         validators=definition.unique_validators,
         stored_names=stored_names(definition.row_type),
+        row_rules=before.row_rules if inherits else definition.row_rules,
         private=_private_fields(definition),
         is_replicated=definition.is_replicated,
         undecided=before.undecided if has_rows and not upgrade else {},

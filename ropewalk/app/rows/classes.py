@@ -6,6 +6,7 @@ Checked by: tests/app/test_row_types.py
 """
 
 import dataclasses
+import inspect
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -18,6 +19,7 @@ import msgspec
 from ropewalk.app.store.keys import field_names
 
 _PYDANTIC: Final = ("pydantic", "pydantic_core", "pydantic_extra_types", "annotated_types")
+_MODEL_LIBRARIES: Final = (*_PYDANTIC, "pydantic_settings", "sqlmodel", "sqlalchemy")
 _PYDANTIC_MIN: Final = (2, 11)
 _set: Final = object.__setattr__
 
@@ -40,6 +42,8 @@ class RowClass:
         self.has_post_init = bool(
             getattr(self.cls, "__pydantic_post_init__" if self.is_model else "__post_init__", 0)
         )
+        self.defers_validators = False
+        """True if only storing a row runs its validators: see `mixed_rules`."""
 
     def values(self, row: Any) -> dict[str, Any]:
         """Return the fields that a row has, by name."""
@@ -142,6 +146,19 @@ class RowClass:
 def has_fields(cls: Any) -> bool:
     """Return True for the class of a model, dataclass or struct."""
     return isinstance(cls, type) and declared_fields(cls) is not None
+
+
+def own_constructors(cls: Any) -> list[Any]:
+    """Return the `__init__` methods that the user has written for a model, from the subclass upwards."""
+    found = []
+    for each in cls.__mro__ if hasattr(cls, "model_fields") else ():
+        if (init := vars(each).get("__init__")) is not None:
+            # SQLAlchemy gives every mapped class a generated one.
+            init = inspect.unwrap(getattr(init, "_sa_original_init", init))
+            if not inspect.isfunction(init) or init.__module__.partition(".")[0] in _MODEL_LIBRARIES:
+                break
+            found.append(init)
+    return found
 
 
 def hints_of(hint: Any) -> dict[str, Any]:

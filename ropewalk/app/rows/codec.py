@@ -274,15 +274,22 @@ class RowCodec:
         for each in nested_rows(values):
             self.check(each)
         form.rules.run(copied(values), {name: [] for name in form.fields if name in values})
+        if form.rules.constructor is not None:
+            form.rules.constructor.check(values)
 
     def passes_hooks(self, row: Any) -> bool:
-        """Return False if the hooks of a stored row's class refuse its values, and so a change that keeps them."""
-        form = self._forms.record(type(row))
+        """Return False if a stored row, or an object in it, breaks a rule that sees several fields."""
         with suppress(Exception):
-            if form.rules.has_hooks:
-                form.rules.run(copied(form.row_class.values(row)), {})
+            for each in all_rows(row) if self.row_functions else ():
+                form = self._forms.record(type(each))
+                form.rules.check_stored(form.row_class.values(each))
             return True
         return False
+
+    @cached_property
+    def row_functions(self) -> list[object]:
+        """The functions that `passes_hooks` runs."""
+        return [one for each in self.forms if isinstance(each, RecordForm) for one in each.rules.row_functions]
 
     @property
     def has_user_code(self) -> bool:

@@ -20,10 +20,11 @@ from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from ropewalk.app.rows.classes import RowClass, adapter_of, is_pydantic, needs_pydantic
+from ropewalk.app.rows.classes import RowClass, adapter_of, is_pydantic, needs_pydantic, own_constructors
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.forms import NATIVE, Form, MappingForm, contents, plain_scalar, same
 from ropewalk.app.rows.ignored import warn_once
+from ropewalk.app.rows.mixed_rules import MixedRules
 from ropewalk.app.rows.origins import all_rows
 from ropewalk.app.rows.records import AnyForm, RecordForm, UnionForm
 from ropewalk.app.rows.rules import Rules
@@ -66,6 +67,8 @@ class Codec:
     dump_public: Callable[[Any], bytes]
     """As `dump`, with computed fields."""
     load: Callable[[bytes], Any]
+    load_argument: Callable[[bytes], Any]
+    """As `load`, and Pydantic's validators also normalize the fields of structs."""
 
     def __init__(self, type_: Any) -> None:
         self.type, self.is_pydantic = type_, needs_pydantic(type_)
@@ -87,11 +90,12 @@ class Codec:
             self.load = partial(self._load_mixed, self.load)
         self.nested_stored: tuple[type, ...] = ()
         """The classes that are marked as `Stored` inside the type, where their validators still run."""
+        self.load_argument = self._load_normalized if self._deferred else self.load
         if is_stored_row(type_):
             stored = RowCodec(get_args(type_)[0])
             self.dump, self.load = stored.dump, partial(load_stored_row, stored)
             self.is_plain, self.has_code, self.has_models, self.may_age = True, False, False, False
-            self.is_ambiguous = False
+            self.is_ambiguous, self.load_argument = False, self.load
         elif marked := [get_args(each)[0] for each in parts if is_stored_row(each)]:
             self.nested_stored = tuple(each for each in self.classes if each in marked)
             warn_once(
@@ -108,7 +112,9 @@ class Codec:
             {key for node in nodes for key in node if key != "default" and node[key]},
             {node["type"] for node in nodes},
         )
-        self._validates = bool(used & _VALIDATORS) or any(hasattr(each, "__post_init__") for each in self.classes)
+        self._validates = bool(used & _VALIDATORS) or any(
+            hasattr(each, "__post_init__") or own_constructors(each) for each in self.classes
+        )
         self.has_code = self._validates or bool(used & _SERIALIZERS or kinds & {"bytes", "json"})
         self.may_age = self._validates and bool(
             kinds & {"date", "datetime"} or any(_is_subclass(each, date) for each in parts)
@@ -129,6 +135,13 @@ class Codec:
         self._mixed: dict[type, Rules] = {
             each.cls: each.rules for each in forms if isinstance(each, RecordForm) and each.rules.foreign
         }
+        self._deferred = {
+            each.cls: each.rules
+            for each in forms
+            if isinstance(each, RecordForm) and isinstance(each.rules, MixedRules)
+        }
+        if self._deferred:
+            self.has_code, self.is_plain = True, False
         self.has_deques = any(each.cls is deque for each in forms)
         self._has_times = any(each.cls is time for each in forms)
         # Outside classes, `Any` stands for JSON data.
@@ -165,7 +178,7 @@ class Codec:
     def check_nested_stored(self, value: Any) -> None:
         """Raise ValueError if each validation changes a loaded value's `nested_stored` rows, as a hash does."""
         try:
-            again = self.load(self.dump_plain(value))
+            again = self.load_as_if_stored(self.dump_plain(value))
         except INVALID:
             return
         once, twice = (
@@ -183,6 +196,19 @@ class Codec:
     def is_binary(self, value: Any) -> bool:
         """Return True if a value has bytes that Pydantic would take for UTF-8, and that are not."""
         return b"base64" in _TAGS.findall(self._stored.dump(value))
+
+    def load_as_if_stored(self, json: bytes) -> Any:
+        """Do as `load` does, and also run the validators that wait until a struct is stored."""
+        for row in all_rows(value := self.load(json)):
+            if (rules := self._deferred.get(type(row))) is not None:
+                rules.row_class.assign(row, rules.run_deferred(row, rules.row_class.values(row), {}))
+        return value
+
+    def _load_normalized(self, json: bytes) -> Any:
+        for row in all_rows(value := self.load(json)):
+            if (rules := self._deferred.get(type(row))) is not None:
+                rules.normalize_argument(row)
+        return value
 
     def _load_mixed(self, load: Callable[[bytes], Any], json: bytes) -> Any:
         """Validate JSON of classes that have bounds of both libraries."""

@@ -172,6 +172,12 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
             if name in unique
         }
 
+    @cached_property
+    def row_rules(self) -> str:
+        """A checksum of the rules that stored rows are checked against, or an empty text if there are none."""
+        functions = [getattr(each, "__func__", each) for each in self.codec.row_functions]
+        return behavior_of(functions, self.row_type, with_mutable=False).checksum if functions else ""
+
     @property
     def upgrade_name(self) -> str:
         """The name under which the upgrade is remembered, or an empty text."""

@@ -5,7 +5,6 @@ Checked by: tests/app/test_ignored.py
 
 import logging
 from collections import deque
-from collections.abc import Collection
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
@@ -40,24 +39,3 @@ def deque_bounds(value: Any) -> list[int]:
     """Return the `maxlen` of each bounded deque in a value."""
     own = [value.maxlen] if isinstance(value, deque) and value.maxlen is not None else []
     return own + [bound for each in contents(value) or () for bound in deque_bounds(each)]
-
-
-def warn_of_sql_constraints(row_type: type, unique: Collection[set[str]], references: Collection[set[str]]) -> None:
-    """Warn of a SQLModel table's constraints, unless the fields in `unique` or `references` enforce them."""
-    if (mapper := getattr(row_type, "__mapper__", None)) is None:
-        return
-    table, name = mapper.local_table, row_type.__name__
-    field_of = {column: field for field, column in mapper.columns.items()}
-    inline = [each for column in table.columns for each in column.constraints]
-    for constraint in [*table.constraints, *inline, *(each for each in table.indexes if each.unique)]:
-        kind, fields = type(constraint).__name__, [field_of.get(each, each.name) for each in constraint.columns]
-        if kind == "ForeignKeyConstraint":
-            if set(fields) not in references:
-                warn_once(f"A {kind} of {name} is not enforced. Declare it with `references=` in app.table(…).")
-        elif kind == "CheckConstraint":
-            warn_once(f"A {kind} of {name} is not enforced. Check it in the commands or in a validator.")
-        elif not any(each <= set(fields) for each in unique):
-            warn_once(
-                f"{name} declares ({', '.join(fields)}) as unique for SQL, which is not enforced. "
-                f"Call `.unique({', '.join(map(repr, fields))})` on its table."
-            )

@@ -9,7 +9,7 @@ Checked by: tests/app/test_row_types.py
 import dataclasses
 import inspect
 from collections import deque
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy, deepcopy
@@ -19,7 +19,7 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import msgspec
 
-from ropewalk.app.rows.classes import RowClass, declared_fields, has_fields, is_pydantic
+from ropewalk.app.rows.classes import RowClass, declared_fields, has_fields, is_pydantic, own_constructors
 from ropewalk.app.rows.forms import SCALARS, contents, same
 
 Values = dict[str, Any]
@@ -28,7 +28,8 @@ Values = dict[str, Any]
 class Origin(NamedTuple):
     """The fields of an object when a command read it (`is_valid`) or first saw it. `owner` keeps its id in use.
 
-    The validators of the `raw` fields have not run. A change `is_update` if a command makes it to a stored row.
+    The validators of the `raw` fields have not run, and those of the `validated` ones have. A change `is_update` if
+    a command makes it to a stored row.
     """
 
     owner: Any
@@ -36,15 +37,17 @@ class Origin(NamedTuple):
     is_valid: bool
     is_update: bool = False
     raw: Collection[str] = ()
+    validated: Collection[str] = ()
 
 
-Origins = dict[int, Origin]
-"""Origins by the id of their object."""
+Origins = dict[Hashable, Origin]
+"""Origins by the id of their object. `was_read` and `predecessor_of` use tuples as keys."""
 
 TRACKED: Final[ContextVar[Origins | None]] = ContextVar("ropewalk_origins", default=None)
 """The origins of the running command."""
 
 _WATCHED: Final[WeakSet[type]] = WeakSet()
+_DEFERRING: Final[WeakSet[type]] = WeakSet()
 _CUSTOM_FIELDS: Final[WeakKeyDictionary[type, set[str]]] = WeakKeyDictionary()
 """The classes with validators or hooks, each with the fields that have their own."""
 
@@ -87,10 +90,88 @@ def remember(row: Any, origins: Origins, *, is_valid: bool = False) -> None:
     values = _values(row)
     if type(row) in _CUSTOM_FIELDS and (is_valid or id(row) not in origins):
         origins[id(row)] = Origin(row, copied(values), is_valid, is_valid)
+        if is_valid and type(row) in _DEFERRING:
+            _note_read(row, origins)
     for value in values.values():
         if type(value) not in SCALARS:
             for each in nested_rows(value):
                 remember(each, origins, is_valid=is_valid)
+
+
+def remember_argument(row: Any, origins: Origins) -> None:
+    """Do as `remember` does for an object that its library has validated."""
+    remember(row, origins)
+    for each in all_rows(row):
+        _note_given(each, origins)
+
+
+def _note_given(row: Any, origins: Origins) -> None:
+    """Note that a dataclass's fields are validated, except those that may have their default."""
+    if id(row) in origins and dataclasses.is_dataclass(row):
+        given = {
+            each.name
+            for each in dataclasses.fields(row)
+            if each.init
+            and each.default_factory is dataclasses.MISSING
+            and getattr(row, each.name) is not each.default
+        }
+        origins[id(row)] = origins[id(row)]._replace(validated=given)
+
+
+def _note_read(row: Any, origins: Origins) -> None:
+    for name in _CUSTOM_FIELDS[type(row)]:
+        for each in items_in([getattr(row, name)]):
+            origins[type(row), name, id(each)] = Origin(None, {name: copy_of(each)}, True)
+
+
+def was_read(row: Any, name: str, value: Any, origins: Origins) -> bool:
+    """Return True if the command has read this very object in the same field of any row of a deferring class."""
+    origin = origins.get((type(row), name, id(value)))
+    return origin is not None and same(origin.values[name], value)
+
+
+def note_replacement(row: Any, before: Any, origins: Origins) -> None:
+    """Note that a row takes the place of another, so that it shares that one's valid values."""
+    for new, old in _pairs(row, before) if _DEFERRING else ():
+        origin = origins.get(id(old))
+        valid = origin.values if origin and origin.is_valid else predecessor_of(old, origins)
+        origins["predecessor", id(new)] = Origin(new, valid, True)
+
+
+def note_restored(value: Any, origins: Origins) -> None:
+    """Note that the validators have seen all of a `Stored[…]` argument."""
+    for row in all_rows(value) if _DEFERRING else ():
+        if type(row) in _DEFERRING:
+            origins["predecessor", id(row)] = Origin(row, copied(_values(row)), True)
+            _note_read(row, origins)
+
+
+def predecessor_of(row: Any, origins: Origins) -> Values:
+    """Return the valid fields of the row that one of a deferring class replaces, if any."""
+    origin = origins.get(("predecessor", id(row)))
+    return origin.values if origin else {}
+
+
+def _pairs(row: Any, before: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield the objects of deferring classes in a row, each with its counterpart in an earlier version."""
+    if type(row) is type(before):
+        if type(row) in _DEFERRING:
+            yield row, before
+        for name, value in _values(row).items():
+            for pair in _matched(value, getattr(before, name, None)):
+                yield from _pairs(*pair)
+
+
+def _matched(value: Any, before: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield each nested row with an equal earlier one, else with the next that is left, else with None."""
+    old, edited = list(nested_rows(before)), []
+    for each in nested_rows(value):
+        if (at := next((at for at, one in enumerate(old) if same(one, each)), None)) is None:
+            edited.append(each)
+        else:
+            yield each, old.pop(at)
+    for each in edited:
+        yield each, old.pop(0) if old else None
 
 
 def remember_edit(row: Any, before: Any, origins: Origins) -> None:
@@ -99,14 +180,13 @@ def remember_edit(row: Any, before: Any, origins: Origins) -> None:
     known = _values(before) if is_update else {}
     origins[id(row)] = Origin(row, copied(known), is_update, is_update)
     for name, value in _values(row).items():
-        old, edited = list(nested_rows(known.get(name))), []
-        for each in nested_rows(value):
-            if (at := next((at for at, one in enumerate(old) if same(one, each)), None)) is None:
-                edited.append(each)
-            else:
-                remember_edit(each, old.pop(at), origins)
-        for each in edited:
-            remember_edit(each, old.pop(0) if old else None, origins)
+        for each, old in _matched(value, known.get(name)):
+            remember_edit(each, old, origins)
+
+
+def items_in(value: Any) -> list[Any]:
+    """Return all values inside a collection or row, at any depth."""
+    return [part for each in contents(value) or () for part in (each, *items_in(each))]
 
 
 def nested_rows(value: Any) -> Iterator[Any]:
@@ -133,11 +213,12 @@ def copied(values: Values) -> Values:
 
 def copy_of(value: Any) -> Any:
     """Copy as `deepcopy` does, but without running a struct's `__post_init__` again."""
-    if (inner := contents(value)) is None:
+    # A proxy only claims to be a collection.
+    if value.__class__ is not type(value) or (inner := contents(value)) is None:
         return value.copy() if type(value) is bytearray else value
     cls = type(value)
     if has_fields(cls) and not hasattr(cls, "__mapper__"):
-        row = _untracked(copy, value)
+        row = untracked(copy, value)
         extras = getattr(row, "__pydantic_extra__", None) or {}
         assign: Any = msgspec.structs.force_setattr if isinstance(row, msgspec.Struct) else object.__setattr__
         for name, each in copied(_values(value)).items():
@@ -154,7 +235,7 @@ def copy_of(value: Any) -> Any:
         return deque(map(copy_of, inner), value.maxlen)
     if cls in (list, tuple, set, frozenset) or hasattr(cls, "_make"):
         return getattr(cls, "_make", cls)(map(copy_of, inner))
-    return _untracked(deepcopy, value)
+    return untracked(deepcopy, value)
 
 
 def watch(row_class: RowClass, custom: set[str] | None) -> None:
@@ -162,6 +243,8 @@ def watch(row_class: RowClass, custom: set[str] | None) -> None:
     cls = row_class.cls
     if custom is not None:
         _CUSTOM_FIELDS.setdefault(cls, set()).update(custom)
+    if row_class.defers_validators:
+        _DEFERRING.add(cls)
     if cls in _WATCHED:
         return
     _WATCHED.add(cls)
@@ -176,7 +259,7 @@ def watch(row_class: RowClass, custom: set[str] | None) -> None:
         _wrap(cls, "model_validate_json", _validate_model)
         return
     if not row_class.is_struct:
-        _wrap(cls, "__init__", _init if is_pydantic(cls) else _init_dataclass)
+        _wrap(cls, "__init__", _init_validating if is_pydantic(cls) else _init_dataclass)
     if not (cls.__struct_config__ if row_class.is_struct else cls.__dataclass_params__).frozen:
         _wrap(cls, "__setattr__", _assign)
 
@@ -195,7 +278,8 @@ def _wrap(cls: type, name: str, around: Callable[..., Any]) -> None:
     setattr(cls, name, wrapper if original is method else classmethod(wrapper))
 
 
-def _untracked(function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+def untracked(function: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
+    """Call a function without noting the origins of the objects that it makes."""
     token = TRACKED.set(None)
     try:
         return function(*arguments, **keywords)
@@ -212,8 +296,14 @@ def _tracked(row: Any) -> Any:
 
 
 def _init(init: Callable[..., None], row: Any, /, *arguments: Any, **keywords: Any) -> None:
-    _untracked(init, row, *arguments, **keywords)
+    untracked(init, row, *arguments, **keywords)
     _tracked(row)
+
+
+def _init_validating(init: Callable[..., None], row: Any, /, *arguments: Any, **keywords: Any) -> None:
+    """Construct one of Pydantic's dataclasses."""
+    _init(init, row, *arguments, **keywords)
+    _note_given(row, TRACKED.get() or {})
 
 
 def _init_dataclass(init: Callable[..., None], row: Any, /, *arguments: Any, **keywords: Any) -> None:
@@ -229,13 +319,14 @@ def _init_dataclass(init: Callable[..., None], row: Any, /, *arguments: Any, **k
         source = caller.f_locals[caller.f_code.co_varnames[0]]
         known = origins[id(_tracked(source))]
         kept = {name: each for name, each in known.values.items() if name in custom}
-        origin = origin._replace(values=origin.values | kept, raw=known.raw)
+        validated = custom if known.is_valid else known.validated
+        origin = origin._replace(values=origin.values | kept, raw=known.raw, validated=validated)
     origins[id(row)] = origin
 
 
 def _init_table(init: Callable[..., None], model: Any, /, *arguments: Any, **keywords: Any) -> None:
     """Construct one of SQLModel's tables, which runs no validator."""
-    _untracked(init, model, *arguments, **keywords)
+    untracked(init, model, *arguments, **keywords)
     _mark_raw(model)
 
 
@@ -251,7 +342,7 @@ def _mark_raw(model: Any) -> None:
 
 
 def _validate_model(validate: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
-    model = _untracked(validate, *arguments, **keywords)
+    model = untracked(validate, *arguments, **keywords)
     if hasattr(model, "__mapper__") and validate.__name__ == "model_validate":
         note_validated(model)
     return _tracked(model)
@@ -305,6 +396,7 @@ def _is_in_hook(cls: Any) -> bool:
     else:
         hooks = [each.func for each in cls.__pydantic_decorators__.model_validators.values()]
         hooks += [cls.model_post_init] if cls.__pydantic_post_init__ else []
+        hooks += [] if hasattr(cls, "__mapper__") else own_constructors(cls)
     codes = {id(getattr(inspect.unwrap(each), "__code__", None)) for each in hooks}
     frame = inspect.currentframe() if codes else None
     while frame is not None and id(frame.f_code) not in codes:

@@ -24,8 +24,9 @@ from ropewalk.app.rows.classes import RowClass, adapter_of, has_fields, hints_of
 from ropewalk.app.rows.encodings import ENCODED, IS_STORING, SERIALIZED, EncodingError, FieldEncodings, is_encoded
 from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, Form, WrongType, tag_of, tagged, untagged, without_tags
 from ropewalk.app.rows.legacy import legacy_values
+from ropewalk.app.rows.mixed_rules import rules_of
 from ropewalk.app.rows.origins import copied, note_validated, watch
-from ropewalk.app.rows.rules import PydanticRules, Rules, located
+from ropewalk.app.rows.rules import PydanticRules, located
 
 IS_LEGACY: Final = ContextVar("ropewalk_reads_legacy_row", default=False)
 """True while JSON is read that release 0.3.0 stored, with the user's serializers."""
@@ -182,7 +183,7 @@ class RecordForm(Form):
             for name, each in aliased.items()
             if isinstance(alias := each.validation_alias, str) and alias not in aliased
         }
-        rules = self.rules = PydanticRules(row_class) if self._in_pydantic else Rules(row_class)
+        rules = self.rules = rules_of(row_class, self._in_pydantic)
         hints = {name: self._hint(name) for name in self.fields}
         self.encodings = FieldEncodings(rules, hints, in_table=bool(known.key))
         if self.encodings.may_encode:

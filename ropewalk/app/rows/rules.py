@@ -1,6 +1,6 @@
 """A row class's validators, taken apart so that each field's can run or be left out.
 
-Checked by: tests/app/test_row_types.py
+Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
 """
 
 import sys
@@ -14,10 +14,23 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 
 import msgspec
 
-from ropewalk.app.rows.classes import RowClass, adapter_of, has_fields, is_pydantic, parts
-from ropewalk.app.rows.ignored import warn_once
+from ropewalk.app.rows.classes import RowClass, adapter_of, has_fields, is_pydantic, own_constructors, parts
+from ropewalk.app.rows.constructors import Constructor
+from ropewalk.app.rows.forms import same
+from ropewalk.app.rows.origins import copied, copy_of
 
-Selection = Mapping[str, list[Any]]
+
+class Unchanged(msgspec.Struct):
+    """A valid value, which only the validators that read other fields get again.
+
+    If each of their runs changes it further, it stays as it is, and their result is kept in `discarded`.
+    """
+
+    value: Any
+    discarded: Any = ...
+
+
+Selection = Mapping[str, list[Any] | Unchanged]
 """The fields to validate, each with those items of its list, set or dict that are known to be valid."""
 
 _SELECTED: Final[ContextVar[Selection]] = ContextVar("ropewalk_validated_fields")
@@ -25,6 +38,8 @@ _NOT_SCHEMAS: Final = ("metadata", "default", "expected", "members", "json_schem
 _TRANSFORMS: Final = ("now_op", "strip_whitespace", "to_lower", "to_upper")
 _SCALAR_SCHEMAS: Final = ("str", "int", "bool", "float", "decimal", "date", "datetime", "uuid", "literal", "enum")
 _NOT_BOUNDS: Final = (*_NOT_SCHEMAS, "type", "ref", "cls", "sub_type", "serialization", "microseconds_precision")
+_OWN_VALUE_ONLY: Final = ("pydantic.types", "pydantic.networks", "pydantic.color", "pydantic_extra_types.")
+"""The modules whose validators read no other field, although they could."""
 _ITEMS: Final = ("items_schema", "keys_schema", "values_schema")
 
 
@@ -46,21 +61,47 @@ class Rules:
         """Whether a field's datetimes must be aware or naive, which Pydantic's JSON Schema doesn't say."""
         self.validators: dict[str, list[object]] = {}
         """The functions and the names of the text options of each `custom` field."""
+        self.constructor: Constructor | None = None
+        self.row_functions: list[object] = []
+        """The functions that `check_stored` runs."""
+        if row_class.has_post_init:
+            self.row_functions.append(
+                row_class.cls.model_post_init if row_class.is_model else row_class.cls.__post_init__
+            )
 
     def run(self, values: dict[str, Any], selected: Selection) -> Any:
         """Return a new row, after validating the selected fields and running the hooks."""
+        return self.row_class.initialized(self.run_fields(values, selected))
+
+    def run_fields(self, values: dict[str, Any], selected: Selection) -> dict[str, Any]:
+        """Return the fields after validating the selected ones, without the hooks."""
         for name in selected:
             self.check(name, values[name])
-        return self.row_class.initialized(values)
+        return values
+
+    def check_stored(self, values: dict[str, Any]) -> None:
+        """Raise an error if a stored row breaks a rule that sees several of its fields."""
+        if self.has_hooks:
+            self.run(copied(values), {})
+        for name in self.dependent:
+            # A parser fails on its own result.
+            with suppress(TypeError, AttributeError):
+                self.run_fields(copied(values), {name: Unchanged(values[name])})
+        if self.constructor is not None:
+            self.constructor.check(values)
 
     def check(self, name: str, value: Any) -> Any:
-        """Return a value after its field's own bounds and validators. Raises ValueError."""
-        try:
-            value = self._check(name, value)
-        except ValueError as error:
-            raise located(error, name) from error
+        """Return a value after its field's bounds and validators. Raises ValueError."""
+        value = self.check_own(name, value)
         self.check_foreign(name, value)
         return value
+
+    def check_own(self, name: str, value: Any) -> Any:
+        """Do as `check` does, with only the class's own library."""
+        try:
+            return self._check(name, value)
+        except ValueError as error:
+            raise located(error, name) from error
 
     def bounds_of(self, name: str) -> dict[str, Any] | None:
         """Return all constraints of a scalar field by Pydantic's names, or None if they are not known."""
@@ -70,15 +111,9 @@ class Rules:
         """Raise ValueError if a value breaks a bound of the other library, such as `Field(ge=0)` in a struct."""
         if name in self.foreign and value is not msgspec.UNSET:
             try:
-                result = self.foreign[name](value)
+                self.foreign[name](copy_of(value) if name in self.custom else value)
             except ValueError as error:
                 raise located(error, name) from error
-            if result != value and not isinstance(self, PydanticRules):
-                owner = self.row_class.cls.__name__
-                warn_once(
-                    f"A Pydantic validator would change `{name}` of {owner}, but msgspec reads this class, so the "
-                    "value stays unchanged. Change it in `__post_init__`, or use a Pydantic model."
-                )
 
     @cached_property
     def foreign(self) -> dict[str, Callable[[Any], object]]:
@@ -86,7 +121,7 @@ class Rules:
         checks = {}
         for name, hint in self.row_class.hints.items():
             if any(map(is_pydantic, _metadata(hint))):
-                checks[name] = adapter_of(_shallow(hint)).validate_python
+                checks[name] = adapter_of(shallow_type(hint)).validate_python
         return checks
 
     def _check(self, name: str, value: Any) -> Any:
@@ -97,7 +132,7 @@ class Rules:
     @cached_property
     def _bounded(self) -> dict[str, Any]:
         """The types of the fields that say more than their forms check."""
-        shallow = {name: _shallow(hint) for name, hint in self.row_class.hints.items()}
+        shallow = {name: shallow_type(hint) for name, hint in self.row_class.hints.items()}
         return {
             name: hint
             for name, hint in shallow.items()
@@ -121,8 +156,12 @@ class PydanticRules(Rules):
         self._config: dict[str, Any] = {}
         self._parsers: dict[str, Any] = {}
         self._outer: list[Any] = []
+        self._gates: dict[str, Any] = {}
         self.has_serializer = False
         self._schema = self._rewritten(schema["schema"] if schema["type"] == "definitions" else schema)
+        if constructors := own_constructors(row_class.cls):
+            self.constructor, self.has_hooks = Constructor(row_class, self._run_outer), True
+            self.row_functions += constructors
 
     def run(self, values: dict[str, Any], selected: Selection) -> Any:
         """Return a new row, after validating the selected fields and running the hooks."""
@@ -133,8 +172,17 @@ class PydanticRules(Rules):
         finally:
             _SELECTED.reset(token)
         for name in self.foreign:
-            self.check_foreign(name, getattr(row, name))
+            if name in selected or not same(getattr(row, name), values.get(name)):
+                self.check_foreign(name, getattr(row, name))
         return row
+
+    def run_fields(self, values: dict[str, Any], selected: Selection) -> dict[str, Any]:
+        """Return the fields after validating the selected ones, without the hooks."""
+        token = _SELECTED.set(selected)
+        try:
+            return {**values, **self._fields_validator.validate_python(values)[0]}
+        finally:
+            _SELECTED.reset(token)
 
     @cached_property
     def foreign(self) -> dict[str, Callable[[Any], object]]:
@@ -142,7 +190,7 @@ class PydanticRules(Rules):
         fields = getattr(self.row_class.cls, "model_fields", {})
         hints = {name: each.rebuild_annotation() for name, each in fields.items()} or self.row_class.hints
         return {
-            name: partial(msgspec.convert, type=_shallow(hint))
+            name: partial(msgspec.convert, type=shallow_type(hint))
             for name, hint in hints.items()
             if any(isinstance(each, msgspec.Meta) for each in _metadata(hint))
         }
@@ -157,7 +205,16 @@ class PydanticRules(Rules):
         return {key: each for key, each in schema.items() if key not in _NOT_BOUNDS}
 
     def derive(self, row: Any) -> None:
-        """Run the model's `after` validators, which may set private attributes."""
+        """Run the model's `after` validators and its `__init__`, which may set private attributes."""
+        made = None
+        if self.constructor is not None and self.row_class.cls.__private_attributes__:
+            with suppress(Exception):
+                made = self.constructor.check(self.row_class.values(row))
+        if made is not None:
+            row.__pydantic_private__.update(made.__pydantic_private__)
+        self._run_outer(row)
+
+    def _run_outer(self, row: Any) -> None:
         for function in self._outer:
             self._compiled({**function, "schema": {"type": "any"}}).validate_python(row)
 
@@ -183,6 +240,10 @@ class PydanticRules(Rules):
     @cached_property
     def _validator(self) -> Any:
         return self._compiled(self._schema)
+
+    @cached_property
+    def _fields_validator(self) -> Any:
+        return self._compiled({"type": "model-fields", "fields": self._gates, "extra_behavior": "ignore"})
 
     def _compiled(self, schema: Any, **config: str) -> Any:
         whole = {"type": "definitions", "schema": schema, "definitions": list(self._definitions.values())}
@@ -213,6 +274,7 @@ class PydanticRules(Rules):
         if "function" not in schema or "schema" not in schema:
             raise TypeError(f"{self.row_class.cls.__name__} replaces Pydantic's schema of its fields")
         self.has_hooks = True
+        self.row_functions.append(schema["function"]["function"])
         hook = {"type": kind, "function": schema["function"], "schema": self._rewritten(schema["schema"])}
         if kind == "function-after":
             self._outer.append(hook)
@@ -234,9 +296,28 @@ class PydanticRules(Rules):
                 own += [node["function"]["function"]] if node["type"].startswith("function") else []
             if "tz_constraint" in node:
                 self.zones.setdefault(name, set()).add(str(node["tz_constraint"]))
-            if node["type"] == "with-info" and not getattr(node["function"], "__module__", "").startswith("pydantic"):
+            if _reads_other_fields(node):
                 self.dependent.add(name)
-        return _function("wrap", partial(_validate_field, name), _for_values(schema, name))
+                self.row_functions.append(node["function"])
+        inner = _for_values(schema, name)
+        inner = self._for_unchanged(inner, name) if name in self.dependent else inner
+        gate = _function("wrap", partial(_validate_field, name, name in self.dependent), inner)
+        self._gates[name] = {"type": "model-field", "schema": gate}
+        return gate
+
+    def _for_unchanged(self, schema: Any, name: str) -> Any:
+        """Return a field's schema in which an `Unchanged` value skips the steps that read no other field."""
+        if not any(map(_reads_other_fields, self._nodes(schema, set()))):
+            return _function(
+                "wrap", lambda value, check: value if _is_unchanged(name, value) else check(value), schema
+            )
+        if "schema" not in schema:
+            return schema
+        schema = {**schema, "schema": self._for_unchanged(schema["schema"], name)}
+        if "function" in schema and not _reads_other_fields(step := schema["function"]):
+            skipping = partial(_skip_unchanged, name, step["function"], schema["type"] == "function-wrap")
+            schema["function"] = {**step, "function": skipping}
+        return schema
 
     def _nodes(self, schema: Any, seen: set[str]) -> Iterator[dict[str, Any]]:
         """Yield the parts of a field's schema, except nested classes, which have their own rules."""
@@ -273,14 +354,43 @@ def _function(mode: str, function: Callable[..., Any], schema: Any) -> dict[str,
     return {"type": f"function-{mode}", "function": {"type": "no-info", "function": function}, "schema": schema}
 
 
-def _validate_field(name: str, value: Any, validate: Callable[[Any], Any]) -> Any:
-    return validate(value) if name in _SELECTED.get() else value
+def _reads_other_fields(node: dict[str, Any]) -> bool:
+    """Return True for a validator that gets the other fields, unless it is known to ignore them."""
+    if node["type"] != "with-info":
+        return False
+    module = getattr(function := node["function"], "__module__", None) or ""
+    if module.startswith("pydantic._internal") and hasattr(function, "__code__"):
+        # Pydantic wraps each `@validator`, and passes `info.data` to those that take `values`.
+        return "data" in function.__code__.co_names
+    return not module.startswith(_OWN_VALUE_ONLY)
+
+
+def _is_unchanged(name: str, value: Any) -> bool:
+    return isinstance(known := _SELECTED.get()[name], Unchanged) and same(known.value, value)
+
+
+def _skip_unchanged(name: str, function: Callable[..., Any], wraps: bool, value: Any, *others: Any) -> Any:
+    if not _is_unchanged(name, value):
+        return function(value, *others)
+    return others[0](value) if wraps else value
+
+
+def _validate_field(name: str, is_dependent: bool, value: Any, validate: Callable[[Any], Any]) -> Any:
+    if not isinstance(known := _SELECTED.get().get(name), Unchanged):
+        return value if known is None else validate(value)
+    if not is_dependent or same(once := validate(copy_of(value)), value):
+        return value
+    with suppress(Exception):
+        if same(validate(copy_of(once)), once):
+            return once
+    known.discarded = once
+    return value
 
 
 def _validate_item(name: str, item: Any, validate: Callable[[Any], Any]) -> Any:
     valid = _SELECTED.get()[name]
     with suppress(ValueError):
-        if type(valid.pop(valid.index(item))) is type(item):
+        if isinstance(valid, list) and type(valid.pop(valid.index(item))) is type(item):
             return item
     return validate(item)
 
@@ -326,13 +436,13 @@ def _metadata(hint: Any) -> Iterator[object]:
         yield from _metadata(each)
 
 
-def _shallow(hint: Any) -> Any:
+def shallow_type(hint: Any) -> Any:
     """Return a type with its bounds, in which any value passes as a nested row."""
     origin, arguments = get_origin(hint), get_args(hint)
     if has_fields(origin or hint):
         return Any
     if origin is Annotated:
-        return Annotated[(_shallow(arguments[0]), *arguments[1:])]
+        return Annotated[(shallow_type(arguments[0]), *arguments[1:])]
     if origin in (Union, UnionType):
-        return reduce(or_, (_shallow(each) for each in arguments if each is not msgspec.UnsetType))
-    return origin[tuple(map(_shallow, arguments))] if arguments and origin not in (Literal, Final) else hint
+        return reduce(or_, (shallow_type(each) for each in arguments if each is not msgspec.UnsetType))
+    return origin[tuple(map(shallow_type, arguments))] if arguments and origin not in (Literal, Final) else hint

@@ -59,8 +59,8 @@ def _unstable(codec: Codec | None, name: str, data: Any) -> Iterator[str]:
     once = twice = data
     # The command itself reports an invalid value.
     with suppress(Exception):
-        once = msgspec.json.decode(json := codec.dump_plain(codec.load(msgspec.json.encode(data))))
-        twice = msgspec.json.decode(codec.dump_plain(codec.load(json)))
+        once = msgspec.json.decode(json := codec.dump_plain(codec.load_as_if_stored(msgspec.json.encode(data))))
+        twice = msgspec.json.decode(codec.dump_plain(codec.load_as_if_stored(json)))
     if type(data) is type(once) is type(twice) is dict:
         yield from (field for field in data if once.get(field) != twice.get(field))
     elif once != twice:

@@ -195,6 +195,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """The references to this table. Code that lacks one would delete rows without checking it."""
     undecided: dict[str, str] = {}
     """Until the next upgrade: the fields whose meaning in rows of release 0.3.0 is open, each with the reason."""
+    row_rules: str = ""
+    """A checksum of the class's hooks. When it changes, a pass looks for rows that break them."""
 
     @property
     def epochs(self) -> dict[str, int]:

@@ -25,6 +25,7 @@ from ropewalk.app.rows.ranges import (
     is_list_field,
     key_range,
 )
+from ropewalk.app.rows.sql_constraints import remove_implied_indexes
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, encode_key, field_names
 from ropewalk.app.store.overlay import CommandOverlay, pages
 from ropewalk.app.transactions.expired_rows import evict, expired_keys, is_expired
@@ -205,6 +206,8 @@ class Table(Generic[R]):
         if any(each.name == name for each in table.indexes):
             raise AppUsageError(f"{table.name} already has an index named {name}. Give this one its own `name=`.")
         ordered = [*((each, False) for each in fields), *((each.lstrip("-"), each[0] == "-") for each in sorting)]
+        if is_unique and where is None:
+            remove_implied_indexes(table, fields)
         table.indexes.append(
             IndexDefinition(name, ordered, key, where, is_unique, version, user_line(), each=list_field)
         )

@@ -21,7 +21,7 @@ from ropewalk.app.limits import NESTING_MAX, RESULT_BYTES_MAX, ROW_BYTES_MAX
 from ropewalk.app.rows.codec import MARK, TAG_START
 from ropewalk.app.rows.codecs import INVALID, reason_of
 from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
-from ropewalk.app.rows.origins import Origins
+from ropewalk.app.rows.origins import Origins, note_replacement
 from ropewalk.app.rows.row_tracking import FEW_ROWS, ChangeDetector, TrackedRow, held_rows
 from ropewalk.app.sharding.view import View
 from ropewalk.app.store.keys import END, IMMUTABLE, InvalidKey
@@ -189,6 +189,8 @@ class Transaction(msgspec.Struct, eq=False):
         if tracked.json is not None and (table.codec.tracks_origins or TAG_START in tracked.json):
             table.codec.remember(row, tracked.json, self.origins, is_valid=False)
         if before is not None and row is not None and before is not row:
+            if self.origins:
+                note_replacement(row, before, self.origins)
             self._replaced.append((table, before, self._dumped(table, before)))
 
     def delete(self, table: StoredTable, key: bytes) -> bool:
@@ -502,6 +504,8 @@ class Transaction(msgspec.Struct, eq=False):
             self._refuse_size(table, json)
         try:
             return codec.validated(row, json, self.origins)
+        except AppUsageError:
+            raise
         except INVALID as error:
             detail = f"A {name} would be invalid: {reason_of(error)} ({self.line}). Nothing was changed."
             raise Refuse("invalid_row", detail, 422) from error

@@ -1,0 +1,66 @@
+"""Trial runs that show what a hook does with a field: overwrite it, or count in it.
+
+Checked by: tests/app/test_row_rules.py
+"""
+
+from collections.abc import Callable
+from decimal import Decimal
+from math import isclose
+from typing import Any, NoReturn
+
+from ropewalk.app.rows.forms import contents
+from ropewalk.app.rows.origins import Values
+
+Attempt = Callable[[Values], Values]
+"""A function that returns a row's fields after its hooks, or none if those fail."""
+
+
+class Unreadable:
+    """A stand-in for a field's value, which fails any hook that uses it."""
+
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
+
+    @property  # type: ignore[misc]
+    def __class__(self) -> type:
+        # A hook may check the type before it uses the value.
+        return self._cls
+
+    def _fail(self, *_: object) -> NoReturn:
+        raise TypeError("The field is being derived")
+
+    __bool__ = __eq__ = __hash__ = __repr__ = _fail
+
+
+def overwrites(attempt: Attempt, values: Values, name: str) -> bool:
+    """Return True if the hooks set a field without reading it."""
+    result = attempt(values | {name: Unreadable(type(values[name]))})
+    return name in result and not _has_stand_in(result[name])
+
+
+def _has_stand_in(value: Any) -> bool:
+    return type(value) is Unreadable or any(map(_has_stand_in, contents(value) or ()))
+
+
+def counters(attempt: Attempt, values: Values) -> list[str]:
+    """Return the fields to which each run of the hooks adds the same amount, or further items."""
+    once = attempt(values)
+    return [
+        name
+        for name, value in values.items()
+        if any(step := _steps(value, once.get(name)))
+        and len(second := _steps(once[name], attempt(values | {name: once[name]}).get(name))) == len(step)
+        and any(one and isclose(one, other, rel_tol=1e-6) for one, other in zip(step, second, strict=True))
+        and not overwrites(attempt, values, name)
+    ]
+
+
+def _steps(before: Any, after: Any) -> list[float]:
+    """Return the growth of a number, of a collection's length, or else of each value inside."""
+    if type(before) in (int, float, Decimal) and type(after) is type(before):
+        return [float(after - before)]
+    if (old := contents(before)) is None or (new := contents(after)) is None:
+        return []
+    if len(old) != len(new):
+        return [max(0, len(new) - len(old))]
+    return [step for pair in zip(old, new, strict=True) for step in _steps(*pair)]

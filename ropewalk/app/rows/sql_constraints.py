@@ -1,0 +1,78 @@
+"""The constraints that a SQLModel table class declares for SQL. Unique columns become unique indexes.
+
+Checked by: tests/app/test_row_rules.py
+"""
+
+from collections.abc import Collection, Iterator
+from typing import Any
+
+from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
+from ropewalk.app.rows.ignored import warn_once
+
+
+def add_implied_indexes(table: TableDefinition) -> None:
+    """Add a unique index for each unique constraint that the key doesn't enforce."""
+    for name, fields in _implied_indexes(table).items():
+        ascending = [(each, False) for each in fields]
+        table.indexes.append(IndexDefinition(name, ascending, None, None, True, 0, table.line))
+
+
+def remove_implied_indexes(table: TableDefinition, unique: Collection[str]) -> None:
+    """Remove the indexes that the app's own unique index on these fields replaces."""
+    names = [name for name, fields in _implied_indexes(table).items() if unique and {*unique} <= {*fields}]
+    table.indexes[:] = [each for each in table.indexes if each.name not in names]
+
+
+def warn_of_sql_constraints(table: TableDefinition) -> None:
+    """Warn of the constraints that the app must declare itself, unless it has."""
+    name = table.row_type.__name__
+    references = [{*dict(each.fields)} for each in table.indexes if each.target is not None]
+    has_computed = any(each.is_unique and (each.key or each.where) for each in table.indexes)
+    for kind, constraint, fields in _constraints(table.row_type):
+        if kind == "ForeignKeyConstraint" and set(fields) not in references:
+            warn_once(f"A {kind} of {name} is not enforced. Declare it with `references=` in app.table(…).")
+        elif kind == "CheckConstraint":
+            warn_once(f"A {kind} of {name} is not enforced. Check it in the commands or in a validator.")
+        elif kind == "Index" and not _has_only_columns(constraint) and not has_computed:
+            warn_once(
+                f"The unique index {constraint.name} of {name} has an SQL expression, and is not enforced. "
+                "Declare it with `.unique(…)` on its table, with `where=` or `key=`."
+            )
+
+
+def _implied_indexes(table: TableDefinition) -> dict[str, list[str]]:
+    """Return the fields of each by its name. SQLAlchemy keeps them in sets, but all nodes need one order."""
+    stored = getattr(table.row_type, "model_fields", {}).keys()
+    unique = [
+        fields
+        for kind, constraint, fields in _constraints(table.row_type)
+        if kind in ("PrimaryKeyConstraint", "UniqueConstraint", "Index") and _has_only_columns(constraint)
+    ]
+    return {
+        "__".join(["unique", *fields]): fields
+        for fields in sorted(unique)
+        if fields and {*fields} <= stored and not {*table.key} <= {*fields}
+    }
+
+
+def _constraints(row_type: type) -> Iterator[tuple[str, Any, list[str]]]:
+    """Yield each constraint and unique index, after the name of its class and before its fields."""
+    if (mapper := getattr(row_type, "__mapper__", None)) is None:
+        return
+    table, field_of = mapper.local_table, {column: field for field, column in mapper.columns.items()}
+    inline = [each for column in table.columns for each in column.constraints]
+    for each in [*table.constraints, *inline, *(index for index in table.indexes if index.unique)]:
+        yield type(each).__name__, each, [field_of.get(column, column.name) for column in each.columns]
+
+
+def _has_only_columns(constraint: Any) -> bool:
+    """Return False for a partial index, and for one on an expression."""
+    if any(key.endswith("_where") and each is not None for key, each in constraint.dialect_kwargs.items()):
+        return False
+    # `column.desc()` wraps its column.
+    parts = [each.element if _is_ordering(each) else each for each in getattr(constraint, "expressions", ())]
+    return all(getattr(each, "table", None) is not None for each in parts)
+
+
+def _is_ordering(expression: Any) -> bool:
+    return getattr(getattr(expression, "modifier", None), "__name__", "") in ("asc_op", "desc_op")
