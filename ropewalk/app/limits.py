@@ -53,6 +53,24 @@ EXPIRY_STEP_ROWS: Final = 1_024
 EXPIRY_STEP_BYTES: Final = 256 * 1_024
 """Size of the rows and index entries of an expired row's cascade that one write deletes, unless it is one row."""
 
+REPAIR_UNDO_DAYS: Final = 7
+"""How long a repair can be undone or resumed. Partition 0 keeps its rows' earlier values meanwhile."""
+
+REPAIR_STEP_ROWS: Final = 1_000
+"""Rows in one step of a repair. For a cascade it is divided by the partitions, which each row may read."""
+
+REPAIR_STEP_BYTES: Final = 128 * 1_024
+"""Size of the rows in one step of a repair, unless it is one row. It also writes their earlier values."""
+
+REPAIR_STEP_S: Final = 0.025
+"""Running time that a step of a repair aims at. Other callers of partition 0 wait for it."""
+
+CONSOLE_REPAIR_ROWS_MAX: Final = 10_000
+"""Rows of a deletion or an undo in the console, which runs within one request. `ropewalk repair` has no limit."""
+
+IMPORT_RECORD_DAYS: Final = 30
+"""How long an app keeps the record of an import's last run, with checksums of its file and its refused lines."""
+
 BACKFILL_ROWS: Final = 500
 """Rows that one record migrates, indexes or removes after a change of the schema: some tens of milliseconds."""
 

@@ -25,6 +25,10 @@ TASKS: Final[dict[str, CommandTable]] = {
     },
     "Work with an app's data": {
         "import": ("ropewalk.app.cli.import_command:import_rows", "Send an app's command for each row of a file."),
+        "repair": (
+            "ropewalk.app.cli.repair_command:repair",
+            "Change or delete many rows, with a preview and an undo.",
+        ),
         "export": ("ropewalk.cli.app_copies:export", "Write an app's tables as CSV, JSON Lines or SQLite."),
         "mirror": ("ropewalk.app.cli.mirror_command:mirror", "Keep an app's tables in SQLite or PostgreSQL."),
         "schema": ("ropewalk.cli.app_copies:schema", "Check that an app's new code would start on its data."),

@@ -238,7 +238,9 @@ class Console:
         match place, asked.path:
             case _ if place in self._forms:
                 result = await self._forms[place](self._desk, asked, form)
-                return _redirect(result) if isinstance(result, str) else await self._shown(result, asked)
+                if isinstance(result, Shown):
+                    return await self._shown(result, asked)
+                return _redirect(result) if isinstance(result, str) else result
             case "act", _:
                 return _redirect(await acting.do(self._desk, asked, form))
             case "sign-in", _:

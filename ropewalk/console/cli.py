@@ -42,7 +42,7 @@ console = Group("console", help="Invite people to the console of a running node.
 
 
 @contextmanager
-def _here(url: str, who: str) -> Iterator[CommandClient]:
+def open_admin_client(url: str, who: str) -> Iterator[CommandClient]:
     """Yield a client with the node's local key, or else the user's credential. Raises ClickException without both."""
     with reporting(Rejected):
         own = _local_key(url)
@@ -82,7 +82,7 @@ def invite(*, name: str, role: str, who: str, url: str, as_json: bool) -> None:
 
     The link works once, within 10 minutes.
     """
-    with _here(url, who) as client:
+    with open_admin_client(url, who) as client:
         found = client.post("/console/users", {"name": name, "role": role}, json_with(link=str))
     if as_json:
         print_json(found)
@@ -96,7 +96,7 @@ def invite(*, name: str, role: str, who: str, url: str, as_json: bool) -> None:
 @client_options
 def users(*, who: str, url: str, as_json: bool) -> None:
     """List the users of the console."""
-    with _here(url, who) as client:
+    with open_admin_client(url, who) as client:
         found = client.rows("/console/users", json_with(name=str, role=str, seen_ns=int))
     print_rows(
         _TITLES,
@@ -116,7 +116,7 @@ def actions(*, who: str, url: str, as_json: bool) -> None:
     """
     rows, after = [], 0
     shape = json_with(actions=[json_with(time_ns=int)], next=int | None)
-    with _here(url, who) as client:
+    with open_admin_client(url, who) as client:
         while after is not None:
             page = client.get(f"/console/actions?after={after}", shape)
             rows += page["actions"]
@@ -131,6 +131,6 @@ def actions(*, who: str, url: str, as_json: bool) -> None:
 @client_options
 def remove(*, name: str, who: str, url: str, as_json: bool) -> None:
     """Remove a user, and sign out all browsers of that user at once."""
-    with _here(url, who) as client:
+    with open_admin_client(url, who) as client:
         done = client.post("/console/users/remove", {"name": name}, dict[str, str])
     print_result(done, f"{name} was removed, and is signed out everywhere.", as_json=as_json)

@@ -11,14 +11,16 @@ import msgspec
 
 from ropewalk.app.calls.rerouting import Rerouter
 from ropewalk.app.embedded import KEY_REUSED, retrying
+from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.repairs import ERASE_DELETED, REPAIR, Repair
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import REROUTE, Call, value_in
+from ropewalk.app.repairs.journal import read_records
 from ropewalk.app.store.keys import first_value
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.logged_callers import attributed
-from ropewalk.core.machine import Request
+from ropewalk.core.machine import NO_ID, Request
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import replica_of
@@ -33,14 +35,27 @@ async def send_repair(node: Node, repair: Repair, *, request_id: bytes, caller: 
     await _send(node, call, request_id, caller)
 
 
+async def send_step(node: Node, step: bytes, *, who: str, reason: str, caller: Caller | None) -> bytes:
+    """Run an encoded step of `app.repairs`, and return its reply. Raises as the call of a command does."""
+    call = Call(REPAIR, msgspec.json.encode(Repair("", b"", "", who, reason, step=msgspec.Raw(step))))
+    try:
+        # Steps may be repeated, and a stored reply would keep values from a purge.
+        return (await _send(node, call, NO_ID, caller, node.partitions[0]))[0]
+    except Refuse as refusal:
+        # Release 0.4.0 ignores the step, and looks for a table without a name.
+        if refusal.code == "not_found":
+            raise Refuse("earlier_release", "The leader runs an earlier release. Finish the upgrade first.") from None
+        raise
+
+
 async def erase_deleted(node: Node) -> None:
-    """Remove the versions of deleted rows, and wait until this node's replicas have applied that."""
+    """Remove the versions of deleted rows and the undo of repairs, and wait for this node's replicas."""
     for partition in node.partitions:
         if (replica := replica_of(partition)) is None:
             continue
         await replica.read_snapshot(lambda _, __: None, level=STRONG)
         machine = cast(AppMachine, replica.partition.machine)
-        if not (machine.histories or machine.schema.garbage):
+        if not (machine.histories or machine.schema.garbage or read_records(machine.store)):
             continue
         until = b"0"
         while True:

@@ -8,21 +8,18 @@ Promise:    rows are applied in the file's order, as `serving.batches` keeps it;
 Checked by: tests/app/test_import.py
 """
 
-import io
-import re
-import shutil
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from datetime import tzinfo
 from pathlib import Path
-from tempfile import NamedTemporaryFile
-from typing import Any, Final, get_args
+from typing import Any, Final
 
 import click
 import msgspec
 from rich.progress import Progress
 
+from ropewalk.app.cli.row_input import file_options, read_file, warn
 from ropewalk.app.imports.cells import Dialect, Notation
 from ropewalk.app.imports.row_files import Row, RowReader
 from ropewalk.cli_toolkit.client import (
@@ -37,10 +34,9 @@ from ropewalk.cli_toolkit.client import (
     print_json,
     print_result,
 )
-from ropewalk.cli_toolkit.input_files import INPUT_FILE, READ_ERRORS, read_error, source_of, unpacked
+from ropewalk.cli_toolkit.input_files import INPUT_FILE
 from ropewalk.cli_toolkit.terminal import error_console, reporting, say
 from ropewalk.core.codec import checksum
-from ropewalk.core.text_files import encoding_of, repaired_line
 from ropewalk.runtime.operations import PRIORITY
 
 _BATCH_ROWS: Final = 250
@@ -49,9 +45,6 @@ _BATCH_ROWS: Final = 250
 _BATCH_BYTES: Final = 512 * 1_024
 _PATIENCE_S: Final = 60.0
 """How long one batch is retried, through overload or a failover."""
-
-_GARBLED: Final = re.compile(r"[\xc0-\xff]{4}|\ufffd")
-"""The pattern of another alphabet that is decoded as Windows-1252."""
 
 _DESCRIBED: Final = json_with(commands={str: json_with(properties=dict, required=[str])}, components={str: dict})
 _RESULTS: Final = json_with(results=[dict])
@@ -65,43 +58,16 @@ class Imported(msgspec.Struct):
     refused: int = 0
 
 
-def _as_renamed(_: click.Context, __: click.Parameter, given: Sequence[str]) -> dict[str, str]:
-    if wrong := [each for each in given if "=" not in each]:
-        raise click.BadParameter(f"{wrong[0]!r} names no parameter. Use NAME=PARAMETER, as in 'Mail address=email'.")
-    return {column: name for column, _, name in (each.rpartition("=") for each in given)}
-
-
-def _as_encoding(_: click.Context, __: click.Parameter, name: str | None) -> str | None:
-    try:
-        "a".encode(name or "utf-8")
-    except (LookupError, ValueError):
-        raise click.BadParameter(f"{name!r} is unknown. Use a name such as utf-8, cp1251 or shift_jis.") from None
-    return name
-
-
 @click.command("import")
 @click.argument("command")
 @click.argument("file", type=INPUT_FILE)
-@click.option(
-    "--column",
-    "renamed",
-    metavar="NAME=PARAMETER",
-    multiple=True,
-    callback=_as_renamed,
-    help="Read a parameter from a column with another name. Repeatable.",
-)
-@click.option("--ignore", "ignored", metavar="NAME", multiple=True, help="Leave out a column. Repeatable.")
-@click.option("--decimal-mark", type=click.Choice([".", ","]), help="For numbers such as 1,234 in a CSV file.")
-@click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="For dates such as 01/02/2026 in a CSV file.")
-@click.option("--dialect", type=click.Choice(get_args(Dialect)), help="What wrote the CSV file. Default: detected.")
-@click.option("--encoding", callback=_as_encoding, help="The file's encoding, such as cp1251. Default: detected.")
-@click.option("--revalidate", is_flag=True, help="Let validators change the values of an exported file again.")
+@file_options
 @click.option("--name", help="Runs with the same name send each row once. Default: the file's name.")
 @click.option("--dry-run", is_flag=True, help="Print each row's arguments as JSON, and send nothing.")
 @client_options
 def import_rows(
     *, command: str, file: Path, renamed: Mapping[str, str], ignored: Sequence[str], decimal_mark: str | None,
-    date_order: str | None, dialect: Dialect | None, encoding: str | None, revalidate: bool,
+    date_order: str | None, dialect: Dialect | None, encoding: str | None, revalidate: bool, zone: tzinfo | None,
     name: str | None, dry_run: bool, url: str, as_json: bool,
 ) -> None:  # fmt: skip
     """Send an app's COMMAND once for each row of FILE, which is CSV or JSON Lines.
@@ -122,23 +88,19 @@ def import_rows(
             described["components"].get("schemas", {}),
             renamed=renamed,
             ignored=ignored,
-            notation=Notation(decimal_mark, date_order, dialect=dialect),
+            notation=Notation(decimal_mark, date_order, dialect=dialect, zone=zone),
             exported_fields=described.get("tables", {}).get(file.name.partition(".")[0], ()),
             validated_tables={table: described["tables"][table] for table in validated},
-            warn=_warn,
+            warn=warn,
         )
         # Release 0.3.0 lists no tables, and refuses `is_exported`.
         guards_exports = "tables" in described and not revalidate
         run = _Import(client, command, name or file.name, as_json=as_json, guards_exports=guards_exports)
         try:
             with (
-                _rereadable(file) as source,
                 Progress(console=error_console(), transient=True, disable=as_json or dry_run) as progress,
             ):
-                lines = _Lines(file, source, encoding, progress)
-                rows = reader.rows(lines)
-                lines.check_encoding()
-                for batch in _batches(rows):
+                for batch in _batches(read_file(file, reader, encoding, progress)):
                     (run.show if dry_run else run.send)(batch)
         except (KeyboardInterrupt, NotDone):
             say(f"Stopped after line {run.line}. Run the same command again to go on.", err=True)
@@ -161,66 +123,6 @@ def _description(client: CommandClient, command: str, url: str) -> Mapping[str, 
     if command not in described["commands"]:
         raise click.ClickException(f"The app has no command {command!r}. It has {', '.join(described['commands'])}.")
     return dict(described)
-
-
-def _warn(message: str) -> None:
-    say(message, err=True)
-
-
-@contextmanager
-def _rereadable(file: Path) -> Iterator[Path]:
-    """Yield a file's path, or that of a temporary copy if it is a pipe."""
-    if (source := source_of(file)).is_file():
-        yield source
-        return
-    with source.open("rb") as pipe, NamedTemporaryFile() as copy:
-        shutil.copyfileobj(pipe, copy)
-        copy.flush()
-        yield Path(copy.name)
-
-
-class _Lines:
-    """The lines of a file, which each iteration reads again."""
-
-    def __init__(self, file: Path, source: Path, encoding: str | None, progress: Progress) -> None:
-        self._file, self._source, self._encoding, self._progress = file, source, encoding, progress
-        self._bar = progress.add_task(file.name, total=source.stat().st_size or None)
-
-    def __iter__(self) -> Iterator[str]:
-        return (repaired_line(line) if _is_undecoded(line) else line for line in self._decoded())
-
-    def check_encoding(self) -> None:
-        """Report that the encoding is a guess, or refuse the file if the guess is implausible."""
-        example = ""
-        for number, line in enumerate(self._decoded(), 1):
-            if _is_undecoded(line):
-                text = repaired_line(line)
-                word = next((each for each in re.split(r"[ \t\r\n,;|]", text) if not each.isascii()), "")
-                reading = f"Line {number} is not UTF-8. In Windows-1252 it has {word[:40]!r}."
-                if _GARBLED.search(text):
-                    raise click.ClickException(f"{reading} Name the encoding, as in --encoding cp1251.")
-                example = example or reading
-        if example:
-            _warn(f"{example} Assuming that encoding. For another, use --encoding.")
-
-    def _decoded(self) -> Iterator[str]:
-        try:
-            with self._source.open("rb") as stream:
-                content = unpacked(stream)
-                encoding = self._encoding or encoding_of(content.peek(4)[:4]) or "utf-8"
-                errors = "strict" if self._encoding else "surrogateescape"
-                self._progress.reset(self._bar)
-                with io.TextIOWrapper(content, encoding, errors, newline="") as text:
-                    for number, line in enumerate(text):
-                        if number % _BATCH_ROWS == 0:
-                            self._progress.update(self._bar, completed=stream.tell())
-                        yield line
-        except (*READ_ERRORS, UnicodeError) as error:
-            raise read_error(self._file, error) from error
-
-
-def _is_undecoded(line: str) -> bool:
-    return not line.isascii() and re.search("[\udc80-\udcff]", line) is not None
 
 
 def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
@@ -289,7 +191,7 @@ class _Import:
                 if isinstance(error, NoService) or time.monotonic() > ends_s:
                     raise
                 if reason != (reason := error.message):
-                    _warn(f"Retrying after line {self.line}: {reason}")
+                    warn(f"Retrying after line {self.line}: {reason}")
             time.sleep(0.5)
 
     def _refuse(self, row: Row, code: str, detail: str) -> None:

@@ -162,6 +162,8 @@ def _head(view: RowView, asked: Asked) -> Markup:
     if view.latest.row and is_admin(asked):
         edit, delete = (link("repair", *view.path, each, etag=view.history.etag) for each in ("edit", "delete"))
         parts.append(el("p", el("a", "Edit", href=edit, class_="button"), ask_link("Delete", delete), class_="act"))
+    elif is_admin(asked):
+        parts.append(el("p", el("a", "Repairs and undo", href=link("repair"), class_="button"), class_="act"))
     return joined(parts)
 
 

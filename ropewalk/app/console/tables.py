@@ -9,7 +9,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.admin.table_views import DELETED, TableSize, keyed_row_page, row_page, table_sizes, timer_page
-from ropewalk.app.console.rows import cell, row_address, show_row
+from ropewalk.app.console.rows import cell, is_admin, row_address, show_row
 from ropewalk.app.registry import Registry, apps_among
 from ropewalk.app.rows.definitions import IndexDefinition
 from ropewalk.console.formatting import DASH, clock, lasting, number, pluralize
@@ -32,7 +32,7 @@ _NEW: Final = TableSize(0, frozenset())
 async def show(desk: Desk, asked: Asked) -> Shown:
     """Return the list of all apps' tables, a page of one table's rows, or one row."""
     if not asked.path:
-        return await _listing(desk)
+        return await _listing(desk, asked)
     if len(asked.path) == 3:
         return await show_row(desk, asked)
     node, code = _app(desk, asked.path[0])
@@ -71,9 +71,10 @@ def _app(desk: Desk, name: str) -> tuple[Node, Registry]:
     return desk.sources.services[name], apps_among(desk.sources.services)[name]
 
 
-async def _listing(desk: Desk) -> Shown:
+async def _listing(desk: Desk, asked: Asked) -> Shown:
     data: list[object] = []
-    sections = [Section("head", heading("Tables"), "whole")]
+    repairs = el("p", el("a", "Repairs", href=link("repair"), class_="button")) if is_admin(asked) else None
+    sections = [Section("head", joined([heading("Tables"), repairs]), "whole")]
     for place, app in enumerate(apps_among(desk.sources.services)):
         node, code = _app(desk, app)
         sizes, rows = await table_sizes(node), list[Sequence[Child]]()

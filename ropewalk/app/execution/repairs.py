@@ -14,6 +14,8 @@ import msgspec
 from ropewalk.app.deploys.deploy_checks import lost_paths
 from ropewalk.app.errors import Refuse
 from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
+from ropewalk.app.repairs import journal
+from ropewalk.app.repairs.steps import run_step
 from ropewalk.app.resharding.requests import BEGIN_SPLIT, begin_split
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import reason_of
@@ -22,7 +24,7 @@ from ropewalk.app.rows.forms import without_tags
 from ropewalk.app.rows.origins import remember
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import SCHEMA, decode_schema
-from ropewalk.app.transactions.expiry import EXPIRE, expire
+from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL, expire
 from ropewalk.app.transactions.history import row_in
 from ropewalk.app.transactions.inbox import INBOX, dispatch
 from ropewalk.app.transactions.references import cascade
@@ -37,7 +39,8 @@ ERASE_DELETED: Final = "ropewalk.erase_deleted"
 class Repair(msgspec.Struct, frozen=True):
     """A change of the row with an encoded `key`: to the JSON `row`, back to a `version`, or else its deletion.
 
-    `etag` identifies the state that the admin has seen. `who` counts only without access control.
+    `etag` identifies the state that the admin has seen. `who` counts only without access control. A `step` of
+    `app.repairs` names its rows itself, and has no `table`.
     """
 
     table: str
@@ -47,6 +50,7 @@ class Repair(msgspec.Struct, frozen=True):
     reason: str
     row: str | None = None
     version: int | None = None
+    step: msgspec.Raw = msgspec.field(default_factory=lambda: msgspec.Raw(b"null"))
 
 
 class BuiltInCommand(NamedTuple):
@@ -74,12 +78,15 @@ def _repair(transaction: Transaction, json: bytes, _: bool) -> bytes:
     caller = transaction.caller = transaction.caller or Caller(repair.who, ("admin",))
     if not caller.may("admin") or caller.only:
         raise Refuse("may_not", "Only an admin may repair rows.", 403)
+    transaction.reason = repair.reason
+    if not repair.table:
+        return run_step(transaction, bytes(repair.step))
     table = next((each for each in transaction.tables.values() if each.definition.name == repair.table), None)
     if table is None:
         raise Refuse("not_found", f"The leader's code has no table {repair.table}.", 404)
     if table.schema.is_moving:
         refuse_moving(table)
-    key, store, transaction.reason = repair.key, transaction.store, repair.reason
+    key, store = repair.key, transaction.store
     if etag_of(table, store, key) != repair.etag:
         raise row_changed()
     stored = store.get(table.prefix + key) or b""
@@ -145,6 +152,7 @@ def _replacement(transaction: Transaction, table: StoredTable, repair: Repair, s
 def _erase_deleted(transaction: Transaction, json: bytes, _: bool) -> bytes:
     """Do one step for the rows deleted up to a time, by default now. Return that time, or 0 when all is done."""
     until_ns, store = int(json) or transaction.time_ns, transaction.store
+    journal.purge(store, until_ns)
     for table in transaction.tables.values():
         if table.history is not None and not store.writes:
             store.update(table.history.erase_deleted(store, until_ns=until_ns, bytes_max=HISTORY_REMOVAL_BYTES))
@@ -152,9 +160,16 @@ def _erase_deleted(transaction: Transaction, json: bytes, _: bool) -> bytes:
     return b"%d" % (until_ns if store.writes or decode_schema(store.get(SCHEMA)).garbage else 0)
 
 
+def _expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
+    if json != OF_JOURNAL:
+        return expire(transaction, json, is_enqueued)
+    journal.expire(transaction)
+    return b"null"
+
+
 BUILT_IN: Final = {
     REPAIR: BuiltInCommand(_repair, "a repair"),
-    EXPIRE: BuiltInCommand(expire, "the expiry of a row"),
+    EXPIRE: BuiltInCommand(_expire, "the expiry of a row"),
     INBOX: BuiltInCommand(dispatch, "the inbox"),
     ERASE_DELETED: BuiltInCommand(_erase_deleted, "a purge"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),

@@ -12,6 +12,7 @@ Checked by: tests/app/test_import.py
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from datetime import datetime, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum, auto
 from functools import cached_property
@@ -44,6 +45,8 @@ _NUMBERS: Final = {
     for mark, other in (".,", ",.")
 }
 _NUMBER_CHARS_MAX: Final = 200
+_DIFFER_IN_SQL: Final = frozenset(("boolean", "duration", "array", "object", "decimal"))
+_SECONDS: Final = re.compile(r"-?[0-9]{1,13}(?:\.[0-9]+)?")
 _MOMENT: Final = re.compile(
     r"([0-9]{1,4})([-/.])([0-9]{1,2})\2([0-9]{1,4})"
     r"(?:,?[T ]+([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})([.,][0-9]+)?)?"
@@ -79,6 +82,7 @@ class Notation(NamedTuple):
     has_decimal_commas: bool = False
     has_months_first: bool = False
     is_json: bool = False
+    zone: tzinfo | None = None
 
 
 class Column:
@@ -102,6 +106,7 @@ class Column:
             "number" if kinds == {"number", "integer"} else "string" if "string" in kinds else min(kinds or [""])
         )
         self.is_text = self._kind in ("string", "base64", "binary")
+        self.is_moment = self._kind == "date-time"
         self._is_open = self._is_any or (len(kinds) > 1 and kinds != {"number", "integer"})
         self._is_open |= len(set(map(type, self._words))) > 1
 
@@ -159,6 +164,43 @@ class Column:
             )
         return self._converted(text, notation)
 
+    def from_sql(self, value: Any) -> Any:
+        """Return a value that SQLite has selected as JSON data. The app refuses one that fits no type."""
+        if type(value) is str and self._is_any:
+            return msgspec.Raw(json) if (json := json_in(value)) else value
+        match self._kind, value:
+            case "decimal", float():
+                # Arithmetic in floating point leaves noise after 15 digits.
+                return float(f"{value:.15g}")
+            case "integer", float() | Decimal() | str():
+                whole = re.fullmatch(r"(-?[0-9]{1,4000})(?:\.0*)?", str(value))
+                return int(whole[1]) if whole else value
+            case "number", Decimal():
+                return float(value)
+            case "binary", bytes():
+                return value.decode()
+            case "boolean", 0 | 1 if not self._is_open:
+                return bool(value)
+            case "duration", int() | float() | Decimal():
+                return timedelta(seconds=float(value))
+            case "array" | "object", str() if json := json_in(value):
+                return msgspec.Raw(json)
+        return value
+
+    def from_json(self, json: bytes) -> bytes:
+        """Return a JSON value, with the forms that `ropewalk sql --json` prints converted."""
+        if self._kind == "integer" and re.fullmatch(rb'"-?[1-9][0-9]{15,}"', json):
+            return json[1:-1]
+        if self._is_any or self._kind not in _DIFFER_IN_SQL or json.startswith((b"[", b"{")):
+            return json
+        with suppress(ValueError, ArithmeticError):
+            value = msgspec.json.decode(json)
+            if self._kind == "decimal":
+                is_rounded = type(value) is float and Decimal(repr(value)) != Decimal(json.decode())
+                return b'"%b"' % json if is_rounded else json
+            return msgspec.json.encode(self.from_sql(value))
+        return json
+
     def canonical(self, json: bytes) -> bytes:
         """Return a value without the trailing zeros of a number, which a spreadsheet adds or drops when it saves."""
         if self._kind not in ("decimal", "number"):
@@ -210,6 +252,13 @@ class Column:
                 return b"true" if text.casefold() in (*TRUE, "t") else b"false"
             case "date" | "date-time":
                 return msgspec.json.encode(_moment(text, notation, has_time=self._kind == "date-time"))
+            case "duration" if seconds := _SECONDS.fullmatch(text):
+                # A spreadsheet counts durations in days.
+                if notation.dialect == "spreadsheet":
+                    raise ValueError(
+                        f"{text!r} has no unit. Write it like 01:30:00, or use --dialect postgresql for seconds"
+                    )
+                return msgspec.json.encode(timedelta(microseconds=round(Decimal(seconds[0]) * 10**6)))
             case "duration":
                 return msgspec.json.encode(iso_duration(text))
             case "time":
@@ -227,6 +276,21 @@ class Column:
                     raise ValueError(f"{abridged(text)} is not JSON. Write it like {example}") from None
             case _:
                 return msgspec.json.encode(text)
+
+
+def naive_moment(json: bytes) -> datetime | None:
+    """Return the time in a JSON text, if it has no offset."""
+    with suppress(ValueError):
+        moment = datetime.fromisoformat(json[1:-1].decode())
+        return None if moment.tzinfo or not json.startswith(b'"') else moment
+    return None
+
+
+def in_zone(moment: datetime, zone: tzinfo) -> bytes:
+    """Return a local time as JSON with its offset. Raises ValueError if the clocks skip or repeat it."""
+    if zone.utcoffset(moment) != zone.utcoffset(moment.replace(fold=1)):
+        raise ValueError(f"{moment} is skipped or repeated when the clocks change in {zone}. Add its offset")
+    return msgspec.json.encode(moment.replace(tzinfo=zone))
 
 
 def json_in(text: str) -> bytes | None:

@@ -12,11 +12,21 @@ import re
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
 from itertools import islice
+from math import inf
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ropewalk.app.imports.cells import ABSENT, EXACT, EXPORT_LINE_END, Column, Notation, cell_text
+from ropewalk.app.imports.cells import (
+    ABSENT,
+    EXACT,
+    EXPORT_LINE_END,
+    Column,
+    Notation,
+    cell_text,
+    in_zone,
+    naive_moment,
+)
 from ropewalk.app.imports.csv_records import CsvRecord, export_header, read_records
 from ropewalk.app.imports.csv_survey import survey
 from ropewalk.app.rows.forms import without_tags
@@ -38,7 +48,8 @@ _OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 class Row(NamedTuple):
     """A row by its first line: its `arguments` as a JSON object with sorted members, or why it can't be read.
 
-    `identity` is equal for rows with equal values, however many decimal places they show.
+    `identity` is equal for rows with equal values, however many decimal places they show. `naive` names the times
+    that have no offset.
     """
 
     line: int
@@ -46,6 +57,7 @@ class Row(NamedTuple):
     identity: bytes = b""
     problem: str = ""
     is_exported: bool = False
+    naive: tuple[str, ...] = ()
 
 
 class RowReader:
@@ -53,7 +65,8 @@ class RowReader:
 
     `renamed` maps columns to parameters, and `ignored` names the columns to leave out. A file with exactly the
     `exported_fields` counts as an export, even if it has lost its marks. One with the fields of one of the
-    `validated_tables` may be an export. `warn` receives each guess.
+    `validated_tables` may be an export. `warn` receives each guess. For a repair, the schema is that of a `table`,
+    whose key is required, and an empty cell is an empty value.
     """
 
     def __init__(
@@ -67,10 +80,11 @@ class RowReader:
         exported_fields: Collection[str] = (),
         validated_tables: Mapping[str, Collection[str]] | None = None,
         warn: Callable[[str], None] = lambda _: None,
+        table: str = "",
     ) -> None:
         def columns_of(own: Mapping[str, Any]) -> dict[str, Column]:
             return {
-                name: Column(each, components, is_required=name in own["required"])
+                name: Column(each, components, is_required=bool(table) or name in own["required"])
                 for name, each in own["properties"].items()
             }
 
@@ -81,9 +95,13 @@ class RowReader:
             name: each for name, each in self._parameters.items() if name != self._row_parameter
         } | self._fields
         self._columns, self._known = self._parameters, self._parameters | self._fields
-        self._takes = f"The command takes {', '.join(self._flat) or 'no arguments'}."
+        self._key, self._is_repair = schema["required"] if table else [], bool(table)
+        self._noun, subject = ("field", f"{table} has") if table else ("parameter", "The command takes")
+        self._takes_stored |= self._is_repair
+        self._takes = f"{subject} {', '.join(self._flat) or 'no arguments'}."
+        self._moments = [name for name, column in self._known.items() if column.is_moment]
         if unknown := [name for name in renamed.values() if name not in self._known]:
-            raise Rejected(f"--column names the parameter {unknown[0]!r}. {self._takes}")
+            raise Rejected(f"--column names the {self._noun} {unknown[0]!r}. {self._takes}")
         self._given = {_plain(name): to for name, to in [*renamed.items(), *[(each, "") for each in ignored]]}
         self._alike = {_plain(name): name for name in self._known}
         self._allows_extras, self._extras = row.get("allows_extras", False), set[str]()
@@ -125,6 +143,29 @@ class RowReader:
             self._admit_extras(header := list(map(unmarked, header)))
         return self._csv_rows(lines, header, self._names(header, line=-before), notation, before=-before)
 
+    def selected(self, header: Sequence[str], rows: Iterable[Sequence[Any]]) -> Iterator[Row]:
+        """Yield the rows of a statement, numbered from 1. Raises Rejected if its columns don't fit."""
+        names = list(map(self._parameter, header))
+        for cell, name in zip(header, names, strict=True):
+            if name is None or (name and names.count(name) > 1):
+                fault = "repeated" if name else "unknown"
+                raise Rejected(f"The column {abridged(cell)} is {fault}. {self._takes} Name it with AS.")
+        if missing := [name for name in self._key if name not in names]:
+            raise Rejected(f"Select `{missing[0]}` too, which is a part of the key.")
+        columns = [(at, name, self._columns[name].from_sql) for at, name in enumerate(names) if name]
+        for line, values in enumerate(rows, 1):
+            try:
+                if inf in values or -inf in values:
+                    raise ValueError("it is infinite")
+                fields = {name: convert(values[at]) for at, name, convert in columns}
+            except (ValueError, ArithmeticError) as error:
+                yield Row(line, problem=f"A value can't be stored: {error}.")
+                continue
+            if self._notation.zone is None:
+                yield _bounded(Row(line, msgspec.json.encode(fields)))
+            else:
+                yield self._row(line, {name: msgspec.json.encode(each) for name, each in fields.items()}, False)
+
     def _admit_extras(self, columns: Collection[str]) -> None:
         """Take an export's unknown columns for extra fields, if the row's model allows those."""
         for name in columns if self._allows_extras else ():
@@ -163,23 +204,23 @@ class RowReader:
     def _names(self, header: Sequence[str], *, line: int) -> list[str | None]:
         names = [self._parameter(cell) for cell in header]
         if not any(names):
-            raise Rejected(f"The file has no header that names a parameter. {self._takes} See --column.")
+            raise Rejected(f"The file has no header that names a {self._noun}. {self._takes} See --column.")
         self._choose_columns(names)
         for cell, name in zip(header, names, strict=True):
             if cell and name != "" and name not in self._columns:
                 raise Rejected(f"Line {line}: {self._unknown(cell)}")
             if name and names.count(name) > 1:
                 raise Rejected(f"Line {line} has two columns for `{name}`. Remove or rename one.")
-        if missing := [name for name, column in self._columns.items() if column.is_required and name not in names]:
+        required = self._key or [name for name, column in self._columns.items() if column.is_required]
+        if missing := [name for name in required if name not in names]:
             raise Rejected(
                 f"Line {line} has no column for `{missing[0]}`. Add one, or use --column NAME={missing[0]}."
             )
         return names
 
     def _unknown(self, column: str) -> str:
-        return (
-            f"The column {abridged(column)} is unknown. {self._takes} Use --column NAME=PARAMETER or --ignore NAME."
-        )
+        advice = f"Use --column NAME={self._noun.upper()} or --ignore NAME."
+        return f"The column {abridged(column)} is unknown. {self._takes} {advice}"
 
     def _csv_rows(
         self, lines: Iterable[str], header: list[str], names: list[str | None], given: Notation, *, before: int
@@ -229,7 +270,8 @@ class RowReader:
         if EXACT in header:
             texts = dict(zip(header, map(unmarked, record.cells), strict=False))
             exact = self._exact(texts.get(EXACT) or "{}", texts)
-        for place, cell in enumerate(record.cells or [""]):
+        cells = record.cells or [""]
+        for place, cell in enumerate([*cells, *[""] * (len(names) - len(cells))] if self._is_repair else cells):
             name = names[place] if place < len(names) else None
             if name is None and cell.strip():
                 advice = f"If a value contains {notations[min(notations)].delimiter!r}, put it in quotes."
@@ -241,6 +283,8 @@ class RowReader:
                     )
             except ValueError as error:
                 raise ValueError(f"`{name}`: {error}.") from error
+            if self._is_repair and name in members and members[name] is None:
+                raise ValueError(f"`{name}` is empty, but can't be None. Enter its value.")
         return {name: json for name, json in (members | exact).items() if json}
 
     def _exact(self, json: str, texts: Mapping[str, str]) -> dict[str, bytes]:
@@ -295,25 +339,51 @@ class RowReader:
                 members |= {name: json for name, json in self._exact(texts[EXACT], texts).items() if json}
             except ValueError as error:
                 return Row(line, problem=str(error))
-        return self._row(line, members, text.endswith(EXPORT_LINE_END) or self._is_unmarked_export(given))
+        is_marked = text.endswith(EXPORT_LINE_END)
+        converted = (
+            None if is_marked else {name: self._columns[name].from_json(json) for name, json in members.items()}
+        )
+        return self._row(line, members, is_marked or self._is_unmarked_export(given), converted=converted)
 
     def _row(
-        self, line: int, members: Mapping[str, bytes], is_exported: bool, *, is_verbatim_csv: bool = False
+        self,
+        line: int,
+        members: Mapping[str, bytes],
+        is_exported: bool,
+        *,
+        is_verbatim_csv: bool = False,
+        converted: Mapping[str, bytes] | None = None,
     ) -> Row:
-        data: dict[str, Any] = {name: msgspec.Raw(members[name]) for name in sorted(members)}
+        """Return a row. Its identity is that of the unconverted `members`, as in every release."""
+        data: dict[str, Any] = {name: msgspec.Raw((converted or members)[name]) for name in sorted(members)}
+        naive = []
+        for name in self._moments:
+            if name in members and (moment := naive_moment(members[name])):
+                if self._notation.zone is None:
+                    naive.append(name)
+                    continue
+                try:
+                    data[name] = msgspec.Raw(in_zone(moment, self._notation.zone))
+                except ValueError as error:
+                    return Row(line, problem=f"`{name}`: {error}.")
         if self._columns is self._flat:
             row = {name: raw for name, raw in data.items() if name in self._fields}
             data = {name: raw for name, raw in data.items() if name in self._parameters} | {self._row_parameter: row}
-        arguments = msgspec.json.encode(data)
-        if len(arguments) > COMMAND_BYTES_MAX:
-            return Row(line, problem=f"The row has {len(arguments)} bytes, over the limit of {COMMAND_BYTES_MAX}.")
         values = [
             b"%b=%b" % (name.encode(), self._columns[name].canonical(members[name]))
-            for name in sorted(members)
+            for name in (() if self._is_repair else sorted(members))
             # Once a spreadsheet has saved the file, these cells are left out, and the row must stay the same row.
             if not (is_verbatim_csv and members[name] == self._columns[name].empty_default)
         ]
-        return Row(line, arguments, b"\n".join(values), is_exported=is_exported)
+        return _bounded(Row(line, msgspec.json.encode(data), b"\n".join(values), "", is_exported, tuple(naive)))
+
+
+def _bounded(row: Row) -> Row:
+    if len(row.arguments) > COMMAND_BYTES_MAX:
+        return Row(
+            row.line, problem=f"The row has {len(row.arguments)} bytes, over the limit of {COMMAND_BYTES_MAX}."
+        )
+    return row
 
 
 @lru_cache(maxsize=1_024)

@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 
 from ropewalk.app.registry import Registry
+from ropewalk.app.sharding.placement import JOURNAL
 from ropewalk.app.store.keys import END, first_value
 from ropewalk.app.store.schema import (
     COUNTS,
@@ -45,6 +46,9 @@ def keep_share(store: OrderedStore, schema: Schema, belongs: Callable[[str], boo
             kept += 1
         else:
             store.delete(key)
+    # Like the inbox, the journal stays in partition 0.
+    for key, _ in () if belongs(INBOX) else store.items(JOURNAL, JOURNAL + END):
+        store.delete(key)
     return kept
 
 

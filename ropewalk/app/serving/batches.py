@@ -18,10 +18,8 @@ import asyncio
 import os
 from collections import defaultdict
 from collections.abc import Sequence
-from datetime import datetime, time
 from itertools import count
-from types import NoneType, UnionType
-from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from starlette.requests import Request as HttpRequest
@@ -33,7 +31,7 @@ from ropewalk.app.calls.rerouting import Rerouter, ask_map_version
 from ropewalk.app.embedded import KEY_REUSED
 from ropewalk.app.errors import Refuse
 from ropewalk.app.registry import Registry
-from ropewalk.app.rows.classes import RowClass, has_fields
+from ropewalk.app.rows.field_schemas import row_schema, with_formats
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.serving.revalidation import check_exported
 from ropewalk.app.sharding.routing import BATCH_KEY
@@ -149,7 +147,7 @@ def _described(code: Registry) -> dict[str, Any]:
             for parameter in parameters:
                 properties[parameter], referred = command.codecs[parameter].json_schema
                 components.update(referred)
-                properties[parameter] = _with_formats(properties[parameter], command.codecs[parameter].type)
+                properties[parameter] = with_formats(properties[parameter], command.codecs[parameter].type)
                 if parameters[parameter].default is None:
                     properties[parameter] = {**properties[parameter], "default": None}
             required = [parameter for parameter, each in parameters.items() if each.default is each.empty]
@@ -166,14 +164,9 @@ def _described(code: Registry) -> dict[str, Any]:
 def _row_schema(command: Function[Any, Any], parameter: str) -> dict[str, Any] | None:
     """Return the fields of a parameter that is a row, else None."""
     codec = command.codecs[parameter]
-    schema, components = codec.json_schema
-    schema, hint = components.get(schema.get("$ref", "").rpartition("/")[2], schema), _bare(codec.type)
-    if not (properties := dict(schema.get("properties", ()))):
+    schema = row_schema(codec.type, *codec.json_schema)
+    if not (properties := schema["properties"]):
         return None
-    if has_fields(get_origin(hint) or hint):
-        row_class = RowClass(hint)
-        for name, key in row_class.stored_names.items():
-            properties[key] = _with_formats(properties.get(key, {}), row_class.hints[name])
     required, is_stored = schema.get("required", []), is_stored_row(codec.type)
     return {
         "parameter": parameter,
@@ -182,24 +175,6 @@ def _row_schema(command: Function[Any, Any], parameter: str) -> dict[str, Any] |
         "required": required,
         "allows_extras": bool(schema.get("additionalProperties")),
     }
-
-
-def _with_formats(schema: dict[str, Any], hint: Any) -> dict[str, Any]:
-    """Add the format of a datetime or time, which msgspec names only if a time zone is required."""
-    if (hint := _bare(hint)) in (datetime, time):
-        return {**schema, "format": "time" if hint is time else "date-time"}
-    if "anyOf" in schema and get_origin(hint) not in (Union, UnionType):
-        return {**schema, "anyOf": [_with_formats(each, hint) for each in schema["anyOf"]]}
-    if schema.get("items") and get_args(hint):
-        return {**schema, "items": _with_formats(schema["items"], get_args(hint)[0])}
-    return schema
-
-
-def _bare(hint: Any) -> Any:
-    """Return a type without `Annotated` and `| None`."""
-    inner = [each for each in get_args(hint) if each is not NoneType]
-    is_wrapped = get_origin(hint) is Annotated or (get_origin(hint) in (Union, UnionType) and len(inner) == 1)
-    return _bare(inner[0]) if is_wrapped else hint
 
 
 async def _request_ids(replica: LocalPartition, keys: Sequence[bytes]) -> list[tuple[bytes, bool]]:

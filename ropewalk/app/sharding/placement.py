@@ -5,6 +5,7 @@
     a table's count                                         each partition counts its own rows
     an enqueued command                                     by its call's `partition_key`
     the idempotency key of an enqueued command              by its checksum
+    the records of repairs and imports                      partition 0, which runs their commands
     all keys of a replicated table                          in every partition
 
 Partitions migrate on their own, so their prefixes and generations may differ. Between them, a table or index is named
@@ -35,6 +36,7 @@ from ropewalk.app.store.version_store import PRESENT, decode_version, encode_ver
 from ropewalk.core.codec import checksum
 from ropewalk.core.partitioning import PartitionId, Partitioning, partition_of
 
+JOURNAL: Final = b"j"
 _ID_BYTES: Final = 8
 _PADDING: Final = END * 17
 """As long as the longest value of fixed size, so that a truncated value shows."""
@@ -51,6 +53,7 @@ class Content(Enum):
     QUEUE = auto()
     MARKERS = auto()
     REQUESTS = auto()
+    JOURNAL = auto()
 
 
 class Keyspace(msgspec.Struct, frozen=True, eq=False):
@@ -92,6 +95,7 @@ class Placement:
         spaces += [Keyspace(QUEUE, Content.QUEUE, QUEUE, "(queue)")]
         spaces += [Keyspace(QUEUE_KEYS, Content.MARKERS, QUEUE_KEYS, "(queue)")]
         spaces += [Keyspace(REQUESTS, Content.REQUESTS, REQUESTS, "(request ids)")]
+        spaces += [Keyspace(JOURNAL, Content.JOURNAL, JOURNAL, "(repairs and imports)")]
         self.by_id = {each.id: each for each in spaces}
         self.by_prefix = {each.prefix: each for each in spaces}
         self.replicated = tuple(each.prefix for each in spaces if each.is_replicated and each.content is Content.ROWS)
@@ -112,7 +116,7 @@ class Placement:
 
     def owners_of_range(self, space: Keyspace, start: bytes, stop: bytes) -> Sequence[int]:
         """Return the partitions that a scan of `start <= key < stop` must read."""
-        if space.is_replicated:
+        if space.is_replicated or space.content is Content.JOURNAL:
             return (self.own,)
         skipped = PREFIX_BYTES + (space.content is Content.HISTORY)
         low = start[skipped:]

@@ -24,6 +24,9 @@ from ropewalk.app.transactions.transaction import IndexNotReady, Transaction
 
 EXPIRE: Final = "ropewalk.expire"
 
+OF_JOURNAL: Final = b'{"table":"(undo of a repair)","entry":""}'
+"""The arguments of the timer of `repairs.journal`. Release 0.4.0 would not start with a timer of another name."""
+
 _EPOCH: Final = encode_key(queue.EPOCH)
 
 
@@ -88,7 +91,7 @@ def expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
 
 def is_obsolete(enqueued: bytes, schema: Schema, store: Readable) -> bool:
     """Return True if a row of the queue is a timer without an index entry."""
-    if (call := queue.ENQUEUED.decode(enqueued).call).name != EXPIRE:
+    if (call := queue.ENQUEUED.decode(enqueued).call).name != EXPIRE or call.arguments == OF_JOURNAL:
         return False
     timer = msgspec.json.decode(call.arguments, type=_Arguments)
     indexes = schema.tables[timer.table].indexes.values() if timer.table in schema.tables else ()

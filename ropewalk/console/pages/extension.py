@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from ropewalk.runtime.extensions import ExtensionKey
 
 if TYPE_CHECKING:
+    from starlette.responses import Response
+
     from ropewalk.console.layout import Shown
     from ropewalk.console.pages.request import Asked, Desk, Page
 
@@ -19,14 +21,15 @@ class ConsoleExtension(NamedTuple):
     """The pages of one kind of service.
 
     - `start` is called once, when the console opens.
-    - `pages` and `forms` answer GET and POST, by the first segment of the path. A form returns a URL or a page.
+    - `pages` and `forms` answer GET and POST, by the first segment of the path. A form returns a URL, a page or
+      a response.
     - `service_page` adds to the page of a service that has this extension.
     - `search` yields the description and the URL of each match for an id. Only operators get them.
     """
 
     start: "Callable[[Desk], None]"
     pages: "Mapping[str, Page]"
-    forms: "Mapping[str, Callable[[Desk, Asked, Mapping[str, str]], Awaitable[str | Shown]]]"
+    forms: "Mapping[str, Callable[[Desk, Asked, Mapping[str, str]], Awaitable[str | Shown | Response]]]"
     service_page: "Callable[[Desk, Asked, Shown], Awaitable[Shown]]"
     search: "Callable[[Desk, str], AsyncIterator[tuple[str, str]]]"
 

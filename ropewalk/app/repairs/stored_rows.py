@@ -1,0 +1,57 @@
+"""The rows of any table as the steps of a repair read, compare and show them."""
+
+from typing import Any, Final, cast
+
+import msgspec
+
+from ropewalk.app.errors import Refuse
+from ropewalk.app.repairs.messages import SkippedRow
+from ropewalk.app.rows.definitions import StoredTable, shown
+from ropewalk.app.transactions.transaction import Transaction, UnreadableRow
+from ropewalk.console.masking import masked, masked_text
+from ropewalk.core.codec import checksum
+
+_DETAIL_CHARS: Final = 300
+
+
+def table_named(transaction: Transaction, name: str) -> StoredTable:
+    """Return a table. Raises Refuse if the code has none of this name."""
+    for definition in transaction.tables:
+        if definition.name == name:
+            return transaction.table(definition)
+    names = ", ".join(each.name for each in transaction.tables)
+    raise Refuse("no_table", f"The app has no table {name[:64]!r}. It has {names}.", 404)
+
+
+def read_row(transaction: Transaction, table: StoredTable, key: bytes) -> tuple[bytes, bytes]:
+    """Return a row's JSON and its etag. An absent row has neither, and one that can't be migrated has no JSON."""
+    try:
+        if not (
+            table.schema.backfill
+            and (stored := transaction.store.get(table.prefix + key))
+            and table.has_failed_migration(key, stored)
+        ):
+            json = transaction.track(table, key).json
+            return (json, checksum(json)) if json else (b"", b"")
+    except UnreadableRow:
+        pass
+    fields = table.renamed_fields(cast(bytes, transaction.store.get(table.prefix + key)))
+    return b"", checksum(msgspec.json.encode(fields))
+
+
+def shown_fields(table: StoredTable, json: bytes) -> dict[str, Any]:
+    """Return a row's fields, with secrets masked."""
+    fields = msgspec.json.decode(table.codec.plain(json) or b"{}")
+    return cast("dict[str, Any]", masked(fields, table.definition.private_names))
+
+
+def title_of(table: StoredTable, json: bytes) -> str:
+    """Return a row's table and masked key."""
+    fields, names = shown_fields(table, json), map(table.schema.stored_names.get, table.definition.key)
+    return f"{table.definition.name} {shown([fields[name] for name in names if name and name in fields])}".strip()
+
+
+def skipped(position: int, refusal: Refuse, title: str = "") -> SkippedRow:
+    """Return the report of a refused row."""
+    detail = masked_text(refusal.detail).replace(" (a repair)", "").removesuffix(" Nothing was changed.")
+    return SkippedRow(position, refusal.code, f"{title}: {detail[:_DETAIL_CHARS]}".removeprefix(": "))

@@ -1,0 +1,87 @@
+"""The earlier values of a repair last through restarts and deploys, until a purge or the end of the period."""
+
+import asyncio
+import time
+from dataclasses import dataclass
+from functools import partial
+
+import pytest
+
+from ropewalk import Refuse
+from ropewalk.app.sharding.placement import JOURNAL
+from ropewalk.app.store.keys import END
+from ropewalk.host.suspendable import wait_on_loop
+from tests.app.repairs.store import Invoice, play, store
+from tests.app.test_history import MARKER, files_with_marker
+
+
+def repaired(admin):
+    admin.call("bill", [Invoice(id_, note=MARKER) for id_ in range(4)])
+    changed = admin.apply(admin.plan("Invoice", [{"id": id_, "note": ""} for id_ in (0, 1)]))
+    return changed.id, admin.apply(admin.plan("Invoice", [{"id": 2}, {"id": 3}], deletes=True)).id
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_a_purge_erases_them_from_all_files(tmp_path, partitions):
+    def story(admin):
+        ids = repaired(admin)
+        assert files_with_marker(tmp_path)
+        wait_on_loop(partial(admin.node.cluster.purge, before_ns=None))
+        assert not files_with_marker(tmp_path)
+        for id_ in ids:
+            with pytest.raises(Refuse, match="erased"):
+                admin.undo(id_)
+
+    play(story, partitions, engine=f"sqlite:{tmp_path}", run=asyncio.run)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_they_are_removed_when_the_period_ends(partitions):
+    def clock():
+        return time.time_ns() + sum(hours) * 3_600 * 10**9
+
+    def wait(admin, more):
+        hours.append(more)
+        admin.call("register", 1)
+        wait_on_loop(partial(asyncio.sleep, 3))
+
+    def story(admin):
+        changed, deleted = repaired(admin)
+        wait(admin, 7 * 24 - 1)
+        assert admin.undo(changed) == []
+        wait(admin, 2)
+        assert not any(
+            each.partition.machine.store.page(JOURNAL, JOURNAL + END, limit=1) for each in admin.node.replicas
+        )
+        with pytest.raises(Refuse, match="no repair"):
+            admin.undo(deleted)
+
+    hours = []
+    play(story, partitions, clock_ns=clock)
+
+
+@dataclass
+class Taxed(Invoice):
+    tax: int = 19
+
+
+def in_cents(row):
+    return row | {"total": "1250"}
+
+
+@pytest.mark.slow
+def test_an_undo_follows_a_new_field_but_no_upgrade(tmp_path):
+    def undo(admin):
+        assert [admin.undo(id_) for id_ in ids] == [[], []]
+        assert admin.call("all_invoices") == [Taxed(id_, note=MARKER) for id_ in range(4)]
+        return admin.apply(admin.plan("Invoice", [{"id": 2}], deletes=True)).id
+
+    def refuse(admin):
+        with pytest.raises(Refuse, match="upgrade"):
+            admin.undo(last)
+
+    deploy = partial(play, engine=f"sqlite:{tmp_path}", run=asyncio.run)
+    ids = deploy(repaired)
+    last = deploy(undo, code=store(Taxed))
+    deploy(refuse, code=store(Taxed, upgrade=in_cents))
