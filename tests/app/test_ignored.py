@@ -89,9 +89,9 @@ def test_rows_that_a_new_hook_refuses_are_named_until_they_are_corrected():
 
 @pytest.mark.parametrize(
     ("lookup", "right", "wrong"),
-    [("get", 1.0, "1"), ("__contains__", 1, b"1"), ("find", None, "1"), ("tag", "a", ["a"]), ("code", "7", 7)],
+    [("get", "1", (1,)), ("__contains__", 1, b"1"), ("find", None, b"1"), ("tag", "a", ["a"]), ("code", 7, 7.5)],
 )
-def test_a_lookup_by_a_value_of_another_type_is_reported(caplog, lookup, right, wrong):
+def test_a_lookup_by_a_type_that_has_no_conversion_is_reported(caplog, lookup, right, wrong):
     app, values = App("lookups"), [wrong, right]
     table = app.table(msgspec.defstruct("Item", [("id", int), ("tags", list[str]), ("code", str | None)]))
     indexes = {"tag": table.index(each="tags").find, "code": table.unique("code").get}

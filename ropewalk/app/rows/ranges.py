@@ -1,12 +1,13 @@
-"""The keys between two bounds of an index.
+"""The keys that begin with some values, or are between two bounds.
 
-Keys sort by type first, so a bound of another type would select all rows or none. It is converted or refused. The
+Keys sort by type first, so a value of another type would select all rows or none. It is converted or refused. The
 type is the field's. For a computed value, and for whether datetimes have a zone, it is that of the indexed values.
 
 Promise:    as in SQL, a row is in no range whose bound would be compared with its None.
 Checked by: tests/app/test_ranges.py
 """
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, date, datetime, time, timedelta
@@ -64,6 +65,10 @@ _KINDS: Final = (
     _kind("sequences", (), []),
 )
 _BY_TAG: Final = {tag: kind for kind in _KINDS for tag in kind.tags}
+_DATETIMES: Final = (_NAIVE, _AWARE)
+
+_NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]{0,999})(\.[0-9]{1,1000})?")
+"""A text that stands for a number. A code such as "007" or "1e3" doesn't."""
 
 
 class RangeField(NamedTuple):
@@ -117,26 +122,42 @@ def declared_field(row_type: type, name: str, is_descending: bool, *, of_element
     return RangeField(f"{row_type.__name__}.{name}", is_descending, _kinds_of_all(forms))
 
 
-class LookupCheck:
-    """A warning for lookups that can find nothing, because a value hasn't the type of its field."""
+class LookupTypes:
+    """The types of values that a table or index can look up as they are, without `lookup_prefix`."""
 
     def __init__(self, row_type: type, names: Sequence[str], list_field: str | None = None) -> None:
         self._row_type, self._names, self._list_field = row_type, names, list_field
-        self._checked: set[tuple[type, ...]] = set()
+        self._known: dict[tuple[type, ...], bool] = {}
 
-    def __call__(self, values: Sequence[object]) -> None:
-        """Check valid key values, once for each combination of their types."""
-        if (types := tuple(map(type, values))) in self._checked:
-            return
-        self._checked.add(types)
-        for name, value in zip(self._names, values, strict=False):
-            field = declared_field(self._row_type, name, False, of_elements=name == self._list_field)
-            if field.kinds and (own := _BY_TAG.get(encode_key(value)[0])) and own not in field.kinds:
-                names = " or ".join(kind.name for kind in field.kinds)
-                warn_once(
-                    f"{field.label} has {names}, so a lookup by {type(value).__name__} finds nothing "
-                    f"({user_line()}). Convert the value."
-                )
+    def include(self, values: Sequence[object]) -> bool:
+        """Return True if valid key values have their fields' declared types, and none is a datetime."""
+        if (types := tuple(map(type, values))) not in self._known:
+            self._known[types] = len(values) <= len(self._names) and all(
+                _is_declared(value, declared_field(self._row_type, name, False, of_elements=name == self._list_field))
+                for name, value in zip(self._names, values, strict=False)
+            )
+        return self._known[types]
+
+
+def lookup_prefix(
+    values: Sequence[object], fields: Sequence[RangeField], first_key: FirstKey, sample: FirstKey
+) -> bytes:
+    """Encode valid key values in their fields' types, where that is exact. Others stay, and so find nothing.
+
+    `sample` reads only the own partition, which usually shows that a type is right. Raises Refuse for a date or
+    datetime that doesn't say which of the indexed datetimes it means.
+    """
+    prefix = b""
+    for value, field in zip(values, fields, strict=False):
+        encoded = encode_key(value)
+        if not (
+            _is_declared(value, field)
+            or _indexed_kind(field, prefix, sample) is _BY_TAG[encoded[0]]
+            or first_key(start := prefix + field.ordered(encoded), start + END)
+        ):
+            encoded = _lookup_key(value.value if isinstance(value, Enum) else value, field, prefix, first_key)
+        prefix += field.ordered(encoded)
+    return prefix
 
 
 def is_list_field(row_type: type, name: str) -> bool:
@@ -168,24 +189,82 @@ def _kinds_of(form: Form) -> tuple[_Kind, ...]:
     return tuple(kind for kind in _KINDS if not classes.isdisjoint(kind.classes))
 
 
+def _is_declared(value: object, field: RangeField) -> bool:
+    own = _BY_TAG.get(encode_key(value)[0])
+    return own is None or (own in field.kinds and own not in _DATETIMES)
+
+
+def _indexed_kind(field: RangeField, prefix: bytes, first_key: FirstKey) -> _Kind | None:
+    # Any key but None, which is 0x01, or 0xfe when descending.
+    key = first_key(prefix + b"\x02", prefix + b"\xfe")
+    return _BY_TAG.get(field.ordered(key[len(prefix) :])[0]) if key else None
+
+
+def _is_indexed(kind: _Kind, field: RangeField, prefix: bytes, first_key: FirstKey) -> bool:
+    tags = field.ordered(kind.tags)
+    return first_key(prefix + bytes([min(tags)]), prefix + bytes([max(tags) + 1])) is not None
+
+
+def _lookup_key(value: object, field: RangeField, prefix: bytes, first_key: FirstKey) -> bytes:
+    """Encode a lookup's value, which equals no key as it is, in the type of its field."""
+    encoded, kinds = encode_key(value), field.kinds
+    own = _BY_TAG[encoded[0]]
+    if not kinds:
+        if not (indexed := _indexed_kind(field, prefix, first_key)) or _is_indexed(own, field, prefix, first_key):
+            return encoded
+        kinds = _DATETIMES if indexed in _DATETIMES else (indexed,)
+    for kind in () if own in kinds else kinds:
+        with suppress(ValueError):
+            encoded = encode_key(_exactly(value, kind))
+            own = _BY_TAG[encoded[0]]
+            break
+    names = " or ".join(kind.name for kind in kinds)
+    if _AWARE in kinds and (own in _DATETIMES or (date in own.classes and own not in kinds)):
+        stored = [kind for kind in _DATETIMES if _is_indexed(kind, field, prefix, first_key)]
+        if stored and own not in stored:
+            advice = "Convert the value." if own in _DATETIMES else "For a whole day, use an index's `between`."
+            detail = f"{field.label} has {stored[0].name}, which can't be compared with {own.name} ({user_line()})."
+            raise Refuse("invalid_key", f"{detail} {advice}", 422)
+    elif own not in kinds and not isinstance(value, str):
+        warn_once(
+            f"{field.label} has {names}, so a lookup by {type(value).__name__} finds nothing ({user_line()}). "
+            "Convert the value."
+        )
+    return encoded
+
+
+def _exactly(value: object, kind: _Kind) -> object:
+    """Return the value of a kind that another value stands for. Raises ValueError if there is none."""
+    cls = kind.classes[0]
+    match value:
+        case str() if cls is bytes:
+            return value.encode()
+        case str() if cls is not Decimal or _NUMBER.fullmatch(value):
+            is_day = cls is datetime and len(value) == len("2026-01-31")
+            return msgspec.convert(str.__str__(value), date if is_day else cls)
+        case bytes() if cls is str:
+            return value.decode()
+        case datetime():
+            if cls is date and value.utcoffset() is None and value.time() == time.min:
+                return value.date()
+        case int() if cls is str and not isinstance(value, bool):
+            return int.__repr__(value)
+        case UUID() | date() | Decimal() if cls is str:
+            return str(value)
+    raise ValueError(f"It has no equal among {kind.name}")
+
+
 def _encoded(value: object, field: RangeField, prefix: bytes, first_key: FirstKey, *, is_high: bool) -> bytes:
     """Encode a value of a bound in the type of its field, whose keys follow `prefix`."""
     encoded, kinds = encode_key(value), field.kinds
     own = _BY_TAG.get(encoded[0])
-    if own is None or (own in kinds and own not in (_NAIVE, _AWARE)):
+    if own is None or (own in kinds and own not in _DATETIMES):
         return encoded
-
-    def is_indexed(kind: _Kind) -> bool:
-        tags = field.ordered(kind.tags)
-        return first_key(prefix + bytes([min(tags)]), prefix + bytes([max(tags) + 1])) is not None
-
     if not kinds or _AWARE in kinds:
-        # Any key but None, which is 0x01, or 0xfe when descending.
-        key = first_key(prefix + b"\x02", prefix + b"\xfe")
-        indexed = _BY_TAG.get(field.ordered(key[len(prefix) :])[0]) if key else None
-        if indexed is own or (is_indexed(own) if indexed else not kinds or own in kinds):
+        indexed = _indexed_kind(field, prefix, first_key)
+        if indexed is own or (_is_indexed(own, field, prefix, first_key) if indexed else not kinds or own in kinds):
             return encoded
-        if indexed and own in kinds and indexed not in (_NAIVE, _AWARE):
+        if indexed and own in kinds and indexed not in _DATETIMES:
             return encoded
         kinds = (indexed,) if indexed else kinds
     for kind in kinds:
@@ -200,7 +279,7 @@ def _encoded(value: object, field: RangeField, prefix: bytes, first_key: FirstKe
 def _converted(value: object, kind: _Kind, *, is_high: bool) -> object:
     if isinstance(value, str) and bytes not in kind.classes:
         is_day = datetime in kind.classes and len(value) == len("2026-01-31")
-        value = msgspec.convert(value, date if is_day else kind.classes[0])
+        value = msgspec.convert(str.__str__(value), date if is_day else kind.classes[0])
     if type(value) is date and datetime in kind.classes:
         return datetime.combine(value, time.max if is_high else time.min, UTC if kind is _AWARE else None)
     return value

@@ -10,6 +10,7 @@ Checked by: tests/app/test_properties.py
 import base64
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, Generic, TypeVar
 
@@ -19,11 +20,12 @@ from ropewalk.app.rows.definitions import IndexDefinition, StoredTable, TableDef
 from ropewalk.app.rows.ranges import (
     FirstKey,
     KeyRange,
-    LookupCheck,
+    LookupTypes,
     RangeField,
     declared_field,
     is_list_field,
     key_range,
+    lookup_prefix,
 )
 from ropewalk.app.rows.sql_constraints import remove_implied_indexes
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, encode_key, field_names
@@ -56,7 +58,7 @@ class Table(Generic[R]):
     def __init__(self, definition: TableDefinition) -> None:
         self.definition = definition
         self._key_fields = len(definition.key)
-        self._check = LookupCheck(definition.row_type, definition.key)
+        self._types = LookupTypes(definition.row_type, definition.key)
         self._use = f"The table {definition.name} is used"
 
     def __repr__(self) -> str:
@@ -66,6 +68,8 @@ class Table(Generic[R]):
         """Return a row. Raises Refuse("not_found") if there is none."""
         transaction, table, encoded = self._locate(key)
         row: R | None = transaction.track(table, encoded).row
+        if row is None and (encoded := self._converted(key)):
+            row = transaction.track(table, encoded).row
         if row is None or (self.definition.expires_by and is_expired(transaction, table, encoded)):
             raise self._not_found(key)
         return row
@@ -74,9 +78,11 @@ class Table(Generic[R]):
         """Return a row, or None."""
         transaction, table, encoded = self._locate(key)
         row: R | None = transaction.track(table, encoded).row
-        if row is None:
-            self._check_key(key)
-        return None if self.definition.expires_by and is_expired(transaction, table, encoded) else row
+        if row is None and (encoded := self._converted(key)):
+            row = transaction.track(table, encoded).row
+        return (
+            None if row is None or (self.definition.expires_by and is_expired(transaction, table, encoded)) else row
+        )
 
     def __contains__(self, key: object) -> bool:
         return self.get(key) is not None
@@ -100,8 +106,8 @@ class Table(Generic[R]):
             start = b"".join(map(encode_key, prefix))
         except InvalidKey as error:
             refuse_key(definition, error)
-        self._check(prefix)
-        return Rows(definition, None, start, start + END)
+        bounds = None if self._types.include(prefix) else lambda _: _range_of(self._prefix(prefix))
+        return Rows(definition, None, start, start + END, bounds=bounds)
 
     def history(self, key: object, *, skip_unreadable: bool = False) -> Iterator[Version[R]]:
         """Return the versions of a row, also of a deleted one, lazily and newest first. Their rows are copies.
@@ -114,8 +120,7 @@ class Table(Generic[R]):
             raise AppUsageError(
                 f"{self.definition.name} keeps no history. Use app.table(…, history=timedelta(days=90))."
             )
-        self._check_key(key)
-        return read_versions(transaction, table, encoded, skip_unreadable=skip_unreadable)
+        return read_versions(transaction, table, self._converted(key) or encoded, skip_unreadable=skip_unreadable)
 
     def add(self, row: R) -> R:
         """Insert a row and return it. Raises Refuse("exists") if its key or a unique value is taken."""
@@ -135,6 +140,7 @@ class Table(Generic[R]):
     def __delitem__(self, key: object) -> None:
         """Delete a row, with cascading deletes. Raises Refuse("not_found") if the key does not exist."""
         transaction, table, encoded = self._locate(key)
+        encoded = self._converted(key) or encoded
         is_gone = self.definition.expires_by and is_expired(transaction, table, encoded)
         if is_gone or not transaction.delete(table, encoded):
             raise self._not_found(key)
@@ -249,11 +255,16 @@ class Table(Generic[R]):
             evict(transaction, table, key)
         return transaction, table, key
 
-    def _check_key(self, key: Any) -> None:
-        self._check((key,) if self._key_fields == 1 else key)
+    def _converted(self, key: Any) -> bytes:
+        """Encode a valid key in its fields' types. Return no bytes if it is sure to have them."""
+        values = (key,) if self._key_fields == 1 else key
+        return b"" if self._types.include(values) else self._prefix(values)
+
+    def _prefix(self, values: Sequence[object]) -> bytes:
+        fields = [declared_field(self.definition.row_type, name, False) for name in self.definition.key]
+        return self.all()._prefix(values, fields)
 
     def _not_found(self, key: object) -> Refuse:
-        self._check_key(key)
         values = key if isinstance(key, tuple) else [key]
         return Refuse("not_found", f"There is no {self.definition.name} {shown(values)}.", 404)
 
@@ -265,7 +276,7 @@ class Index(Generic[R]):
         self._table = table
         self.definition = definition
         names = [] if definition.key else [name for name, _ in definition.fields]
-        self._check = LookupCheck(table.row_type, names, definition.each)
+        self._types = LookupTypes(table.row_type, names, definition.each)
         self._whole_lists = [
             (at, name)
             for at, name in enumerate(names)
@@ -278,7 +289,8 @@ class Index(Generic[R]):
     def find(self, *prefix: object) -> "Rows[R]":
         """Return the rows whose first indexed values are these, in the order of the index."""
         start = self._encoded(prefix)
-        return Rows(self._table, self.definition, start, start + END)
+        bounds = None if self._types.include(prefix) else lambda _: _range_of(self._prefix(prefix))
+        return Rows(self._table, self.definition, start, start + END, bounds=bounds)
 
     def between(self, low: object, high: object) -> "Rows[R]":
         """Return the rows from `low` to `high`, including both, in the order of the index.
@@ -292,18 +304,26 @@ class Index(Generic[R]):
             _check_count(max(first, last, key=len), len(definition.fields), f"The index {definition.name}")
 
         def bounds(first_key: FirstKey) -> KeyRange:
-            computed = RangeField(f"The index {definition.name}")
-            declared = [
-                declared_field(self._table.row_type, name, is_descending, of_elements=name == definition.each)
-                for name, is_descending in definition.fields
-            ]
-            fields = [computed] * self._computed_count(count) + declared + [computed] * count
+            fields = self._fields(count)
             try:
                 return key_range(first, last, fields, first_key)
             except InvalidKey as error:
                 refuse_key(self._table, error)
 
         return Rows(self._table, definition, b"", END, bounds=bounds)
+
+    def _fields(self, count: int) -> list[RangeField]:
+        """Describe at least the first `count` indexed values."""
+        definition = self.definition
+        computed = RangeField(f"The index {definition.name}")
+        declared = [
+            declared_field(self._table.row_type, name, is_descending, of_elements=name == definition.each)
+            for name, is_descending in definition.fields
+        ]
+        return [computed] * self._computed_count(count) + declared + [computed] * count
+
+    def _prefix(self, values: Sequence[object]) -> bytes:
+        return Rows(self._table, self.definition, b"", END)._prefix(values, self._fields(len(values)))
 
     def _encoded(self, values: Sequence[object]) -> bytes:
         if self.definition.key is None:
@@ -317,7 +337,6 @@ class Index(Generic[R]):
             encoded = self.definition.prefix(values, computed=self._computed_count(len(values)))
         except InvalidKey as error:
             refuse_key(self._table, error)
-        self._check(values)
         return encoded
 
     def _computed_count(self, given: int) -> int:
@@ -345,7 +364,10 @@ class UniqueIndex(Index[R]):
             )
         values, table = self._encoded(key), transaction.table(self._table)
         transaction.flush(table)
-        row_key = transaction.store.get(ready_index(table, definition).prefix + values)
+        prefix = ready_index(table, definition).prefix
+        row_key = transaction.store.get(prefix + values)
+        if row_key is None and not self._types.include(key) and (converted := self._prefix(key)) != values:
+            row_key = transaction.store.get(prefix + converted)
         if row_key is None or (self._table.expires_by and is_expired(transaction, table, row_key)):
             return None
         row: R | None = transaction.track(table, row_key).row
@@ -405,7 +427,7 @@ class Rows(Generic[R]):
 
         `next` is None on the last page. Raises Refuse, with status 422, for an invalid cursor or limit.
         """
-        if type(limit) is not int or not 1 <= limit <= PAGE_ROWS_MAX:
+        if not isinstance(limit, int) or isinstance(limit, bool) or not 1 <= limit <= PAGE_ROWS_MAX:
             raise Refuse("invalid_limit", f"The limit of a page is a number from 1 to {PAGE_ROWS_MAX}.", 422)
         start, stop, gaps = self._range()
         if after:
@@ -420,9 +442,13 @@ class Rows(Generic[R]):
     def _range(self) -> KeyRange:
         return KeyRange(self._start, self._stop) if self._bounds is None else self._bounds(self._first_key)
 
-    def _first_key(self, start: bytes, stop: bytes) -> bytes | None:
+    def _prefix(self, values: Sequence[object], fields: Sequence[RangeField]) -> bytes:
+        return lookup_prefix(values, fields, self._first_key, partial(self._first_key, is_local=True))
+
+    def _first_key(self, start: bytes, stop: bytes, *, is_local: bool = False) -> bytes | None:
         transaction, _, prefix = self._opened()
-        found = pages(transaction.store, prefix + start, prefix + stop, first=1)
+        store = transaction.view.local if is_local and transaction.view is not None else transaction.store
+        found = pages(store, prefix + start, prefix + stop, first=1)
         return next((key[len(prefix) :] for page in found for key, _ in page), None)
 
     def _opened(self) -> tuple[Transaction, StoredTable, bytes]:
@@ -458,6 +484,10 @@ def check_fields(row_type: type, names: Sequence[Any]) -> None:
     for name in names:
         if name not in fields:
             raise AppUsageError(f"{row_type.__name__} has no field {name!r}. Its fields are {', '.join(fields)}.")
+
+
+def _range_of(prefix: bytes) -> KeyRange:
+    return KeyRange(prefix, prefix + END)
 
 
 def _row_count(transaction: Transaction, table: StoredTable) -> int:
