@@ -577,9 +577,9 @@ class App:
         transaction = current("app.publish(…) is called")
         transaction.check_writable("publish events")
         try:
-            if type(kind) is not str or type(subject) is not str or not kind.encode():
+            if not (isinstance(kind, str) and isinstance(subject, str) and kind.encode()):
                 raise TypeError("its kind and its subject must be text")
-            subject.encode()
+            kind, subject = str.__str__(kind), subject.encode().decode()
             transaction.events.append(Event(kind, subject, encode_value(msgspec.json.decode(to_json(data)))))
         except INVALID as error:
             raise AppUsageError(f"This event can't be published: {error}.") from error

@@ -1,5 +1,6 @@
 """A retry meets its reply although its key or its arguments had another form, and never another tenant's reply."""
 
+import asyncio
 from types import SimpleNamespace
 
 import msgspec
@@ -10,7 +11,10 @@ from pydantic import BaseModel, Field
 from ropewalk import App, Flow, Refuse
 from ropewalk.access import IN_HANDLER, Caller
 from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.calls.functions import Options
+from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.execution.evaluation import AppEvaluation
+from ropewalk.app.messages import value_in
 from ropewalk.core.earlier_ids import EarlierId, ForwardedCallers, RekeyedRequest, join_forwarded, split_forwarded
 from ropewalk.core.logged_callers import join_callers
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
@@ -19,6 +23,7 @@ from ropewalk.http.endpoints import operations_of
 from ropewalk.http.router import Router
 from tests.access.secured import secured
 from tests.runtime.served import Add, counters, with_operations
+from tests.runtime.test_replicas import two_nodes
 
 ADD = {"counter": "a", "amount": 1}
 
@@ -54,7 +59,10 @@ def canteen(kind, *, rule="card", details=int):
 
     function = getattr(app, kind)(name="charge", owner={"card": rule})(charging if kind == "workflow" else charge)
     return SimpleNamespace(
-        app=app, runs=runs, call=lambda caller, *args: function.using(key="k", caller=caller).call(*args)
+        app=app,
+        function=function,
+        runs=runs,
+        call=lambda caller, *args: function.using(key="k", caller=caller).call(*args),
     )
 
 
@@ -106,6 +114,14 @@ async def test_leaving_a_field_is_no_retry_of_clearing_it(kind):
         await c.call(None, "ada", Filter(year=1, region=None))
         with pytest.raises(Refuse, match="key_reused"):
             await c.call(None, "ada", Filter(year=1))
+
+
+async def test_a_follower_forwards_the_earlier_key():
+    c = canteen("command")
+    call = c.function.call_from(b'{"card": "ada", "what": 5}')
+    async with asyncio.timeout(60), two_nodes(c.app.service()) as (first, second):
+        for node, caller in (first, EARLIER_ADA), (second, ADA), (first, ADA):
+            assert value_in(await EmbeddedBackend(node).call(c.function, call, Options("k", caller=caller))) == b"1"
 
 
 async def users(site):

@@ -490,7 +490,7 @@ class AnyForm(Form):
             if cls is object:
                 raise TypeError("A value of type object can't be encoded")
             if base is not cls and not issubclass(cls, Enum):
-                self._forms[cls] = forms.ConvertedForm(cls, Form(base), base, cls)
+                self._forms[cls] = forms.ConvertedForm(cls, Form(base), forms.plain_scalar, cls)
             else:
                 is_foreign = not has_fields(cls) and cls not in _SCALARS and "pydantic" in sys.modules
                 self._forms[cls] = self._known.of(cls, is_foreign)

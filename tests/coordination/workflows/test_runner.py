@@ -2,13 +2,14 @@
 
 import asyncio
 from contextlib import suppress
+from datetime import date
 from pathlib import Path
 from typing import cast
 
 import pytest
 
 from ropewalk import Flow, open_node, with_workflows
-from ropewalk.coordination.workflows.client import start, wait_workflow, workflow
+from ropewalk.coordination.workflows.client import answer, start, wait_workflow, workflow
 from ropewalk.coordination.workflows.replay import workflow_of
 from ropewalk.coordination.workflows.service import run_workflows
 from ropewalk.coordination.workflows.state import State, What
@@ -189,3 +190,20 @@ def test_runs_of_a_cluster_go_on_wherever_their_partitions_are_led() -> None:
         assert len(OUTSIDE.counts) == 60
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize(("given", "result"), [("2027-04-01", 2027), ("soon", -1)])
+def test_an_answer_is_converted_to_the_type_of_its_wait(given: str, result: int) -> None:
+    async def plan(flow: Flow, otherwise: int) -> int | None:
+        with suppress(Rejected):
+            day = await flow.wait("day", timeout_s=600, type=date)
+            return day.year if day else None
+        return otherwise
+
+    async def main() -> None:
+        async with open_node(with_workflows(SHOP, plan), MemoryEngine()) as node:
+            await start(node, "plan", -1, id_="r1")
+            await answer(node, "r1", "day", given)
+            assert (await wait_workflow(node, "r1", deadline_s=60)).result == result
+
+    asyncio.run(main())
