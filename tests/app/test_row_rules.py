@@ -345,15 +345,17 @@ def test_a_change_that_a_hook_would_count_is_refused_unless_the_command_counts(k
             assert (read().likes, read().version) == (2, step * 4)
 
 
-def test_a_counter_in_a_constructor_is_refused_too():
+def test_a_counter_is_also_refused_in_a_constructor_and_in_text():
     class Counted(Show):
+        tag: str = "v8"
+
         def __init__(self, **fields):
             super().__init__(**fields)
-            self.sold += 1
+            self.tag = f"v{int(self.tag[1:]) + 1}"
 
     with table_of(Counted) as (table, do, _):
         do(lambda: table.add(Counted()))
-        with pytest.raises(AppUsageError, match="adds to `sold`"):
+        with pytest.raises(AppUsageError, match="adds to `tag`"):
             do(seats=5)
 
 

@@ -3,6 +3,7 @@
 Checked by: tests/app/test_row_rules.py
 """
 
+import re
 from collections.abc import Callable
 from decimal import Decimal
 from math import isclose
@@ -59,6 +60,10 @@ def _steps(before: Any, after: Any) -> list[float]:
     """Return the growth of a number, of a collection's length, or else of each value inside."""
     if type(before) in (int, float, Decimal) and type(after) is type(before):
         return [float(after - before)]
+    if type(before) is type(after) is str:
+        # As in "v7".
+        one, other = (re.fullmatch(r"(.{0,32}?)(\d{1,18})", each) for each in (before, after))
+        return [int(other[2]) - int(one[2])] if one and other and one[1] == other[1] else []
     if (old := contents(before)) is None or (new := contents(after)) is None:
         return []
     if len(old) != len(new):

@@ -99,10 +99,16 @@ def _with_user_code(
     if constructor is not None:
         constructor.check(result, before)
     if is_row and rules.has_hooks and before is not None and origin and origin.is_update:
-        if change.has_discarded:
+        if change.discarded:
             _refuse_counters(form, change.run_hooks, result, assigned)
         if constructor is not None:
             _refuse_counters(form, constructor.attempt, result, assigned)
+        for name in change.discarded:
+            if type(result[name]) is int and name not in form.key:
+                warn_once(
+                    f"A hook of {form.name} changes `{name}` at each run, so it applies only to a new value of that "
+                    "field. If it is a version, set it in the command."
+                )
         _refuse_undoing(form, change.run_hooks, result, before, assigned)
     return result
 
@@ -136,8 +142,8 @@ class _Change:
         self, form: RecordForm, row: Any, values: Values, origin: Origin | None, changed: set[str], done: set[str]
     ) -> None:
         self._form, self._values, self._changed = form, values, changed
-        self.has_discarded = False
-        """True if `result` has left out a hook's change to a field."""
+        self.discarded: Values = {}
+        """The hooks' changes that `result` has left out."""
         rules, row_class, marks = form.rules, form.row_class, marks_of(row)
         self._before = origin.values if origin and changed else None
         self._is_stored, self._is_update = bool(origin and origin.is_valid), bool(origin and origin.is_update)
@@ -185,7 +191,7 @@ class _Change:
         names = self._names - (self._new & self._form.rules.custom)
         before, again = self._before, self._attempt(after, names)
         anyway = {} if before is None else self._attempt(before, names)
-        discarded = {}
+        discarded = self.discarded
         for name in sorted(altered):
             is_collection = contents(values[name]) is not None and not has_fields(type(values[name]))
             if self._is_update and not is_collection and name not in self._form.key and self._is_overwritten(name):
@@ -198,7 +204,6 @@ class _Change:
             if before and anyway and not is_repeat and same(self._attempt(before, names).get(name), anyway.get(name)):
                 raise _underivable(name)
             discarded[name], after[name] = after.get(name), values[name]
-        self.has_discarded = bool(discarded)
         if discarded and (derived := altered - discarded.keys()):
             # A field may have been derived from a discarded value. The order of these runs rules out a clock.
             first, shifted, last = map(self.run_hooks, (after, after | discarded, after))
