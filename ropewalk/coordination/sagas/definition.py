@@ -56,6 +56,7 @@ class Step(msgspec.Struct, frozen=True):
 
     `done` and `undone` are the replies that mean success, or predicates on the reply. Any other reply is a refusal. A
     refused step or undo is retried `retries` times, first after `pause_s` seconds, doubling each time.
+    `undo_retries` sets another number for the undo.
 
     A step that gets no reply within `timeout_s` is abandoned, and is undone if a successful reply arrives later. The
     default timeout is a minute for a service and a day for a worker. An undo is sent only for a step that succeeded.
@@ -69,10 +70,12 @@ class Step(msgspec.Struct, frozen=True):
     timeout_s: int | None = None
     retries: int = 0
     pause_s: int = 1
+    undo_retries: int | None = None
 
     def __post_init__(self) -> None:
-        if not 0 <= self.retries <= RETRIES_MAX:
-            raise Rejected(f"Step {self.name!r} has {self.retries} retries. Use 0 to {RETRIES_MAX}.")
+        for retries in (self.retries, self.undo_retries or 0):
+            if not 0 <= retries <= RETRIES_MAX:
+                raise Rejected(f"Step {self.name!r} has {retries} retries. Use 0 to {RETRIES_MAX}.")
         if self.timeout_s is not None and not 1 <= self.timeout_s <= STEP_TIMEOUT_MAX_S:
             raise Rejected(f"Step {self.name!r} has a timeout of {self.timeout_s} s. Use 1 to {STEP_TIMEOUT_MAX_S}.")
         if self.pause_s < 1:

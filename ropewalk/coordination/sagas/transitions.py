@@ -324,7 +324,7 @@ class Turn:
         step, defined = self._steps[index], self._defined(index)
         if called("undone", step.name, lambda: says(defined.undone, reply)):
             self._set(index, _UNDONE, why="")
-        elif step.retried < defined.retries:
+        elif step.retried < (defined.retries if defined.undo_retries is None else defined.undo_retries):
             self._pause(index, _UNDO_PAUSED)
         else:
             self._give_up(index, _UNDO, _words(reply))

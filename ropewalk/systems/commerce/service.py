@@ -21,12 +21,12 @@ from ropewalk.systems.commerce.catalogue.csv_routes import FILE_OPERATIONS
 from ropewalk.systems.commerce.catalogue.messages import Changed
 from ropewalk.systems.commerce.catalogue.routes import CATALOGUE_OFFERS
 from ropewalk.systems.commerce.catalogue.service import NAME, catalogue
-from ropewalk.systems.commerce.checkout.checkout_saga import COMPLETE, COMPLETE_OUTSIDE
+from ropewalk.systems.commerce.checkout.checkout_saga import COMPLETE, COMPLETE_OUTSIDE, COMPLETE_OUTSIDE_1
 from ropewalk.systems.commerce.checkout.limits import COMPLETED_KEPT_S
 from ropewalk.systems.commerce.checkout.messages import AGENTS
 from ropewalk.systems.commerce.checkout.operations import CHECKOUT_OPERATIONS
 from ropewalk.systems.commerce.checkout.orders import LIST_PAYMENTS, RECORD_OFFERS
-from ropewalk.systems.commerce.checkout.refund_saga import REFUND, REFUND_OUTSIDE, REFUND_PAYMENT, REPAY
+from ropewalk.systems.commerce.checkout.refund_saga import REFUND, REFUND_OUTSIDE, REFUND_PAYMENT, REPAY, REPAY_1
 from ropewalk.systems.commerce.checkout.service import SHOP_OFFERS, shop, with_agents
 from ropewalk.systems.commerce.checkout.signatures.events import REPLACE_KEY, SigningSender
 from ropewalk.systems.commerce.checkout.signatures.keys import keys
@@ -69,8 +69,9 @@ def commerce_with(*, partitions: int = 1, kept_s: int = COMPLETED_KEPT_S) -> Ser
         *FILE_OPERATIONS,
     ]
     alone = with_companions(shop(operations), *companions)
+    sagas = (COMPLETE, COMPLETE_OUTSIDE, COMPLETE_OUTSIDE_1, REFUND, REFUND_OUTSIDE, REPAY, REPAY_1)
     telling = with_webhooks(
-        with_sagas(alone, COMPLETE, COMPLETE_OUTSIDE, REFUND, REFUND_OUTSIDE, REPAY, kept_s=kept_s, needs="operate"),
+        with_sagas(alone, *sagas, kept_s=kept_s, needs="operate"),
         internal={AGENTS},
         through=SigningSender,
     )

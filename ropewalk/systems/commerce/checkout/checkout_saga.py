@@ -14,7 +14,8 @@ after a few minutes, but a refund can revoke an order of any age.
 
 The money is in the shop's own ledger, or workers collect it at a bank or card processor: see `external_payments`.
 
-Promise:    captured means claimed; a refused checkout leaves neither units nor money held.
+Promise:    captured means claimed; a refused checkout leaves neither units nor money held; money that a worker
+            reports as taken ends in an order, a refund or a stuck saga.
 Checked by: tests/systems/commerce/checkout/test_checkout_saga.py
 """
 
@@ -25,7 +26,15 @@ import msgspec
 
 from ropewalk.coordination.sagas import Replies, Saga, Step, Task
 from ropewalk.core import Call
-from ropewalk.systems.commerce.checkout.external_payments import AUTHORISED, CAPTURED, REFUNDED, VOIDED, Charge, Kind
+from ropewalk.systems.commerce.checkout.external_payments import (
+    AUTHORISED,
+    CAPTURED,
+    REFUNDED,
+    VOIDED,
+    Charge,
+    Kind,
+    may_have_happened,
+)
 from ropewalk.systems.commerce.checkout.limits import PAYMENT_S
 from ropewalk.systems.commerce.checkout.messages import (
     BEGIN,
@@ -51,6 +60,9 @@ RESERVE, APPROVE, AUTHORISE, CLAIM = "reserve", "approve", "authorise", "claim"
 
 CAPTURE: Final = "capture"
 """The name of the capture step, which can be refused only for external payments."""
+
+CONFIRM: Final = "confirm"
+"""The name of the step that follows a worker's unclear answer."""
 
 _CREATED: Final = "created"
 GIVEN_BACK: Final = (_CREATED, "exists")
@@ -112,10 +124,9 @@ def _begin(asked: Asked, _: Replies) -> Call:
 
 def _give_up(asked: Asked, replies: Replies) -> Call:
     steps = [RESERVE, *([APPROVE] if asked.after_s else []), AUTHORISE, CLAIM]
-    if isinstance(asked, CompletingOutside):
-        # The ledger never refuses this one.
-        steps.append(CAPTURE)
-    refused = next((step for step in steps if step not in replies), "")
+    # The ledger never refuses a capture.
+    last = CAPTURE if isinstance(asked, CompletingOutside) and not _is_captured(replies) else ""
+    refused = next((step for step in steps if step not in replies), last)
     return Call(SHOP, asked.checkout, GiveUp(asked.checkout, asked.id, AUTHORISE in replies, refused))
 
 
@@ -141,10 +152,18 @@ def _authorise(asked: Completing, replies: Replies) -> Call:
     return _ledger(chain.Reserve(asked.id, transfer_of(asked.payer.account, replies[BEGIN]["amount"])))
 
 
-def _charged(kind: Kind) -> Callable[[CompletingOutside, Replies], Task]:
-    """Return a step action that creates a worker task of this kind for the payment."""
+def _is_captured(replies: Replies) -> bool:
+    return CAPTURED in (replies.get(CAPTURE), replies.get(CONFIRM))
 
-    def ask(asked: CompletingOutside, replies: Replies) -> Task:
+
+def _charged(
+    kind: Kind, *, when: Callable[[Replies], bool] = lambda _: True
+) -> Callable[[CompletingOutside, Replies], Task | None]:
+    """Return a step action that creates a worker task of this kind for the payment, if `when` holds."""
+
+    def ask(asked: CompletingOutside, replies: Replies) -> Task | None:
+        if not when(replies):
+            return None
         begun = replies[BEGIN]
         credential = asked.payer.credential if kind is Kind.AUTHORISE else ""
         return Task(kind, Charge(asked.id, begun["amount"], begun["currency"], asked.payer.handler, credential))
@@ -210,23 +229,44 @@ COMPLETE: Final = Saga(
     ],
 )
 
+_HOLD: Final = _charged(Kind.AUTHORISE)
+_VOID: Final = _charged(Kind.VOID, when=lambda replies: not _is_captured(replies))
+"""A captured payment is refunded instead, by the step that captured it."""
+
 COMPLETE_OUTSIDE: Final = Saga(
+    SAGA_OUTSIDE,
+    version=2,
+    input=CompletingOutside,
+    steps=[
+        _BEGIN,
+        _RESERVE,
+        # A void that finds the money taken leaves the saga stuck. The retries wait for a capture's late answer.
+        Step(AUTHORISE, do=_HOLD, done=may_have_happened, undo=_VOID, undone=VOIDED, undo_retries=3),
+        _CLAIM,
+        Step(
+            CAPTURE,
+            do=_charged(Kind.CAPTURE, when=lambda replies: replies[AUTHORISE] in (AUTHORISED, CAPTURED)),
+            done=may_have_happened,
+            undo=_charged(Kind.REFUND, when=lambda replies: replies[CAPTURE] == CAPTURED),
+            undone=REFUNDED,
+        ),
+        # A void settles an unclear answer: it releases the money, or reports that it is taken.
+        Step(CONFIRM, do=_VOID, done=CAPTURED, undo=_charged(Kind.REFUND), undone=REFUNDED),
+        _FINISH,
+    ],
+)
+"""The checkout saga for external payments. A worker has a day per task, longer than stock is held."""
+
+COMPLETE_OUTSIDE_1: Final = Saga(
     SAGA_OUTSIDE,
     input=CompletingOutside,
     steps=[
         _BEGIN,
         _RESERVE,
-        Step(
-            AUTHORISE,
-            do=_charged(Kind.AUTHORISE),
-            done=AUTHORISED,
-            # What was captured is given back by the step that captured it: before this, or after its late answer.
-            undo=lambda asked, replies: None if CAPTURE in replies else _charged(Kind.VOID)(asked, replies),
-            undone=lambda reply: reply in (VOIDED, CAPTURED),
-        ),
+        Step(AUTHORISE, do=_HOLD, done=AUTHORISED, undo=_VOID, undone=lambda reply: reply in (VOIDED, CAPTURED)),
         _CLAIM,
         Step(CAPTURE, do=_charged(Kind.CAPTURE), done=CAPTURED, undo=_charged(Kind.REFUND), undone=REFUNDED),
         _FINISH,
     ],
 )
-"""The checkout saga for external payments. A worker has a day per task, longer than stock is held."""
+"""The definition that replays and finishes the checkouts of releases up to 0.4.0."""

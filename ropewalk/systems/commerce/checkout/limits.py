@@ -63,3 +63,6 @@ PROFILE_S: Final = 5.0
 
 AGENTS_MAX: Final = 100
 """The maximum number of agents that receive their orders' events, which is the limit on webhook endpoints."""
+
+REFUND_POLLS: Final = 100
+"""How often a worker is asked again about a pending refund: at most hourly, so for nearly four days."""

@@ -2,6 +2,7 @@
 
     open         the shop reserves the amount, and decides which units are restocked (see `refunds`)
     give_back    the money is returned to the buyer
+    confirm      after an unclear answer, the worker is asked until it confirms the refund
     close        the order shows the refund, and its agent is notified
     restock      the units are on sale again
 
@@ -13,6 +14,7 @@ Promise:    refunds never exceed the payment, and units come back once.
 Checked by: tests/systems/commerce/checkout/test_refund_saga.py
 """
 
+from functools import partial
 from http import HTTPStatus
 from typing import Annotated, Final
 
@@ -38,8 +40,14 @@ from ropewalk.http import CallOptions, Problem, Router, ask_as, not_found
 from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.commerce.checkout.checkout_saga import GIVEN_BACK, SHOP, given_back, has_type, stock_says
 from ropewalk.systems.commerce.checkout.documents import Order, Quantity, Text
-from ropewalk.systems.commerce.checkout.external_payments import REFUNDED, Charge, Kind, PartialRefund
-from ropewalk.systems.commerce.checkout.limits import LINES_MAX, TEXT_CHARS_MAX
+from ropewalk.systems.commerce.checkout.external_payments import (
+    REFUNDED,
+    Charge,
+    Kind,
+    PartialRefund,
+    may_have_happened,
+)
+from ropewalk.systems.commerce.checkout.limits import LINES_MAX, REFUND_POLLS, TEXT_CHARS_MAX
 from ropewalk.systems.commerce.checkout.messages import (
     CloseRefund,
     DropRefund,
@@ -154,7 +162,8 @@ REFUND_OUTSIDE: Final = Saga(
 )
 
 
-_OPEN: Final = "open"
+_OPEN, _GIVE_BACK, _CONFIRM = "open", "give_back", "confirm"
+_RETURNED: Final = (*GIVEN_BACK, REFUNDED)
 
 
 def _opened(replies: Replies) -> RefundOpened:
@@ -187,31 +196,53 @@ def _restock(asked: Repaying, replies: Replies) -> Call | None:
     return Call(STOCK, payment, PutBack(payment, lines)) if lines else None
 
 
+def _ask_again(asked: Repaying, replies: Replies) -> Call | Task | None:
+    is_confirmed = _CONFIRM in replies or replies.get(_GIVE_BACK, REFUNDED) in _RETURNED
+    return None if is_confirmed else _give_back(asked, replies)
+
+
+_step: Final = partial(Step, undone=has_type("Done"), timeout_s=STEP_TIMEOUT_MAX_S)
+_OPEN_STEP: Final = _step(
+    _OPEN,
+    do=lambda asked, _: Call(SHOP, asked.checkout, asked.request),
+    done=has_type("RefundOpened"),
+    undo=lambda asked, _: Call(SHOP, asked.checkout, DropRefund(asked.request.payment, asked.request.id)),
+)
+_LAST_STEPS: Final = (
+    _step("close", do=_close, done=has_type("Done")),
+    _step("restock", do=_restock, done=stock_says("claimed", "unknown_reservation")),
+)
+
 REPAY: Final = Saga(
+    "repay",
+    version=2,
+    input=Repaying,
+    steps=[
+        _OPEN_STEP,
+        _step(
+            _GIVE_BACK,
+            do=_give_back,
+            done=lambda reply: reply in _RETURNED or may_have_happened(reply),
+            # The money can't be taken back: if an operator compensates this saga, the order must still show it. An
+            # unconfirmed refund keeps its amount reserved, in a stuck saga, unless the worker now refuses it.
+            undo=lambda asked, replies: _ask_again(asked, replies) or _close(asked, replies),
+            undone=lambda reply: has_type("Done")(reply) or not may_have_happened(reply),
+        ),
+        _step(_CONFIRM, do=_ask_again, done=REFUNDED, undo=_close, retries=REFUND_POLLS),
+        *_LAST_STEPS,
+    ],
+)
+
+REPAY_1: Final = Saga(
     "repay",
     input=Repaying,
     steps=[
-        Step(
-            _OPEN,
-            do=lambda asked, _: Call(SHOP, asked.checkout, asked.request),
-            done=has_type("RefundOpened"),
-            undo=lambda asked, _: Call(SHOP, asked.checkout, DropRefund(asked.request.payment, asked.request.id)),
-            undone=has_type("Done"),
-            timeout_s=STEP_TIMEOUT_MAX_S,
-        ),
-        Step(
-            "give_back",
-            do=_give_back,
-            done=lambda reply: reply in (*GIVEN_BACK, REFUNDED),
-            # The money can't be taken back. If an operator compensates this saga, the order must still show it.
-            undo=_close,
-            undone=has_type("Done"),
-            timeout_s=STEP_TIMEOUT_MAX_S,
-        ),
-        Step("close", do=_close, done=has_type("Done"), timeout_s=STEP_TIMEOUT_MAX_S),
-        Step("restock", do=_restock, done=stock_says("claimed", "unknown_reservation"), timeout_s=STEP_TIMEOUT_MAX_S),
+        _OPEN_STEP,
+        _step(_GIVE_BACK, do=_give_back, done=lambda reply: reply in _RETURNED, undo=_close),
+        *_LAST_STEPS,
     ],
 )
+"""The definition that replays and finishes the refunds of releases up to 0.4.0."""
 
 
 async def _refund(service: ServiceHandle, asked: Refund, terms: CallOptions) -> Payment:
@@ -242,6 +273,9 @@ async def _repay(service: ServiceHandle, asked: Refund, terms: CallOptions) -> P
     await _check_restock(service, request, row, terms)
     repaying = Repaying(request, row.checkout_id, row.amount, row.currency, row.handler)
     ended = await run(service, REPAY.name, repaying, id_=id_, caller=CallOptions(deadline_s=terms.left_s))
+    if ended.state is State.STUCK:
+        detail = f"Payment {row.id} may have been given back. Ask the processor, and see `ropewalk saga show {id_}`."
+        raise Problem(HTTPStatus.CONFLICT, "stuck", detail)
     if ended.state is not State.COMPLETED:
         if (await saga(service, id_)).steps[0].state is not StepState.REFUSED:
             raise _not_refunded(row, id_)

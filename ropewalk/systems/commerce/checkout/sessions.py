@@ -318,7 +318,7 @@ async def _refusal(service: ServiceHandle, ended: Summary, id_: str) -> Problem:
         checkout = seen.session.checkout if seen.session else None
         if checkout and checkout.status == READY and unavailable(checkout, seen.shop, seen.used_up, now_ns()):
             refused = messages.DISCOUNT
-    return _refused_at(refused)
+    return _refused_at(checkout_saga.CAPTURE if refused == checkout_saga.CONFIRM else refused)
 
 
 def _refused_at(step: str) -> Problem:

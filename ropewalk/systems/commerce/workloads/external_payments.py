@@ -14,7 +14,15 @@ import msgspec
 from ropewalk.coordination.sagas import Answer, GetSaga, ListTasks, StepState, TaskView
 from ropewalk.core import NO_ID, Request, encode_value
 from ropewalk.systems.commerce.checkout.checkout_saga import CAPTURE, CompletingOutside
-from ropewalk.systems.commerce.checkout.external_payments import AUTHORISED, CAPTURED, REFUNDED, VOIDED, Charge, Kind
+from ropewalk.systems.commerce.checkout.external_payments import (
+    AUTHORISED,
+    CAPTURED,
+    PENDING,
+    REFUNDED,
+    VOIDED,
+    Charge,
+    Kind,
+)
 from ropewalk.systems.commerce.checkout.messages import Outside
 from ropewalk.systems.commerce.workloads.checkouts import SAGAS, Checkouts
 from ropewalk.testing import Asked, Cut
@@ -51,7 +59,7 @@ class _Bank:
         if becomes is None or charge.credential == _EMPTY:
             return f"refused, because the payment is {now or 'unknown'}"
         self.payments[charge.payment] = becomes
-        return becomes
+        return PENDING if kind is Kind.CAPTURE and charge.payment.endswith("1") else becomes
 
 
 class CheckoutsPaidOutside(Checkouts):
