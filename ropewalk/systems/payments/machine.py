@@ -44,6 +44,7 @@ from ropewalk.systems.payments.controls.messages import CONTROLS
 from ropewalk.systems.payments.instant.instant import Instant
 from ropewalk.systems.payments.instant.limits import USUAL_TERMS, Terms
 from ropewalk.systems.payments.instant.messages import INSTANT
+from ropewalk.systems.payments.instant.rejections import Rejections
 from ropewalk.systems.payments.ledger.layout import TRANSFER
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger_part import Accounting
@@ -51,7 +52,12 @@ from ropewalk.systems.payments.parts import Asked, Cause, Outgoing, Part
 from ropewalk.systems.payments.processing.limits import USUAL_STEPS, Steps
 from ropewalk.systems.payments.processing.messages import ACH
 from ropewalk.systems.payments.processing.processing import Processing
-from ropewalk.systems.payments.rule_versions import MESSAGES_ARE_ARCHIVED, REPEATED_POSTS_ARE_EXACT, RULES
+from ropewalk.systems.payments.rule_versions import (
+    FAILURES_ARE_KEPT,
+    MESSAGES_ARE_ARCHIVED,
+    REPEATED_POSTS_ARE_EXACT,
+    RULES,
+)
 from ropewalk.systems.payments.shards.limits import USUAL_PATIENCE, Patience
 from ropewalk.systems.payments.shards.messages import SHARDS
 from ropewalk.systems.payments.shards.sharded_ledger import Front
@@ -97,7 +103,10 @@ class PaymentsMachine:
         self.processing = Processing(ledger, shelf, steps=self._steps, place=home, whole=place, outgoing=of_ach)
         directory = self.processing.state.directory
         self.cards = Cards(ledger, directory, place=home, outgoing=of_cards)
-        self.instant = Instant(ledger, directory, shelf, place=home, outgoing=of_instant, terms=self._terms)
+        self._rejections = Rejections(self.processing.state.archive)
+        self.instant = Instant(
+            ledger, directory, shelf, place=home, outgoing=of_instant, rejections=self._rejections, terms=self._terms
+        )
         self.shards = Shards(ledger, place, outgoing=of_shards, patience=self._patience, answer=self.read)
         self.controls = Controls(self.shards.state, directory, shelf)
         self._chains = Chains(ledger, place)
@@ -150,6 +159,7 @@ class PaymentsMachine:
         self.processing.state.rules = self.cards.state.rules = batch.version
         self.processing.state.retention_days = int(batch.settings or 0)
         self.accounting.ledger.lenient_repeats = batch.version < REPEATED_POSTS_ARE_EXACT
+        self._rejections.is_open = self.controls.notes_failures = batch.version >= FAILURES_ARE_KEPT
         self.instant.archives(is_open=batch.version >= MESSAGES_ARE_ARCHIVED)
         for part in self._named.values():
             part.work(time_ns=batch.time_ns)

@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/processing/test_rules.py
 
 from typing import Final
 
-RULES: Final = 8
+RULES: Final = 9
 """The newest version of the payments rules."""
 
 FIRST_RULES: Final = 1
@@ -93,3 +93,18 @@ NOTICES_ARE_DATED_IN_NEW_YORK: Final = 7
 
 ORIGINALS_MATCH_IN_FULL: Final = 8
 """From this version, a return, correction or reversal is matched by all its fields, and held if that is ambiguous."""
+
+ENTRIES_ARE_DELIVERED: Final = 9
+"""From this version, banks get files of the entries that they receive, and may keep their own books under a cap.
+
+Since answers to returns and notifications of change are delivered too, they must name the right bank and amount.
+"""
+
+REFUSED_CREDITS_HAVE_NO_DEADLINE: Final = 9
+"""From this version, a return with R23 is never untimely: its time runs from the receiver's notice."""
+
+BANKS_ARE_ISOLATED: Final = 9
+"""From this version, each bank has its own room for uploads and held files, and can't probe others' trace numbers."""
+
+FAILURES_ARE_KEPT: Final = 9
+"""From this version, an instant payment's rejection is permanent, and a failed reversal is added to the journal."""

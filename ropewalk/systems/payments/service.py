@@ -21,6 +21,7 @@ from ropewalk.systems.payments.processing.limits import RETENTION_DAYS_MAX, RETE
 from ropewalk.systems.payments.routes.ach import ACH_OPERATIONS
 from ropewalk.systems.payments.routes.ach_files import file_operations
 from ropewalk.systems.payments.routes.controls import CONTROL_OPERATIONS
+from ropewalk.systems.payments.routes.deliveries import DELIVERY_OPERATIONS
 from ropewalk.systems.payments.routes.instant import instant_operations
 from ropewalk.systems.payments.routes.ledger import LEDGER_OPERATIONS
 from ropewalk.systems.payments.routes.statements import STATEMENT_OPERATIONS
@@ -69,6 +70,7 @@ def payments_with(
     operations = (
         *ACH_OPERATIONS,
         *file_operations(holds_repeats=holds_repeats),
+        *DELIVERY_OPERATIONS,
         *STATEMENT_OPERATIONS,
         *CONTROL_OPERATIONS,
         *instant_operations(schemas),

@@ -40,7 +40,7 @@ def balance(rows: Cells) -> File:
     """Number the batches from 1 and fill in all controls, in place. Return the resulting file."""
     headers = np.flatnonzero(rows[:, 0] == ord("5"))
     numbers = columns.cells(rows, BATCH_HEADER["batch_number"])
-    _put(rows, headers, BATCH_HEADER["batch_number"], values=np.arange(1, len(headers) + 1, dtype=np.uint64))
+    put_field(rows, headers, BATCH_HEADER["batch_number"], values=np.arange(1, len(headers) + 1, dtype=np.uint64))
     file = file_of(rows, form=PLAIN)
     batches = file.batch_columns
     batches["number"] = columns.numbers(numbers[headers])
@@ -49,18 +49,19 @@ def balance(rows: Cells) -> File:
         layout = batch_control_layout(entry_class)
         controls = batches["control_line"][chosen].astype(np.int64) - 1
         for name, column, _code in TOTALS:
-            _put(rows, controls, layout[name], values=batches[column][chosen])
+            put_field(rows, controls, layout[name], values=batches[column][chosen])
         for name in REPEATED_FIELDS:
             if name in layout:
                 source, target = BATCH_HEADER[name], layout[name]
                 rows[controls, target.start : target.stop] = rows[headers[chosen], source.start : source.stop]
     layout, control = file_control_layout(is_adv=file.is_adv), np.array([file.control_line - 1])
     for name, (value, _code, _what) in file_totals(file).items():
-        _put(rows, control, layout[name], values=np.array([value], np.uint64))
+        put_field(rows, control, layout[name], values=np.array([value], np.uint64))
     return file
 
 
-def _put(rows: Cells, places: columns.Lines, field: Field, *, values: columns.Numbers) -> None:
+def put_field(rows: Cells, places: columns.Lines, field: Field, *, values: columns.Numbers) -> None:
+    """Write a number into a field of each of these records."""
     digits = rows[places, field.start : field.stop]
     columns.put_numbers(digits, values)
     rows[places, field.start : field.stop] = digits

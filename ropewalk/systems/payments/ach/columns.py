@@ -149,3 +149,9 @@ def check_digits(routing: Cells) -> NDArray[np.uint8]:
 def check_digit(routing: str) -> int:
     """Compute a routing number's check digit from its first eight digits."""
     return -sum(weight * int(digit) for weight, digit in zip(_WEIGHTS, routing[:8], strict=True)) % 10
+
+
+def routing_of(identification: int) -> str:
+    """Return the routing number with these first eight digits."""
+    first = f"{identification:08}"
+    return f"{first}{check_digit(first)}"

@@ -71,7 +71,7 @@ _REASONS: Final = (
     ReturnReason("R20", "non-transaction account"),
     ReturnReason("R21", "invalid company identification"),
     ReturnReason("R22", "invalid individual id number"),
-    ReturnReason("R23", "credit entry refused by receiver"),
+    ReturnReason("R23", "credit entry refused by receiver", banking_days=None),
     ReturnReason("R24", "duplicate entry"),
     ReturnReason("R25", "addenda error"),
     ReturnReason("R26", "mandatory field error"),

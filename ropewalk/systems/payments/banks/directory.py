@@ -75,7 +75,8 @@ _CAPACITY_MIN: Final = 1_024
 class Directory:
     """All institutions, accounts and originators of a shard. Slots and indexes never change: nothing is removed.
 
-    `long_names` are names of accounts, by slot, that are too long for their rows.
+    `long_names` are names of accounts, by slot, that are too long for their rows. `omnibus` has the one account of
+    each institution that keeps its own books, and `caps` the institutions' net debit caps.
     """
 
     def __init__(self) -> None:
@@ -87,6 +88,8 @@ class Directory:
         self._rows = np.zeros(_CAPACITY_MIN, ACCOUNT)
         self._index = AccountIndex()
         self.long_names: dict[int, str] = {}
+        self.omnibus: dict[int, int] = {}
+        self.caps: dict[int, int] = {}
 
     @property
     def accounts(self) -> Rows:
@@ -138,6 +141,15 @@ class Directory:
         """Return the slot of each account, or -1."""
         return self._index.find(keys_of(institutions, numbers))
 
+    def find_receivers(self, institutions: NDArray[np.int32], numbers: NDArray[np.bytes_]) -> NDArray[np.int32]:
+        """Return the slot to which each ACH entry posts: its bank's omnibus account, else its own, or -1."""
+        slots = self.find_accounts(institutions, numbers)
+        if not self.omnibus:
+            return slots
+        banks, places = np.unique(institutions, return_inverse=True)
+        omnibus = np.array([self.omnibus.get(bank, -1) for bank in banks.tolist()], "i4")[places]
+        return np.where(omnibus >= 0, omnibus, slots)
+
     def find_account(self, institution: int, number: str) -> int:
         """Return the slot of an account, or -1."""
         encoded = number.encode("ascii", "replace")
@@ -147,8 +159,10 @@ class Directory:
 
     def accounts_of_originators(self, originators: NDArray[np.int32]) -> NDArray[np.int32]:
         """Return the slot of each originator's account. An originator index of -1 gives -1."""
-        slots = np.array([*(originator.account for originator in self.originators), -1], "i4")
-        return slots[originators]
+        named, places = np.unique(originators, return_inverse=True)
+        return np.array([self.originators[each].account if each >= 0 else -1 for each in named.tolist()], "i4")[
+            places
+        ]
 
     def find_originator(self, institution: int, company_id: str) -> int:
         """Return the index of an originator, or -1."""
@@ -156,7 +170,9 @@ class Directory:
 
     def save(self) -> dict[str, bytes]:
         """Return a snapshot of the directory, in named parts."""
+        members = sorted(self.omnibus.items()), sorted(self.caps.items())
         return {
+            **({"members": encode_value(members)} if any(members) else {}),
             "institutions": encode_value(self.institutions),
             "originators": encode_value(self.originators),
             "accounts": self.accounts.tobytes(),
@@ -176,6 +192,8 @@ class Directory:
         # Older snapshots have no such part.
         names = msgspec.msgpack.decode(parts["names"], type=list[tuple[int, str]]) if "names" in parts else []
         self.long_names = dict(names)
+        omnibus, caps = msgspec.msgpack.decode(parts["members"]) if "members" in parts else ((), ())
+        self.omnibus, self.caps = dict(omnibus), dict(caps)
 
     def _sort_routings(self) -> None:
         routings = np.array([int(institution.routing[:8]) for institution in self.institutions], "<u4")

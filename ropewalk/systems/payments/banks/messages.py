@@ -6,9 +6,11 @@ Checked by: tests/systems/payments/processing/test_machine.py
 """
 
 from collections.abc import Sequence
-from typing import TypeAlias
+from typing import Annotated, TypeAlias
 
 import msgspec
+
+CapCents: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] | None
 
 
 class Command(msgspec.Struct, frozen=True, tag=True, tag_field="command"):
@@ -16,11 +18,24 @@ class Command(msgspec.Struct, frozen=True, tag=True, tag_field="command"):
 
 
 class OpenInstitution(Command, frozen=True):
-    """Open a bank with its settlement, clearing and suspense account."""
+    """Open a bank with its settlement, clearing and suspense account.
+
+    With `own_books`, the bank keeps its customers' accounts itself, and all its ACH entries post to one account,
+    `OMNIBUS`. `debit_cap_cents` is its first net debit cap.
+    """
 
     routing: str
     name: str
     account_digits: int = 0
+    own_books: bool | msgspec.UnsetType = msgspec.UNSET
+    debit_cap_cents: CapCents | msgspec.UnsetType = msgspec.UNSET
+
+
+class SetDebitCap(Command, frozen=True):
+    """Set how far a bank's settlement balance may fall below zero. Null means no limit."""
+
+    routing: str
+    debit_cap_cents: CapCents
 
 
 class NewAccount(msgspec.Struct, frozen=True):

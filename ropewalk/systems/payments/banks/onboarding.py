@@ -5,7 +5,7 @@ A duplicate command gets `Done(repeated=True)`. A command whose details differ f
 Checked by: tests/systems/payments/banks/test_directory.py
 """
 
-from typing import TypeVar
+from typing import Final, TypeVar
 from unicodedata import normalize
 
 import numpy as np
@@ -27,11 +27,14 @@ from ropewalk.systems.payments.banks.messages import Done
 from ropewalk.systems.payments.banks.state import Banks
 from ropewalk.systems.payments.codec import Refused
 from ropewalk.systems.payments.ledger.layout import Rows
-from ropewalk.systems.payments.rule_versions import NAMES_ARE_WHOLE
+from ropewalk.systems.payments.rule_versions import ENTRIES_ARE_DELIVERED, NAMES_ARE_WHOLE
 
 E = TypeVar("E", AccountKind, Restriction)
 
 Answer = Done | Refused
+
+OMNIBUS: Final = "OMNIBUS"
+"""The number of the one account of a bank that keeps its own books."""
 
 
 def open_institution(banks: Banks, command: messages.OpenInstitution, *, time_ns: int) -> Answer:
@@ -44,16 +47,42 @@ def open_institution(banks: Banks, command: messages.OpenInstitution, *, time_ns
         )
     if not 0 <= command.account_digits <= ACCOUNT["number"].itemsize:
         return Refused("account_digits", f"Account numbers have up to 17 digits, not {command.account_digits}.")
+    has_members = banks.rules >= ENTRIES_ARE_DELIVERED
+    own_books = has_members and command.own_books is True
+    cap = command.debit_cap_cents if has_members and isinstance(command.debit_cap_cents, int) else None
+    if own_books and command.account_digits:
+        return Refused("account_digits", "A bank with its own books checks its account numbers itself.")
     wanted = Institution(command.routing, command.name, command.account_digits)
     known = directory.find_institution(command.routing)
     if known >= 0:
+        if own_books != (known in directory.omnibus):
+            return Refused("exists", f"{command.routing} is already open, and its own_books can't be changed.")
+        if cap not in (None, directory.caps.get(known)):
+            return Refused("exists", f"{command.routing} is already open. Change its cap with PUT …/debit-cap.")
         if directory.institutions[known] == wanted:
             return Done(repeated=True)
         return Refused("exists", f"{command.routing} is already open as {directory.institutions[known].name!r}.")
-    index = np.array([directory.add_institution(wanted)])
+    bank = directory.add_institution(wanted)
     for holder in (Holder.SETTLEMENT, Holder.CLEARING, Holder.SUSPENSE):
-        open_accounts(banks.ledger, holder, index, time_ns=time_ns, limited=np.array([False]))
+        open_accounts(banks.ledger, holder, np.array([bank]), time_ns=time_ns, limited=np.array([False]))
+    if own_books:
+        account = messages.NewAccount(command.routing, OMNIBUS, command.name, "general_ledger", overdraft=True)
+        open_customer_accounts(banks, messages.OpenAccounts([account]), time_ns=time_ns)
+        directory.omnibus[bank] = directory.find_account(bank, OMNIBUS)
+    if cap is not None:
+        directory.caps[bank] = cap
     return Done()
+
+
+def set_debit_cap(banks: Banks, command: messages.SetDebitCap) -> Answer:
+    """Set or remove a bank's net debit cap. Payments that are already reserved still settle."""
+    bank, caps = banks.directory.find_institution(command.routing), banks.directory.caps
+    if bank < 0:
+        return unknown_institution(command.routing)
+    before = caps.pop(bank, None)
+    if command.debit_cap_cents is not None:
+        caps[bank] = command.debit_cap_cents
+    return Done(repeated=before == command.debit_cap_cents)
 
 
 def open_customer_accounts(banks: Banks, command: messages.OpenAccounts, *, time_ns: int) -> Answer:
@@ -65,6 +94,8 @@ def open_customer_accounts(banks: Banks, command: messages.OpenAccounts, *, time
     for place, account in enumerate(command.accounts):
         if account.routing not in institutions:
             institutions[account.routing] = banks.directory.find_institution(account.routing)
+        if institutions[account.routing] in banks.directory.omnibus:
+            return _has_own_books(account.routing)
         against = _against(account, institutions[account.routing])
         if against is not None:
             return against
@@ -83,6 +114,8 @@ def open_originator(banks: Banks, command: messages.OpenOriginator) -> Answer:
     institution = directory.find_institution(command.routing)
     if institution < 0:
         return unknown_institution(command.routing)
+    if institution in directory.omnibus:
+        return _has_own_books(command.routing)
     if not 1 <= len(command.company_id) <= 10 or command.company_id != command.company_id.strip():
         return Refused("company_id", f"Invalid company id {command.company_id!r}. It has 1 to 10 characters.")
     account = directory.find_account(institution, command.account_number)
@@ -195,6 +228,10 @@ def _named(names: type[E], name: str) -> E | None:
 def unknown_institution(routing: str) -> Refused:
     """Return the refusal for an unknown institution."""
     return Refused("unknown_institution", f"There is no institution {routing!r}. Open it first.")
+
+
+def _has_own_books(routing: str) -> Refused:
+    return Refused("own_books", f"{routing} keeps its own books, so it needs no accounts or originators here.")
 
 
 def _unknown_account(routing: str, number: str) -> Refused:

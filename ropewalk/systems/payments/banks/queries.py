@@ -21,6 +21,7 @@ from ropewalk.systems.payments.banks.accounts import (
     standing_number,
 )
 from ropewalk.systems.payments.banks.addresses import full_id
+from ropewalk.systems.payments.banks.debit_caps import available_cents
 from ropewalk.systems.payments.banks.directory import AccountKind, Restriction
 from ropewalk.systems.payments.banks.limits import PAGE_MAX
 from ropewalk.systems.payments.banks.state import Banks
@@ -70,7 +71,8 @@ def institution_view(banks: Banks, number: int) -> views.InstitutionView:
     )
     return views.InstitutionView(
         banks.number_of(number), f"{_full(banks, Holder.SETTLEMENT, number)}", institution.routing, institution.name,
-        -settlement, clearing, suspense,
+        -settlement, clearing, suspense, number in banks.directory.omnibus, banks.directory.caps.get(number),
+        available_cents(banks.ledger, banks.directory, number),
     )  # fmt: skip
 
 

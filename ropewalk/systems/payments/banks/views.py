@@ -16,6 +16,7 @@ class InstitutionView(msgspec.Struct, frozen=True):
     """A bank's balances: settled, owed in the open settlement window, and held in suspense.
 
     `ledger_id` is its settlement account in the ledger, the counterparty of cash deposits and withdrawals.
+    `available_cents` is what it may still pay under its cap.
     """
 
     number: int
@@ -25,6 +26,9 @@ class InstitutionView(msgspec.Struct, frozen=True):
     settlement_cents: int
     clearing_cents: int
     suspense_cents: int
+    own_books: bool = False
+    debit_cap_cents: int | None = None
+    available_cents: int | None = None
 
 
 class AccountView(msgspec.Struct, frozen=True):

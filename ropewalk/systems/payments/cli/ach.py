@@ -56,6 +56,10 @@ COMMANDS: Final[CommandTable] = {
     ),
     "release": ("ropewalk.systems.payments.cli.ach_service:release", "Release or discard a held file."),
     "settle": ("ropewalk.systems.payments.cli.ach_service:settle", "Settle now what is due next."),
+    "deliveries": (
+        "ropewalk.systems.payments.cli.ach_service:deliveries",
+        "List and save the files of received entries.",
+    ),
     "returns": ("ropewalk.systems.payments.cli.ach_service:returns", "List and save the return files of settlement."),
     "files": ("ropewalk.systems.payments.cli.ach_lists:files", "List accepted files."),
     "entries": ("ropewalk.systems.payments.cli.ach_lists:entries", "List the entries of an accepted file."),

@@ -1,4 +1,4 @@
-"""The commands `ropewalk payments ach submit`, `release`, `settle` and `returns`.
+"""The commands `ropewalk payments ach submit`, `release`, `settle`, `deliveries` and `returns`.
 
 Checked by: tests/systems/payments/cli/test_payments.py
 """
@@ -26,6 +26,7 @@ from ropewalk.cli import (
     NotDone,
     Refusal,
     actor_options,
+    atomic_write_to,
     client_options,
     describe_read_error,
     error_console,
@@ -59,8 +60,12 @@ _POSITION_TITLES: Final = {
 _RETURN_TITLES: Final = {
     "window": "window", "routing": "for", "part": "part", "entries": "entries", "saved": "saved as",
 }  # fmt: skip
+_DELIVERY_TITLES: Final = {
+    "window": "window", "routing": "for", "part": "part", "entries": "entries", "debit_cents": "debits",
+    "credit_cents": "credits", "saved": "saved as",
+}  # fmt: skip
 
-
+_OUTGOING: Final = json_with(window=int, routing=str, part=int)
 _WINDOW: Final = json_with(window=int, closed_ns=int)
 _SETTLED: Final = json_with(window=int, closed_ns=int, posted=int, returned=int, rejected=int, positions=[dict])
 
@@ -165,8 +170,39 @@ def settle(client: CommandClient, *, through_ns: int, as_json: bool) -> None:
 @with_client
 def returns(client: CommandClient, *, window: int | None, output: Path | None, as_json: bool) -> None:
     """List the return files of settlement, or save them with --output."""
-    rows = [_saved(client, row, output) for row in _return_files(client, window)]
+    rows = [
+        _saved(client, row, output, route="returns", stem="returns")
+        for number in (_closed_windows(client) if window is None else [window])
+        for row in client.rows(f"/windows/{number}/returns", _OUTGOING)
+    ]
     print_rows(_RETURN_TITLES, rows, as_json=as_json)
+
+
+@click.command()
+@click.option("--window", type=int, help="Show only the files of this window.")
+@click.option("--after", type=int, help="Show only the files of windows after this number.")
+@click.option("--output", type=click.Path(file_okay=False, path_type=Path), help="Save the files in this folder.")
+@with_client
+def deliveries(
+    client: CommandClient, *, window: int | None, after: int | None, output: Path | None, as_json: bool
+) -> None:
+    """List the files of the entries that banks have received, or save them with --output.
+
+    A key that is limited to a bank sees only that bank's files. A file appears in the folder when it is complete.
+    """
+    if window is not None and after is not None:
+        raise click.UsageError("Give either --window or --after.")
+    rows = []
+    for number in _closed_windows(client, after) if window is None else [window]:
+        try:
+            listed = client.rows(f"/windows/{number}/deliveries", _OUTGOING)
+        except Refusal as refusal:
+            if window is not None or refusal.name != "not_found":
+                raise
+            say(refusal.message, err=True)
+        else:
+            rows += [_saved(client, row, output, route="deliveries", stem="delivery") for row in listed]
+    print_rows(_DELIVERY_TITLES, rows, as_json=as_json)
 
 
 def _submitted(client: CommandClient, file: Path, show: Callable[[int], None], *, hold_repeats: bool) -> Json:
@@ -214,22 +250,20 @@ def _closed(client: CommandClient, number: int) -> Json:
             time.sleep(_POLL_S)
 
 
-def _return_files(client: CommandClient, window: int | None) -> Iterator[Json]:
-    numbers = (
-        [each["window"] for each in client.items("/windows", _WINDOW) if each["closed_ns"]]
-        if window is None
-        else [window]
-    )
-    for number in numbers:
-        yield from client.rows(f"/windows/{number}/returns", json_with(window=int, routing=str, part=int))
+def _closed_windows(client: CommandClient, after: int | None = None) -> list[int]:
+    return [each["window"] for each in client.items("/windows", _WINDOW, after=after) if each["closed_ns"]]
 
 
-def _saved(client: CommandClient, row: Json, folder: Path | None) -> Json:
+def _saved(client: CommandClient, row: Json, folder: Path | None, *, route: str, stem: str) -> Json:
     if folder is None:
         return row
     folder.mkdir(parents=True, exist_ok=True)
-    path = folder / f"returns-{row['window']}-{row['routing']}-{row['part']}.ach"
-    path.write_bytes(
-        client.content(f"/windows/{row['window']}/returns/{row['routing']}/{row['part']}", media="text/plain")
-    )
+    path = folder / f"{stem}-{row['window']}-{row['routing']}-{row['part']}.ach"
+    url = f"/windows/{row['window']}/{route}/{row['routing']}/{row['part']}"
+    with (
+        spinner(f"saving {path}"),
+        client.download(url, media="text/plain", method="GET") as chunks,
+        atomic_write_to(path) as file,
+    ):
+        file.writelines(chunks)
     return {**row, "saved": str(path)}

@@ -110,13 +110,21 @@ def unfreeze(*, routing: str, number: str, **how: Unpack[How]) -> None:
 @click.option(
     "--from-suspense", is_flag=True, help="If the payee can't pay, take the money from its bank's suspense account."
 )
+@click.option("--payee", help="Ledger id of the credited account, if transfers in several shards have this id.")
 @controlling
-def reverse(*, transfer: str, amount: str, reference: str, from_suspense: bool, **how: Unpack[How]) -> None:
+def reverse(
+    *, transfer: str, payee: str | None, amount: str, reference: str, from_suspense: bool, **how: Unpack[How]
+) -> None:
     """Send the money of a transfer back.
 
     TRANSFER is its id.
     """
-    body = {"amount": amount, "reference": reference, "from_suspense": from_suspense}
+    body = {
+        "amount": amount,
+        "reference": reference,
+        "from_suspense": from_suspense,
+        **({"payee": payee} if payee else {}),
+    }
     _change(f"/ledger/transfers/{transfer}/reversal", body, how=how)
 
 

@@ -15,6 +15,8 @@ Checked by: tests/systems/payments/controls/test_controls.py, test_everywhere.py
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+import msgspec
+
 from ropewalk.core import Received, Saved, encode_value
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage import SegmentStore
@@ -42,6 +44,30 @@ class Controls(Part):
         self._ledger = shards.ledger
         self._directory = directory
         self._journal = Journal(shelf)
+        self.notes_failures = True
+        self._undecided: list[messages.ControlView] = []
+        """The journal entries of the reversals that wait for another shard."""
+
+    def work(self, *, time_ns: int) -> None:
+        """Add the cross-shard reversals that have failed to the journal."""
+        entries, self._undecided = self._undecided, []
+        for entry in entries:
+            state = self._state_of(entry)
+            if state == "undecided":
+                self._undecided.append(entry)
+            elif state == "failed":
+                number = number_of(len(self._journal), self._shards.place)
+                self._journal.add(
+                    msgspec.structs.replace(entry, number=number, time_ns=time_ns, what="reverse_failed")
+                )
+
+    def wakes_at_ns(self, *, time_ns: int) -> int | None:
+        """Return the present time if a cross-shard reversal has been decided, else None."""
+        return (
+            time_ns
+            if self._undecided and any(self._state_of(each) != "undecided" for each in self._undecided)
+            else None
+        )
 
     def vet(self, command: bytes) -> None:
         """Raise Rejected if the command can't be decoded."""
@@ -75,16 +101,21 @@ class Controls(Part):
 
     def save(self) -> Saved:
         """Return a snapshot of the journal. Limits and freezes are stored in the ledger."""
-        return Saved({"journal": self._journal.save()}, self._journal.blobs())
+        undecided = {"undecided": encode_value(self._undecided)} if self._undecided else {}
+        return Saved({"journal": self._journal.save(), **undecided}, self._journal.blobs())
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
         """Restore from a snapshot."""
         self._journal.load(parts["journal"])
+        self._undecided = messages.decode_views(parts["undecided"]) if "undecided" in parts else []
+
+    def _state_of(self, reversal: messages.ControlView) -> str:
+        return state_of(self._ledger, int(reversal.details["made_id"]))
 
     def _reply(self, command: AnyCommand, time_ns: int) -> AnyReply:
         if not (0 < len(command.who.strip()) <= TEXT_MAX and 0 < len(command.why.strip()) <= TEXT_MAX):
             return Refused("who", f"Say who makes the change and why, in 1 to {TEXT_MAX} characters each.")
-        if len(self._journal) >= CONTROLS_MAX:
+        if len(self._journal) + len(self._undecided) >= CONTROLS_MAX:
             return Refused("full", f"{CONTROLS_MAX} controls are kept already: a shard keeps no more")
         try:
             return self._done(command, time_ns)
@@ -173,9 +204,10 @@ class Controls(Part):
         number = number_of(len(self._journal), self._shards.place)
         about = ("", "") if isinstance(command, Reverse) else (command.routing, command.number)
         transfer = command.transfer_id if isinstance(command, Reverse) else ""
-        self._journal.add(
-            messages.ControlView(number, time_ns, command.who, command.why, what, *about, transfer, details)
-        )
+        entry = messages.ControlView(number, time_ns, command.who, command.why, what, *about, transfer, details)
+        self._journal.add(entry)
+        if made_id and self.notes_failures and self._state_of(entry) == "undecided":
+            self._undecided.append(entry)
         return messages.Controlled(number, made_id)
 
 

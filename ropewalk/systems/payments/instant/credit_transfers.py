@@ -45,6 +45,8 @@ def take_payment(record: Record, transfer: CreditTransfer, *, time_ns: int) -> S
         if _is_same(known, transfer):
             return responses.report(known)
         return responses.rejection(transfer, "DUPL", time_ns=time_ns)
+    if reason := record.rejections.reason_of(transfer):
+        return responses.rejection(transfer, reason, time_ns=time_ns)
     payment = Payment(
         transfer=transfer,
         debtor=refusals.account_of(record.directory, transfer.debtor_agent, transfer.debtor.account),
@@ -58,7 +60,7 @@ def take_payment(record: Record, transfer: CreditTransfer, *, time_ns: int) -> S
         reason = refusals.against_payment(record, transfer, debtor=payment.debtor, creditor=payment.creditor)
     else:
         reason = refusals.against_departure(record, transfer, debtor=payment.debtor)
-    if reason:
+    if reason := reason or refusals.against_cap(record, transfer):
         responses.close(record, payment, reason, time_ns=time_ns)
     else:
         settle(record, payment, peer=peer, time_ns=time_ns)

@@ -28,6 +28,7 @@ from ropewalk.systems.payments.instant.limits import TIMEOUTS_STEP, USUAL_TERMS,
 from ropewalk.systems.payments.instant.messages import AnyReply, Refused
 from ropewalk.systems.payments.instant.record import USUAL_POLICY, Note, Payment, Policy, Recall, Record
 from ropewalk.systems.payments.instant.refusals import account_of
+from ropewalk.systems.payments.instant.rejections import Rejections
 from ropewalk.systems.payments.instant.returns import hear_return_concluded, known, take_return, weigh_return
 from ropewalk.systems.payments.instant.shards import against_shard, direction_of, with_asking
 from ropewalk.systems.payments.iso20022 import model
@@ -52,9 +53,12 @@ class Instant:
         *,
         place: PartitionId,
         outgoing: Outgoing,
+        rejections: Rejections,
         terms: Terms = USUAL_TERMS,
     ) -> None:
-        self._record = Record(ledger, directory, shelf, place=place, outgoing=outgoing, terms=terms)
+        self._record = Record(
+            ledger, directory, shelf, place=place, outgoing=outgoing, rejections=rejections, terms=terms
+        )
 
     def archives(self, *, is_open: bool) -> None:
         """Enable or disable archiving of accepted payments. The earliest releases had no archive."""

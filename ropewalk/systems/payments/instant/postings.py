@@ -13,7 +13,6 @@ Ids derive from the UETR (and a return's number), and the ledger never accepts a
 at most once, for ever, even after its details are evicted.
 
 Promise:    each move is atomic; no UETR moves money twice.
-Not given:  a limit on what a bank's settlement account pays out: the operator must manage its liquidity.
 Checked by: tests/systems/payments/instant/test_properties.py, test_stories.py
 """
 

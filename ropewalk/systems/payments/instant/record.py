@@ -32,6 +32,7 @@ from ropewalk.systems.payments.instant.cross_shard_postings import (
 )
 from ropewalk.systems.payments.instant.limits import NOTES_MAX, OPEN_MAX, RETURNS_AND_RECALL_MAX, Terms
 from ropewalk.systems.payments.instant.postings import Moved, Transfer, held, moved_at, payment_moved, returns_moved
+from ropewalk.systems.payments.instant.rejections import Rejections
 from ropewalk.systems.payments.iso20022.model import Agent, CancellationRequest, CreditTransfer, Party, PaymentReturn
 from ropewalk.systems.payments.iso20022.money import Amount
 from ropewalk.systems.payments.ledger.ledger import Ledger
@@ -236,12 +237,14 @@ class Record:
         *,
         place: PartitionId,
         outgoing: Outgoing,
+        rejections: Rejections,
         terms: Terms,
     ) -> None:
         self.ledger = ledger
         self.directory = directory
         self.place = place
         self.outgoing = outgoing
+        self.rejections = rejections
         self.terms = terms
         self.archive = Archive(shelf)
         self.policies: dict[int, Policy] = {}
@@ -267,7 +270,9 @@ class Record:
         excess = len(self._payments) - self.terms.payments_kept
         for uetr in list(self._oldest(2 * excess)):
             if excess > 0 and not self._payments[uetr].is_open:
-                del self._payments[uetr]
+                evicted = self._payments.pop(uetr)
+                if evicted.status is Status.REJECTED and not evicted.arrives:
+                    self.rejections.add(evicted.transfer, evicted.reason)
                 excess -= 1
 
     def has_room(self) -> bool:

@@ -7,7 +7,7 @@
     RC03  no such debtor's bank                 MD07  the holder is deceased
     RC04  no such creditor's bank               AG01  the account does not allow such payments
     AM04  insufficient funds                    AM02  over the payer's limit per payment
-                                                AM14  over the payer's daily amount or count
+    AM13  over the bank's net debit cap         AM14  over the payer's daily amount or count
 
 For a cross-shard payment, the creditor's shard runs its checks after those of this shard have passed.
 
@@ -16,6 +16,7 @@ Checked by: tests/systems/payments/instant/test_stories.py (rejections)
 
 from typing import Final
 
+from ropewalk.systems.payments.banks.debit_caps import available_cents
 from ropewalk.systems.payments.banks.directory import Directory, Restriction, is_routing_number
 from ropewalk.systems.payments.instant.record import CURRENCY, Record
 from ropewalk.systems.payments.iso20022.model import NO_AGENT, Agent, CreditTransfer
@@ -78,6 +79,15 @@ def against_arrival(directory: Directory, transfer: CreditTransfer, *, creditor:
         or ("" if creditor >= 0 else "AC03")
         or against_payee(directory, creditor)
     )
+
+
+def against_cap(record: Record, transfer: CreditTransfer) -> str:
+    """Return the rejection code if a payment to another bank exceeds its sender's net debit cap."""
+    directory = record.directory
+    if not directory.caps or transfer.debtor_agent.routing == transfer.creditor_agent.routing:
+        return ""
+    available = available_cents(record.ledger, directory, institution_of(directory, transfer.debtor_agent))
+    return "AM13" if available is not None and transfer.amount.minor > available else ""
 
 
 def against_amount(amount: Amount, *, limit: int) -> str:

@@ -41,6 +41,9 @@ class Table(IntEnum):
     RETURN_TRACES = 17  # file, row: the trace number of the entry's return
     EXPIRY = 18  # day of the last change, `Expiring`, file or window
     DELETED = 19  # checksum of a deleted file's records: file
+    DELIVERIES = 20  # window; or window, receiving bank, file, first row: the `Piece`
+    DELIVERED_ROWS = 21  # window, receiving bank, file, first row: the rows of that piece
+    REJECTIONS = 22  # checksum of an instant payment's sender and UETR: checksum of its terms, and the reason
 
     def key(self, *parts: int | bytes) -> bytes:
         """Return a key of this table, or a prefix of its keys."""
@@ -48,7 +51,7 @@ class Table(IntEnum):
 
 
 class Expiring(IntEnum):
-    """What a row of `Table.EXPIRY` names. Answers go first, since return files are generated from the files."""
+    """What a row of `Table.EXPIRY` names. Answers go first, since outgoing files are generated from the files."""
 
     ANSWERS = 0
     FILE = 1

@@ -14,7 +14,15 @@ from ropewalk.systems.payments.banks.accounts import Places
 from ropewalk.systems.payments.processing.calendar import MINUTE_NS, day_number
 from ropewalk.systems.payments.processing.clearing_house import lined_up
 from ropewalk.systems.payments.processing.cross_shard_entries import send_entries
-from ropewalk.systems.payments.processing.cross_shard_messages import AskWindow, Closed, GoOn, OpenWindow, PhaseDone
+from ropewalk.systems.payments.processing.cross_shard_messages import (
+    AskWindow,
+    Closed,
+    GoOn,
+    OpenWindow,
+    PhaseDone,
+    for_encoding,
+)
+from ropewalk.systems.payments.processing.deliveries import begin_deliveries, recipients_of
 from ropewalk.systems.payments.processing.files import NO_MINUTE, File, awaits_window, credit_side
 from ropewalk.systems.payments.processing.limits import SENT_MAX
 from ropewalk.systems.payments.processing.postings import clearing_balances, clearing_turnover, settle_net
@@ -55,6 +63,7 @@ def ask_window(state: State, *, through_minute: int, by_hand: bool, time_ns: int
     """Queue a settlement window for the accepted files' entries that are due by `through_minute`."""
     window = _window(state, OpenWindow(len(state.windows), by_hand, time_ns, through_minute))
     state.windows.ask(window)
+    begin_deliveries(state, window)
     return window
 
 
@@ -214,5 +223,8 @@ def _close(state: State, window: Window, *, time_ns: int) -> None:
     state.windows.turnover = clearing_turnover(state.ledger, institutions).tolist()
     state.windows.close(window, positions, time_ns=time_ns)
     state.files.find_due(through_minute=window.through_minute)
-    if not state.is_alone:
-        state.caller.tell_house(Closed(window.number, total))
+    recipients = recipients_of(state, window)
+    if state.is_alone:
+        state.caller.announce_deliveries(window.number, recipients)
+    else:
+        state.caller.tell_house(for_encoding(Closed(window.number, total, recipients or None)))

@@ -12,18 +12,23 @@ Not given:  progress while a shard is down: the open window waits until it is ba
 Checked by: tests/systems/payments/processing/test_shards.py
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
-from ropewalk.core import Event, PartitionId
+from ropewalk.core import Event, PartitionId, encode_value
 from ropewalk.errors import invariant
+from ropewalk.systems.payments.ach.columns import routing_of
 from ropewalk.systems.payments.parts import Outgoing
 from ropewalk.systems.payments.processing import cross_shard_messages as cross_shard
 from ropewalk.systems.payments.processing.cross_shard_messages import AnyMessage, OpenWindow
 
 HOUSE: Final = 0
 """The shard that acts as the clearing house."""
+
+DELIVERY: Final = "ach.delivery"
+"""The event kind that tells a bank to fetch its entries. Its subject is the routing number."""
 
 
 class Course(msgspec.Struct):
@@ -37,6 +42,7 @@ class Course(msgspec.Struct):
     done: list[int] = []
     net_cents: int = 0
     opened: OpenWindow | None = None
+    recipients: list[int] | msgspec.UnsetType = msgspec.UNSET
 
 
 class House(msgspec.Struct):
@@ -66,6 +72,11 @@ class Caller:
     def publish(self, event: Event) -> None:
         """Publish an event for subscribers."""
         self._outgoing.publish(event)
+
+    def announce_deliveries(self, window: int, recipients: Sequence[int]) -> None:
+        """Publish an event for each bank that has received entries in a window that all shards have closed."""
+        for routing in map(routing_of, recipients):
+            self.publish(Event(DELIVERY, routing, encode_value({"window": window, "routing": routing})))
 
     def tell_all(self, message: AnyMessage) -> None:
         """Send a message to every shard, including this one."""
@@ -116,9 +127,12 @@ def hear_closed(house: House, caller: Caller, message: cross_shard.Closed, *, sh
     course = _course(house, message.window)
     course.done.append(shard)
     course.net_cents += message.net_cents
+    if message.recipients:
+        course.recipients = sorted({*(course.recipients or ()), *message.recipients})
     if len(course.done) == caller.place.partitions:
         net = course.net_cents
         invariant(net == 0, "net positions over all shards sum to zero", window=message.window, net_cents=net)
+        caller.announce_deliveries(message.window, course.recipients or ())
         house.course = None
         _open_next(house, caller)
 

@@ -22,7 +22,7 @@ from ropewalk.systems.payments.processing.cross_shard_messages import FAR, TAG, 
 from ropewalk.systems.payments.processing.files import File
 from ropewalk.systems.payments.processing.limits import FAR_ENTRIES_MAX
 from ropewalk.systems.payments.processing.postings import LEG, Legs, post_held, post_receivers, void_held
-from ropewalk.systems.payments.processing.refusals import codes_by_directory, codes_by_ledger
+from ropewalk.systems.payments.processing.refusals import codes_by_directory, codes_by_ledger, refuse_debits_over_cap
 from ropewalk.systems.payments.processing.state import SentEntries, State
 from ropewalk.systems.payments.processing.windows import Window
 
@@ -58,10 +58,12 @@ def settle_there(state: State, shard: int, message: SettleThere, *, time_ns: int
     rows: Rows = np.zeros(entries.size, LEG)
     for field in ("row", "amount", "trace", "is_credit"):
         rows[field] = entries[field]
+    rows["odfi"] = -1
     rows["rdfi"] = state.directory.find_institutions(entries["rdfi"])
-    rows["receiver"] = state.directory.find_accounts(rows["rdfi"], entries["account"])
+    rows["receiver"] = state.directory.find_receivers(rows["rdfi"], entries["account"])
     legs = Legs(of_shard(message.file, shard), rows)
     codes = codes_by_directory(state.directory, legs, entries["account"])
+    refuse_debits_over_cap(state.ledger, state.directory, legs, codes)
     places = np.flatnonzero((codes == 0) & (rows["amount"] > 0))
     if places.size:
         made = legs.of(places)

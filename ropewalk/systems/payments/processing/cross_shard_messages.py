@@ -153,10 +153,14 @@ class GoOn(msgspec.Struct, frozen=True, array_like=True, tag="go_on"):
 
 
 class Closed(msgspec.Struct, frozen=True, array_like=True, tag="closed"):
-    """A report that a shard has settled its institutions' net positions, with their sum."""
+    """A report that a shard has settled its institutions' net positions, with their sum.
+
+    `recipients` are the eight digits of the banks for which it has entries to deliver.
+    """
 
     window: int
     net_cents: int
+    recipients: Sequence[int] | None = None
 
 
 class TakePart(msgspec.Struct, frozen=True, array_like=True, tag="take"):
@@ -220,13 +224,14 @@ class Verdict(msgspec.Struct, frozen=True, array_like=True):
     candidates: Sequence[CandidateView] | None = None
 
 
-_Extended = TypeVar("_Extended", Claim, Verdict)
+_Extended = TypeVar("_Extended", Claim, Verdict, Closed)
 
 
 def for_encoding(message: _Extended) -> _Extended:
     """Drop the last field if it is None, so that replaying an old record sends the same bytes as it first did."""
     *fields, last = msgspec.structs.astuple(message)
-    return cast(_Extended, fields) if last is None else message
+    tag = message.__struct_config__.tag
+    return cast(_Extended, [tag, *fields] if tag else fields) if last is None else message
 
 
 class Judged(msgspec.Struct, frozen=True, array_like=True, tag="judged"):

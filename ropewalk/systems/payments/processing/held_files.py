@@ -66,9 +66,10 @@ class HeldFiles:
         """Return the content of a held file that awaits a decision."""
         return bytes(self._shelf.get(_blob(file.number)))
 
-    def keep(self, file: HeldFile, content: bytes) -> HeldFile | None:
+    def keep(self, file: HeldFile, content: bytes, *, per_bank: bool) -> HeldFile | None:
         """Hold an ACH file under the next number. Return None if too many are waiting."""
-        if sum(each.state is Held.WAITING for each in self) >= HELD_MAX:
+        rivals = (each for each in self if not per_bank or each.key.bank == file.key.bank)
+        if sum(each.state is Held.WAITING for each in rivals) >= HELD_MAX:
             return None
         kept = msgspec.structs.replace(file, number=self._came)
         self._shelf.put(_blob(kept.number), content)

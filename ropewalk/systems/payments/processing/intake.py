@@ -27,6 +27,7 @@ from ropewalk.systems.payments.ach.model import File as Contents
 from ropewalk.systems.payments.ach.normalize import beginning, plain
 from ropewalk.systems.payments.ach.problems import Problem, Problems
 from ropewalk.systems.payments.ach.reader import read
+from ropewalk.systems.payments.banks.directory import Originator
 from ropewalk.systems.payments.ledger.layout import Rows
 from ropewalk.systems.payments.processing.calendar import MINUTE_NS, eastern
 from ropewalk.systems.payments.processing.duplicates import REPEAT_DAYS, is_same
@@ -38,7 +39,12 @@ from ropewalk.systems.payments.processing.messages import FileAccepted, FileErro
 from ropewalk.systems.payments.processing.remittance import text_of
 from ropewalk.systems.payments.processing.schedule import due, return_due, same_day_cents_max
 from ropewalk.systems.payments.processing.state import State
-from ropewalk.systems.payments.rule_versions import ENDS_AND_CASES_VARY, HELD_FILES_ARE_KEPT, SAVED_ANYHOW
+from ropewalk.systems.payments.rule_versions import (
+    BANKS_ARE_ISOLATED,
+    ENDS_AND_CASES_VARY,
+    HELD_FILES_ARE_KEPT,
+    SAVED_ANYHOW,
+)
 
 BEGINNING_BYTES: Final = 100 * RECORD_LENGTH
 """The bytes read to find a file's first two records. It is a multiple of the record length."""
@@ -91,6 +97,7 @@ def take_in(
 ) -> File:
     """Store this shard's part of an ACH file under the next number, and set its entries' due times."""
     contents, batches = judged.contents, judged.batches
+    _register_companies(state, contents, batches)
     _set_due(contents, batches, time_ns=time_ns)
     columns = contents.batch_columns
     record = FileRecord(
@@ -160,7 +167,8 @@ def hold(
     if state.rules < HELD_FILES_ARE_KEPT:
         return answer
     key = key_of(content, rules=state.rules, bank=bank)
-    waits = state.held.waiting(name) or state.held.keep(HeldFile(-1, key, name, time_ns, whole, repeats), content)
+    file = HeldFile(-1, key, name, time_ns, whole, repeats)
+    waits = state.held.waiting(name) or state.held.keep(file, content, per_bank=state.rules >= BANKS_ARE_ISOLATED)
     return answer if waits is None else msgspec.structs.replace(answer, held=state.number_of(waits.number))
 
 
@@ -236,8 +244,20 @@ def _parties(state: State, contents: Contents) -> tuple[Rows, list[FileError]]:
     description = BATCH_HEADER["company_entry_description"]
     shown = contents.rows[columns["header_line"] - 1, description.start : description.stop]
     batches["is_reversal"] = forward & (shown == _REVERSAL).all(axis=1)
-    unknown = np.flatnonzero((batches["odfi"] < 0) | (forward & (batches["originator"] < 0)))
+    is_checked = forward & ~np.isin(batches["odfi"], list(state.directory.omnibus))
+    unknown = np.flatnonzero((batches["odfi"] < 0) | (is_checked & (batches["originator"] < 0)))
     return batches, [_unknown_party(columns[place], odfi=int(batches["odfi"][place])) for place in unknown.tolist()]
+
+
+def _register_companies(state: State, contents: Contents, batches: Rows) -> None:
+    """Add the new companies of banks with their own books, since returns and reversals are matched by company."""
+    directory = state.directory
+    for place in np.flatnonzero(_is_forward(contents) & (batches["originator"] < 0)).tolist():
+        bank, company_id = int(batches["odfi"][place]), text_of(contents.batch_columns["company_id"][place])
+        if (index := directory.find_originator(bank, company_id)) < 0:
+            name = contents.batches[place].header.values().get("company_name", "")
+            index = directory.add_originator(Originator(company_id, name, bank, directory.omnibus[bank]))
+        batches["originator"][place] = index
 
 
 def _is_forward(contents: Contents) -> NDArray[np.bool_]:

@@ -17,7 +17,7 @@ FILE_BYTES_MAX: Final = 128 * 1_048_576
 """The largest file: about 1.4 million entries. It is parsed whole when its last part arrives."""
 
 UPLOADS_MAX: Final = 16
-"""The most incomplete uploads. A new one evicts the oldest."""
+"""The most incomplete uploads of one bank. A new one evicts its oldest."""
 
 ASKED_BYTES_MAX: Final = OUTBOX_BYTES_MAX // 2
 """The most bytes of undecided ACH files in flight to other shards, at one part per file and shard.
@@ -27,7 +27,7 @@ only if no other is waiting; a file for more than 32 other shards can exceed it 
 """
 
 HELD_MAX: Final = 64
-"""The most held files awaiting a decision. Each takes up to `FILE_BYTES_MAX` in the segment store."""
+"""The most held files of one bank awaiting a decision. Each takes up to `FILE_BYTES_MAX` in the segment store."""
 
 HELD_LISTED_MAX: Final = 1_000
 """The most held files listed. The oldest released or discarded ones are dropped first."""
@@ -92,6 +92,15 @@ ERRORS_TOLD_MAX: Final = 100
 
 RETURN_FILE_ENTRIES: Final = 2_000
 """The most entries per return file, which keeps it under 10,000 lines with any batching."""
+
+DELIVERY_READ_LINES: Final = 10_000
+"""About how many lines of a delivery are read from a shard at a time: a megabyte, in a few milliseconds."""
+
+DELIVERY_LINES_MAX: Final = 1_000_000
+"""The most lines in a delivered file, whose control can count 999,999 batches. More make another part."""
+
+DELIVERY_CENTS_MAX: Final = 10**12 - 1
+"""The most debits or credits in a delivered file, whose totals have twelve digits. More make another part."""
 
 
 class Steps(NamedTuple):

@@ -27,6 +27,7 @@ from ropewalk.systems.payments.banks.messages import OpenOriginator as OpenOrigi
 from ropewalk.systems.payments.banks.messages import Query as Query
 from ropewalk.systems.payments.banks.messages import Reply as Reply
 from ropewalk.systems.payments.banks.messages import RestrictAccount as RestrictAccount
+from ropewalk.systems.payments.banks.messages import SetDebitCap as SetDebitCap
 from ropewalk.systems.payments.codec import Coding
 from ropewalk.systems.payments.codec import Refused as Refused
 
@@ -40,6 +41,7 @@ class SendPart(Command, frozen=True):
     upload: bytes
     part: int
     content: bytes
+    bank: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class SubmitFile(Command, frozen=True):
@@ -99,6 +101,7 @@ AnyCommand: TypeAlias = (
     | OpenAccounts
     | OpenOriginator
     | RestrictAccount
+    | SetDebitCap
     | SendPart
     | SubmitFile
     | DecideHeld
@@ -241,6 +244,22 @@ class GetReturnFile(Query, frozen=True):
     part: int = 0
 
 
+class ListPieces(Query, frozen=True):
+    """List a page of a shard's pieces of a window's deliveries, for one bank or all, after a piece's `key`."""
+
+    window: int
+    routing: str = ""
+    after: bytes = b""
+
+
+class GetPieces(Query, frozen=True):
+    """Get the lines of some pieces of a delivery, with batches numbered from `first_batch`."""
+
+    window: int
+    keys: list[bytes]
+    first_batch: int
+
+
 class ListNotices(Query, frozen=True):
     """List notifications of change in number order, starting after the number `after`."""
 
@@ -254,7 +273,7 @@ class GetProgress(Query, frozen=True):
 
 _AboutFiles: TypeAlias = ListFiles | GetFile | GetSubmission | ListHeld | ListHeldEntries | ListEntries | GetPurposes
 _AboutWindows: TypeAlias = ListWindows | GetWindow | ListReturnFiles | GetReturnFile | ListNotices | GetProgress
-AnyQuery: TypeAlias = AboutBanks | _AboutFiles | _AboutWindows
+AnyQuery: TypeAlias = AboutBanks | _AboutFiles | _AboutWindows | ListPieces | GetPieces
 
 
 class OfBank(Query, frozen=True):

@@ -15,6 +15,8 @@ Checked by: tests/systems/payments/processing/test_properties.py, test_stories.p
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from ropewalk.core import PartitionId, Received, Saved, encode_value
 from ropewalk.errors import invariant
 from ropewalk.storage import SegmentStore
@@ -44,6 +46,7 @@ from ropewalk.systems.payments.processing.retention import expire_step, expiry_d
 from ropewalk.systems.payments.processing.returns import hear_judged, judge_there, pay_there
 from ropewalk.systems.payments.processing.state import SentClaims, SentEntries, State
 from ropewalk.systems.payments.processing.submission import decide_held, decide_held_entry, submit
+from ropewalk.systems.payments.rule_versions import BANKS_ARE_ISOLATED, ENTRIES_ARE_DELIVERED
 
 _ONE_SHARD: Final = PartitionId("payments")
 
@@ -126,8 +129,11 @@ class Processing:
                 return onboarding.open_originator(state, command)
             case RestrictAccount() as command:
                 return onboarding.restrict_account(state, command)
+            case messages.SetDebitCap() as command:
+                return onboarding.set_debit_cap(state, command)
             case messages.SendPart() as command:
-                against = state.uploads.add(command.upload, command.part, command.content)
+                bank = command.bank if state.rules >= BANKS_ARE_ISOLATED else None
+                against = state.uploads.add(command.upload, command.part, command.content, bank=bank or "")
                 return Refused("part", against) if against else Done()
             case messages.SubmitFile() as command:
                 return submit(state, command, time_ns=time_ns)
@@ -190,6 +196,8 @@ def hear_message(
         case cross_shard.GoOn():
             go_on(state, message)
         case cross_shard.Closed():
+            if state.rules < ENTRIES_ARE_DELIVERED:
+                message = replace(message, recipients=None)
             clearing_house.hear_closed(state.house, state.caller, message, shard=shard)
         case cross_shard.TakePart():
             hear_part(state, shard, message, time_ns=time_ns)

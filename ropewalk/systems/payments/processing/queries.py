@@ -13,6 +13,7 @@ from ropewalk.systems.payments.processing import messages, views
 from ropewalk.systems.payments.processing.background_work import announced_windows, taking
 from ropewalk.systems.payments.processing.calendar import MINUTE_NS, day_of
 from ropewalk.systems.payments.processing.cross_shard_files import submission
+from ropewalk.systems.payments.processing.deliveries import list_pieces, write_pieces
 from ropewalk.systems.payments.processing.files import NO_MINUTE, File, credit_side
 from ropewalk.systems.payments.processing.held_entries import HeldEntry
 from ropewalk.systems.payments.processing.held_files import HeldFile
@@ -51,6 +52,10 @@ def answer(state: State, query: messages.AnyQuery) -> object:
             return return_file_views(state, query.window)
         case messages.GetReturnFile():
             return _return_file(state, query)
+        case messages.ListPieces():
+            return list_pieces(state, _closed_window(state, query.window), query)
+        case messages.GetPieces():
+            return write_pieces(state, _closed_window(state, query.window), query)
         case messages.ListNotices(after, limit):
             return [notice_view(state, each) for each in state.notices.page(*page_bounds(state, after, limit))]
         case messages.GetProgress():

@@ -8,6 +8,7 @@
     R15  holder deceased                            R10  debits not authorized, consumer
     R14  representative payee deceased              R09  the funds exist but are reserved
     R17  a reversal without a matching entry        R01  insufficient funds
+    R32  a debit beyond the bank's net debit cap
 
 Checked by: tests/systems/payments/processing/test_stories.py (debits), test_windows.py
 """
@@ -17,6 +18,7 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
+from ropewalk.systems.payments.banks.debit_caps import over_cap
 from ropewalk.systems.payments.banks.directory import Directory, Restriction
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
@@ -34,6 +36,7 @@ IMPROPER_REVERSAL: Final = 17
 LIMITED: Final = 20
 REFUSED_BY_RECEIVER: Final = 23
 CORPORATE_NOT_AUTHORIZED: Final = 29
+BANK_CANNOT_SETTLE: Final = 32
 
 Codes = NDArray[np.uint8]
 """Each entry's return code as a number (3 for R03), or 0 if there is none."""
@@ -93,6 +96,13 @@ def codes_by_directory(directory: Directory, legs: Legs, numbers: NDArray[np.byt
     for place in np.flatnonzero(~known).tolist():
         codes[place] = _code_of_unknown(directory, int(rows["rdfi"][place]), bytes(numbers[place]))
     return codes
+
+
+def refuse_debits_over_cap(ledger: Ledger, directory: Directory, legs: Legs, codes: Codes) -> None:
+    """Set the return code of the debits from other banks that the receiving bank can't pay."""
+    rows = legs.rows
+    pays = (codes == 0) & ~rows["is_credit"] & (rows["odfi"] != rows["rdfi"])
+    codes[over_cap(ledger, directory, rows["rdfi"], rows["amount"] * pays)] = BANK_CANNOT_SETTLE
 
 
 def codes_by_ledger(ledger: Ledger, legs: Legs, statuses: NDArray[np.uint32]) -> Codes:

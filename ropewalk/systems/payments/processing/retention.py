@@ -1,4 +1,4 @@
-"""Deletion of ACH files and return files after the retention period.
+"""Deletion of ACH files, deliveries and return files after the retention period.
 
 The period counts from the last day on which one of a file's entries settled or was returned. The ledger's transfers
 and the windows' net positions stay.
@@ -34,7 +34,8 @@ def expire_step(state: State, *, time_ns: int) -> None:
         kind, number = last_numbers(key, 2)
         state.archive.delete(key)
         if kind == Expiring.ANSWERS:
-            delete_under(state.archive, Table.ANSWERS.key(number))
+            for table in (Table.ANSWERS, Table.DELIVERIES, Table.DELIVERED_ROWS):
+                delete_under(state.archive, table.key(number))
             continue
         file = state.files[number]
         state.notices.delete_of(file)

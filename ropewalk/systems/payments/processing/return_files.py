@@ -74,19 +74,22 @@ def write_return_file(state: State, window: Window, *, recipient: int, part: int
     for (sender, number, batch), group in groupby(answers, key=lambda answer: _batch_of(state, answer)):
         out = _Batch(state.files[number], batch, sender, institution)
         batches.append(out.rows(np.array(list(group))))
-    return write(assemble(_file_header(window, institution, part), batches, is_adv=False))
+    head = outgoing_header(institution.routing, name=institution.name, closed_ns=window.closed_ns, modifier=part)
+    return write(assemble(head, batches, is_adv=False))
 
 
-def _file_header(window: Window, institution: Institution, part: int) -> bytes:
-    day, minutes = eastern(window.closed_ns)
+def outgoing_header(routing: str, *, name: str, closed_ns: int, modifier: int, reference: str = "") -> bytes:
+    """Return the header of a file for a bank. `modifier` is the index of its file id modifier."""
+    day, minutes = eastern(closed_ns)
     return header(
-        destination=institution.routing,
+        destination=routing,
         origin=OPERATOR_ROUTING,
         creation_date=f"{day:%y%m%d}",
         creation_time=f"{minutes // 60:02}{minutes % 60:02}",
-        file_id_modifier=_MODIFIERS[part % len(_MODIFIERS)],
-        immediate_destination_name=in_ascii(institution.name)[:23].upper(),
+        file_id_modifier=_MODIFIERS[modifier % len(_MODIFIERS)],
+        immediate_destination_name=in_ascii(name)[:23].upper(),
         immediate_origin_name=OPERATOR_NAME,
+        reference_code=reference,
     )
 
 

@@ -53,6 +53,7 @@ from ropewalk.systems.payments.processing.cross_shard_messages import (
     Verdict,
     for_encoding,
 )
+from ropewalk.systems.payments.processing.deliveries import deliver
 from ropewalk.systems.payments.processing.files import File
 from ropewalk.systems.payments.processing.held_entries import candidate_view
 from ropewalk.systems.payments.processing.layouts import ANSWER, EntryState, Marks, Reason
@@ -60,14 +61,18 @@ from ropewalk.systems.payments.processing.limits import CANDIDATES_MAX
 from ropewalk.systems.payments.processing.matching import Original, copied_fields, find_by_trace_alone, find_originals
 from ropewalk.systems.payments.processing.notices import Notice
 from ropewalk.systems.payments.processing.postings import pay_leg
+from ropewalk.systems.payments.processing.refusals import INSUFFICIENT, REFUSED_BY_RECEIVER
 from ropewalk.systems.payments.processing.schedule import settlement_day
 from ropewalk.systems.payments.processing.settlement import account_numbers, legs_of
 from ropewalk.systems.payments.processing.state import SentClaims, SentLeg, State
 from ropewalk.systems.payments.processing.windows import TRACE_NUMBERS, Window
 from ropewalk.systems.payments.rule_versions import (
+    BANKS_ARE_ISOLATED,
+    ENTRIES_ARE_DELIVERED,
     IAT_AS_FEDACH,
     NOTICES_ARE_DATED_IN_NEW_YORK,
     ORIGINALS_MATCH_IN_FULL,
+    REFUSED_CREDITS_HAVE_NO_DEADLINE,
 )
 
 MISROUTED: Final = 61
@@ -171,6 +176,8 @@ def end_answers(state: State, window: Window, file: File, *, verdicts: Sequence[
             objections[answered] = (recipient, sender, number, row, 0, objection.code, objection.information)
             answered += 1
     state.windows.answer(objections[:answered])
+    posted = [each.row for each in verdicts if not each.objection and not each.candidates]
+    deliver(state, window, file, np.array(posted, "i8"))
 
 
 def _claim(state: State, file: File, row: int) -> tuple[Claim, int]:
@@ -223,7 +230,12 @@ def effect(state: State, claim: Claim, *, sender: int, day: int, time_ns: int) -
         presented_day = (claim.details.held_day if claim.details else 0) or day
     else:
         (originals, is_uncertain), presented_day = find_by_trace_alone(state, claim.original_trace), day
-    objections = [_objection(state, claim, each, sender=sender, day=presented_day) for each in originals]
+    if state.rules >= BANKS_ARE_ISOLATED:
+        originals = [each for each in originals if sender == each.odfi or claim.identification == each.entry["rdfi"]]
+    objections = [
+        _objection(state, claim, each, sender=sender, day=presented_day) or _objection_to_delivery(state, claim, each)
+        for each in originals
+    ]
     valid = [each for each, objection in zip(originals, objections, strict=True) if objection is None]
     if len(valid) == 1 and not is_uncertain:
         original = Original(state.files.edit(valid[0].file.record.number), valid[0].row)
@@ -250,6 +262,19 @@ def _objection(state: State, claim: Claim, original: Original, *, sender: int, d
             return None if original.has_settled else _OTHER_STATE
         case _:
             return _objection_to_refusal(state, original, sender=sender, day=day)
+
+
+def _objection_to_delivery(state: State, claim: Claim, original: Original) -> Objection | None:
+    """Check that a claim is addressed to its original's other bank, and shows the money that it moves."""
+    if state.rules < ENTRIES_ARE_DELIVERED:
+        return None
+    entry, odfi = original.entry, int(state.directory.institutions[original.odfi].routing[:8])
+    if {claim.identification, claim.rdfi} != {odfi, int(entry["rdfi"])}:
+        return _OTHER_INSTITUTION
+    is_same_side = (claim.transaction_code % 10 < 5) == (entry["transaction_code"] % 10 < 5)
+    if claim.category in _CHANGES and not (is_same_side and claim.amount_cents == entry["amount_cents"]):
+        return Objection(Reason.NAMES_ENTRY_OF_ANOTHER_AMOUNT)
+    return None
 
 
 def _apply(state: State, claim: Claim, original: Original, *, day: int, time_ns: int) -> FarLeg | None:
@@ -286,7 +311,10 @@ def objection_to_return(state: State, claim: Claim, original: Original, *, day: 
         return Objection(FIELD_ERROR, WRONG_ACCOUNT)
     if (claim.transaction_code % 10 < 5) != (entry["transaction_code"] % 10 < 5):
         return Objection(FIELD_ERROR, WRONG_TRANSACTION)
-    if day > last_return_day(claim.code, int(original.state["settled_day"])):
+    code, is_credit = claim.code, claim.transaction_code % 10 < 5
+    if code == REFUSED_BY_RECEIVER and not (is_credit and state.rules >= REFUSED_CREDITS_HAVE_NO_DEADLINE):
+        code = INSUFFICIENT  # for its two banking days
+    if day > last_return_day(code, int(original.state["settled_day"])):
         return Objection(UNTIMELY)
     return None
 
@@ -415,7 +443,7 @@ def pay_there(state: State, shard: int, message: PayThere, *, time_ns: int) -> P
 def _make(state: State, leg: FarLeg, *, shard: int, time_ns: int) -> None:
     """Post a local receiver's leg of an entry whose file is on `shard`."""
     rdfis = state.directory.find_institutions(np.array([leg.rdfi], "u4"))
-    account = int(state.directory.find_accounts(rdfis, np.array([leg.account], "S17"))[0])
+    account = int(state.directory.find_receivers(rdfis, np.array([leg.account], "S17"))[0])
     entry = (of_shard(leg.file, shard), leg.row, leg.before)
     party = Party(account, int(rdfis[0]))
     pay_leg(state.ledger, entry, party, amount=leg.amount, time_ns=time_ns, brings=leg.brings)

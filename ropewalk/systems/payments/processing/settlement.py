@@ -5,7 +5,7 @@
 
 A balanced file has an entry that offsets its total on the company's own account. The other entries already debit or
 credit that account, so the offset would only take the money and give it back. It therefore moves nothing and needs no
-funds.
+funds. The same holds for an entry between two customers of a bank that keeps its own books.
 
 Each step works on a slice of one file, so that no batch takes long. Nothing here loops over entries.
 
@@ -20,9 +20,11 @@ from numpy.typing import NDArray
 
 from ropewalk.systems.payments.ach.layouts import IAT_ENTRY
 from ropewalk.systems.payments.banks.accounts import Places
+from ropewalk.systems.payments.banks.debit_caps import over_cap
 from ropewalk.systems.payments.banks.directory import Restriction
 from ropewalk.systems.payments.ledger.layout import Rows
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
+from ropewalk.systems.payments.processing.deliveries import deliver
 from ropewalk.systems.payments.processing.files import File, credit_side, is_reserved
 from ropewalk.systems.payments.processing.layouts import ACCOUNT_BYTES, ANSWER, EntryState, Marks, Reason
 from ropewalk.systems.payments.processing.postings import LEG, Legs, post, reserve, void
@@ -30,6 +32,7 @@ from ropewalk.systems.payments.processing.refusals import (
     Codes,
     codes_by_directory,
     codes_by_ledger,
+    refuse_debits_over_cap,
 )
 from ropewalk.systems.payments.processing.reversal_matching import mark_reversed, reversals_of
 from ropewalk.systems.payments.processing.state import State
@@ -48,6 +51,9 @@ def reserve_step(state: State, file: File, *, time_ns: int) -> None:
     reasons = _reasons_by_directory(state, legs)
     offsets = (legs.rows["receiver"] == legs.rows["originator"]) & (state.rules >= OFFSETS_STAY)
     file.state["marks"][legs.rows["row"][offsets]] |= np.uint8(Marks.OFFSET)
+    pays = (reasons == 0) & legs.rows["is_credit"] & (legs.rows["odfi"] != legs.rows["rdfi"])
+    is_over = over_cap(state.ledger, state.directory, legs.rows["odfi"], legs.rows["amount"] * pays)
+    reasons[is_over] = Reason.EXCEEDS_DEBIT_CAP
     allowed = np.flatnonzero((reasons == 0) & ~offsets)
     going = legs.of(allowed)
     far = state.are_elsewhere(file.entries["rdfi"][going.rows["row"]])
@@ -77,6 +83,7 @@ def settle_step(state: State, window: Window, file: File, *, rows: Places, time_
     legs = legs_of(state, file, rows)
     codes = codes_by_directory(state.directory, legs, account_numbers(file, rows))
     codes = np.where(codes == 0, improper, codes)
+    refuse_debits_over_cap(state.ledger, state.directory, legs, codes)
     has_money = (legs.rows["amount"] > 0) & (file.state["marks"][rows] & Marks.OFFSET == 0)
     rejected = _post(state, legs, codes, moving=has_money & (codes == 0), time_ns=time_ns)
     void(state.ledger, legs.of(((codes > 0) | rejected) & has_money), time_ns=time_ns)
@@ -110,6 +117,7 @@ def finish(
     ):
         file.change(rows[chosen], after)
     state.windows.answer(_answers(file, legs.of(returned), codes[returned]))
+    deliver(state, window, file, rows[posted])
     window.posted += int(posted.sum())
     window.returned += int(returned.sum())
     window.rejected += int(rejected.sum())
@@ -126,7 +134,7 @@ def legs_of(state: State, file: File, rows: Places) -> Legs:
     legs["is_credit"] = credit_side(entries)
     legs["odfi"] = batches["odfi"]
     legs["rdfi"] = state.directory.find_institutions(entries["rdfi"])
-    legs["receiver"] = state.directory.find_accounts(legs["rdfi"], account_numbers(file, rows))
+    legs["receiver"] = state.directory.find_receivers(legs["rdfi"], account_numbers(file, rows))
     legs["originator"] = state.directory.accounts_of_originators(batches["originator"])
     return Legs(file.record.number, legs)
 

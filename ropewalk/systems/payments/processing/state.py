@@ -12,7 +12,7 @@ from numpy.typing import NDArray
 from ropewalk.core import PartitionId, Saved, encode_value
 from ropewalk.errors import invariant
 from ropewalk.storage import SegmentStore
-from ropewalk.systems.payments.ach.columns import check_digit
+from ropewalk.systems.payments.ach.columns import routing_of
 from ropewalk.systems.payments.banks.accounts import Holder, lookup
 from ropewalk.systems.payments.banks.state import Banks
 from ropewalk.systems.payments.ledger.ledger import Ledger
@@ -93,8 +93,7 @@ class State(Banks):
     def shard_of_institution(self, identification: int) -> int:
         """Return the shard of an institution, by the first eight digits of its routing number."""
         if identification not in self._homes:
-            first = f"{identification:08}"
-            self._homes[identification] = self.place.partition_of(f"{first}{check_digit(first)}")
+            self._homes[identification] = self.place.partition_of(routing_of(identification))
         return self._homes[identification]
 
     def shards_of(self, identifications: NDArray[np.uint32]) -> NDArray[np.int64]:

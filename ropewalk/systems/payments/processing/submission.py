@@ -42,7 +42,7 @@ def submit(state: State, command: SubmitFile, *, time_ns: int, who: str = "", wh
     else:
         answer = _new(state, command, name, time_ns=time_ns, who=who, why=why)
     if not isinstance(answer, Refused):
-        state.uploads.forget(command.upload)
+        state.uploads.forget(state.uploads.name_of(command.upload, command.bank or ""))
     if isinstance(answer, FileAccepted):
         state.held.release(name, who=who, why=why, time_ns=time_ns, taken_as=answer.file)
     return answer
@@ -102,13 +102,15 @@ def _deleted(number: int) -> Refused:
 
 
 def _new(state: State, command: SubmitFile, name: bytes, *, time_ns: int, who: str, why: str) -> Answer:
-    content = state.uploads.content(name, command.parts) if command.parts else command.content
+    bank = command.bank or ""
+    content = (
+        state.uploads.content(state.uploads.name_of(name, bank), command.parts) if command.parts else command.content
+    )
     if command.parts and checksum(content) != name:
         return Refused("parts_missing", "Parts of the file are missing or damaged. Send all of them again.")
     if not 0 < len(content) <= FILE_BYTES_MAX:
         what = f"The file has {len(content):,} bytes. Split it: up to {FILE_BYTES_MAX:,} are accepted."
         return Refused("size", what if content else "The file is empty.")
-    bank = command.bank or ""
     key = intake.key_of(content, rules=state.rules, bank=bank)
     known = state.files.named(key) or _named_by_other_caller(state, key, content)
     if known is not None and _has_same_records(known, content, rules=state.rules):

@@ -21,7 +21,7 @@ class _Saved(msgspec.Struct, frozen=True):
 
 
 class Uploads:
-    """The parts of each upload, oldest upload first. Beyond `files_max`, the oldest is evicted."""
+    """The parts of each upload, oldest upload first. Beyond `files_max` of one bank, its oldest is evicted."""
 
     def __init__(self, shelf: SegmentStore, name: str, *, files_max: int | None) -> None:
         self._shelf = shelf
@@ -30,7 +30,7 @@ class Uploads:
         self._parts: dict[bytes, dict[int, int]] = {}
         self._came = 0
 
-    def add(self, upload: bytes, part: int, content: bytes) -> str:
+    def add(self, upload: bytes, part: int, content: bytes, *, bank: str = "") -> str:
         """Store a part. Return an error message, or an empty string."""
         if len(upload) != len(checksum()):
             return f"An upload is named by the 16-byte checksum of the whole file, not by {len(upload)} bytes."
@@ -38,13 +38,18 @@ class Uploads:
             return f"A part has 1 to {PART_BYTES_MAX} bytes, not {len(content)}."
         if not 0 <= part < FILE_BYTES_MAX // PART_BYTES_MAX:
             return f"Parts are numbered 0 to {FILE_BYTES_MAX // PART_BYTES_MAX - 1}, not {part}."
-        parts = self._parts.setdefault(upload, {})
-        if self._files_max is not None and len(self._parts) > self._files_max:
-            del self._parts[next(iter(self._parts))]
+        parts = self._parts.setdefault(upload + bank.encode(), {})
+        own = [name for name in self._parts if name[len(upload) :] == bank.encode()]
+        if self._files_max is not None and len(own) > self._files_max:
+            del self._parts[own[0]]
         self._shelf.put(self._blob(self._came), content)
         parts[part] = self._came
         self._came += 1
         return ""
+
+    def name_of(self, upload: bytes, bank: str) -> bytes:
+        """Return the name under which a bank's upload is stored. Earlier releases sent parts without their bank."""
+        return name if (name := upload + bank.encode()) in self._parts else upload
 
     def content(self, upload: bytes, parts: int) -> bytes:
         """Join the received parts numbered below `parts`. The caller verifies completeness by checksum."""

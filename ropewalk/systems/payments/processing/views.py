@@ -172,6 +172,17 @@ class ReturnFileView(msgspec.Struct, frozen=True):
     entries: int
 
 
+class DeliveryView(msgspec.Struct, frozen=True):
+    """A NACHA file of the entries that a bank has received in a settlement window."""
+
+    window: int
+    routing: str
+    part: int
+    entries: int
+    debit_cents: int
+    credit_cents: int
+
+
 class NoticeView(msgspec.Struct, frozen=True):
     """A notification of change, which asks an entry's originator to correct its data."""
 

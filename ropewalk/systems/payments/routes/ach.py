@@ -20,22 +20,21 @@ from ropewalk.runtime import (
     LEVEL_PARAMETERS,
     TOKEN,
     Operation,
-    Parameter,
     Reply,
     ServiceHandle,
 )
+from ropewalk.systems.payments.banks.messages import CapCents
 from ropewalk.systems.payments.processing import messages as ask_for
 from ropewalk.systems.payments.processing import views
 from ropewalk.systems.payments.processing.layouts import EntryState
 from ropewalk.systems.payments.processing.messages import DecideHeld, Done, FileAccepted, GetAccount, GetFile
 from ropewalk.systems.payments.routes.ach_files import decided
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING
-from ropewalk.systems.payments.routes.requests import ACH, ROUTING, number, read_terms, reads
+from ropewalk.systems.payments.routes.requests import ACH, PART, ROUTING, WINDOW, number, read_terms, reads
 from ropewalk.systems.payments.routes.shard_routing import shard_of_command, window_of_all
 
 R = TypeVar("R")
 
-_WINDOW: Final = Parameter("window", "Number of a settlement window.", int, place="path")
 _ACCOUNT: Final = "/institutions/{routing}/accounts/{number}"
 
 
@@ -49,6 +48,12 @@ class Restriction(msgspec.Struct, frozen=True):
     """A restriction that blocks ACH entries for an account; `none` lifts it."""
 
     restriction: str
+
+
+class DebitCap(msgspec.Struct, frozen=True):
+    """How far a bank's settlement balance may fall below zero. Null means no limit."""
+
+    debit_cap_cents: CapCents
 
 
 class Release(msgspec.Struct, frozen=True):
@@ -132,6 +137,10 @@ async def _return_file(service: ServiceHandle, http: HttpRequest) -> Response:
 OPEN_INSTITUTION: Final = ACH.command(
     "/institutions", "Open an institution, with its settlement, clearing and suspense accounts",
     ask_for.OpenInstitution, answer=Done, needs="operate",
+)  # fmt: skip
+SET_DEBIT_CAP: Final = ACH.command(
+    "/institutions/{routing}/debit-cap", "Set or remove a bank's net debit cap", ask_for.SetDebitCap,
+    answer=Done, method="PUT", needs="operate",
 )  # fmt: skip
 LIST_INSTITUTIONS: Final = _list(
     "/institutions", "List institutions by number", ask_for.ListInstitutions, row=views.InstitutionView
@@ -223,7 +232,7 @@ _GET_RETURN_FILE: Final = Operation(
     summary="Download a return file in the NACHA format",
     handler=_return_file,
     answer={"text/plain": str},
-    parameters=(_WINDOW, ROUTING, Parameter("part", "0, 1, …", int, place="path"), *LEVEL_PARAMETERS),
+    parameters=(WINDOW, ROUTING, PART, *LEVEL_PARAMETERS),
     group="ACH",
     needs="read",
     owner=BY_ROUTING,
@@ -232,6 +241,7 @@ _GET_RETURN_FILE: Final = Operation(
 
 _CONTENTS: Final[dict[type, type[msgspec.Struct]]] = {
     ask_for.RestrictAccount: Restriction,
+    ask_for.SetDebitCap: DebitCap,
     DecideHeld: Release,
     ask_for.DecideHeldEntry: EntryDecision,
 }

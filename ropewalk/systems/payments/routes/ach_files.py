@@ -11,6 +11,7 @@ Checked by: tests/systems/payments/routes/test_ach_files.py, test_ach_shards.py
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -21,6 +22,7 @@ from msgspec.structs import replace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
+from ropewalk.access import verified_caller
 from ropewalk.core import NO_ID
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http import CallOptions, Problem, Upload, bad_request, json_response, receive_upload, upload_of
@@ -47,21 +49,21 @@ _PASSING: Final = ("undecided", "parts_missing", "file_held")
 
 
 class _Intake:
-    """A limit on concurrent ACH uploads, since a shard stores the parts of at most `UPLOADS_MAX` files."""
+    """A limit on each bank's concurrent ACH uploads, since a shard stores parts of `UPLOADS_MAX` of its files."""
 
     def __init__(self) -> None:
-        self._files = 0
+        self._files: Counter[str | None] = Counter()
 
     @contextmanager
-    def place(self) -> Iterator[None]:
+    def place(self, bank: str | None) -> Iterator[None]:
         """Occupy an upload slot during the block. Raises NotAccepted if none is free."""
-        if self._files >= UPLOADS_MAX:
-            raise NotAccepted(f"{self._files} files are being accepted already. Try again.", retry_after_s=1.0)
-        self._files += 1
+        if self._files[bank] >= UPLOADS_MAX:
+            raise NotAccepted(f"{UPLOADS_MAX} files are being accepted already. Try again.", retry_after_s=1.0)
+        self._files[bank] += 1
         try:
             yield
         finally:
-            self._files -= 1
+            self._files[bank] -= 1
 
 
 _INTAKE: Final = _Intake()
@@ -70,7 +72,7 @@ _INTAKE: Final = _Intake()
 async def submit_file(service: ServiceHandle, content: bytes, terms: CallOptions, *, repeats: str | None) -> Reply:
     """Submit an ACH file that is in memory, as `POST /files` does."""
     holds_repeats = _holds(repeats)
-    with _INTAKE.place():
+    with _INTAKE.place(bank_of(terms.caller)):
         upload = upload_of(content, bytes_max=FILE_BYTES_MAX, part_bytes=PART_BYTES_MAX)
         reply, shard = await _take(service, upload, terms, holds_repeats=holds_repeats)
     return await _outcome(service, reply, shard=shard, terms=terms)
@@ -78,7 +80,7 @@ async def submit_file(service: ServiceHandle, content: bytes, terms: CallOptions
 
 async def _submit(service: ServiceHandle, http: HttpRequest, *, holds_repeats: bool) -> Response:
     holds_repeats |= _holds(http.query_params.get("repeats"))
-    with _INTAKE.place():
+    with _INTAKE.place(bank_of(verified_caller(http))):
         async with receive_upload(http, bytes_max=FILE_BYTES_MAX, part_bytes=PART_BYTES_MAX) as upload:
             terms = write_terms(http)
             reply, shard = await _take(service, upload, terms, holds_repeats=holds_repeats)
@@ -196,9 +198,9 @@ def _shard_of(service: ServiceHandle, beginning: bytes) -> int:
 
 async def _send_parts(service: ServiceHandle, upload: Upload, terms: CallOptions, *, shard: int) -> SubmitFile:
     """Upload an ACH file's parts to a shard, and return the command that submits them."""
-    parts = 0
+    parts, bank = 0, bank_of(terms.caller)
     for content in upload.parts():
-        await ACH.submit(service, SendPart(upload.checksum, parts, content), terms, partition=shard)
+        await ACH.submit(service, SendPart(upload.checksum, parts, content, bank or UNSET), terms, partition=shard)
         parts += 1
     return SubmitFile(upload=upload.checksum, parts=parts)
 

@@ -93,7 +93,7 @@ class Reversal(msgspec.Struct, frozen=True):
     """A reversal of a transfer, with who makes it and why. An amount of zero means all that remains.
 
     Each `reference` moves money once, however often it is sent. With `from_suspense` the payee's bank pays if the
-    payee can't.
+    payee can't. If transfers in several shards have the id, `payee` is the ledger id of the credited account.
     """
 
     who: str
@@ -102,6 +102,7 @@ class Reversal(msgspec.Struct, frozen=True):
     reference: str = ""
     from_suspense: bool = False
     id: str = ""
+    payee: Decimal | None = None
 
 
 class ControlsAsked(Paged, frozen=True):
@@ -116,7 +117,8 @@ async def _reverse(service: ServiceHandle, asked: Reversal, terms: CallOptions) 
     command = ask_for.Reverse(
         asked.who, asked.why, f"{transfer}", amount, asked.reference, from_suspense=asked.from_suspense
     )
-    shard = await _payee_of(service, transfer, terms)
+    payee = None if asked.payee is None else number(asked.payee, "payee", bits=128)
+    shard = await _payee_of(service, transfer, payee, terms)
     if len(service.partitions) == 1:
         return await _CONTROLS.submit(service, command, terms, partition=shard)
     partition = service.partitions[shard]
@@ -158,15 +160,17 @@ async def _failure(service: ServiceHandle, shard: int, made_id: str, *, after: i
     return Problem(HTTPStatus.CONFLICT, "not_reversed", detail)
 
 
-async def _payee_of(service: ServiceHandle, transfer: int, terms: CallOptions) -> int:
+async def _payee_of(service: ServiceHandle, transfer: int, payee: int | None, terms: CallOptions) -> int:
     """Return the shard of a transfer's payee. Raises Problem if the id is unknown or ambiguous."""
     found = await find_transfers(service, ids_of([transfer]), terms=terms)
     payees = {(get(row, "debit_account_id"), get(row, "credit_account_id")) for rows in found for row in rows}
+    payees = {ends for ends in payees if payee in (None, ends[1])}
     if not payees:
-        raise not_found(f"There is no transfer {transfer}.")
+        raise not_found(f"There is no transfer {transfer}{'' if payee is None else f' to {payee}'}.")
     if len(payees) > 1:
         detail = f"{len(payees)} shards have a transfer with the id {transfer}."
-        raise Problem(HTTPStatus.CONFLICT, "several", f"{detail} Pay the money back with a new transfer.")
+        choices = " or ".join(sorted(f"{credited}" for _, credited in payees))
+        raise Problem(HTTPStatus.CONFLICT, "several", f"{detail} Name its `payee` (--payee): {choices}.")
     return shard_of(payees.pop()[1], place_of(service))
 
 

@@ -42,6 +42,8 @@ _DIGITS_MAX: Final = 39
 
 ROUTING: Final = Parameter("routing", "Routing number of an institution: nine digits.", place="path")
 ACCOUNT: Final = Parameter("number", "Account number at the institution.", place="path")
+WINDOW: Final = Parameter("window", "Number of a settlement window.", int, place="path")
+PART: Final = Parameter("part", "0, 1, …", int, place="path")
 
 PAGE_PARAMETERS: Final = (
     Parameter("after", FIRST_PAGE),

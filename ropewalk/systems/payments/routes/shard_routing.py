@@ -48,7 +48,7 @@ def shard_of_command(service: ServiceHandle, command: AnyCommand) -> int:
             return shards[0] if shards else 0
         case ask_for.DecideHeld() | ask_for.DecideHeldEntry():
             return command.held % homes_of(service)
-        case ask_for.OpenInstitution() | ask_for.OpenOriginator() | ask_for.RestrictAccount():
+        case ask_for.OpenInstitution() | ask_for.OpenOriginator() | ask_for.RestrictAccount() | ask_for.SetDebitCap():
             return service.partition_of(command.routing)
         case _:
             return HOUSE

@@ -25,6 +25,9 @@ from ropewalk.systems.payments.processing import messages
 from ropewalk.systems.payments.processing.limits import Steps
 
 _BANKS: Final = (HARBOR.routing_number, CORDAGE.routing_number)
+_MEMBER: Final = "994000459"
+"""A bank with its own books and a cap."""
+
 _NUMBERS: Final = ("1", "2", "3")
 _ORIGINATOR: Final = "1990000001"
 _FUNDS_CENTS: Final = 80
@@ -48,6 +51,7 @@ class Settlement:
             commands.append(messages.OpenInstitution(bank, bank))
             commands.append(messages.OpenAccounts([messages.NewAccount(bank, number) for number in _NUMBERS]))
             commands.append(messages.OpenOriginator(bank, _ORIGINATOR, "ROPE WORKS", "1"))
+        commands.append(messages.OpenInstitution(_MEMBER, _MEMBER, own_books=True, debit_cap_cents=_FUNDS_CENTS))
         deposits = [
             _transfer(_IDS_MAX + slot + 1, account_id(Holder.SETTLEMENT, 0), slot, cents=_FUNDS_CENTS)
             for slot in range(len(_BANKS) * len(_NUMBERS))
@@ -104,7 +108,7 @@ def _plain_transfer(random: Random) -> Request:
 
 def _file(random: Random) -> bytes:
     """Return a small random ACH file. Headers often collide, with different content."""
-    bank = random.choice(_BANKS)
+    bank = random.choice((*_BANKS, _MEMBER))
     minute = random.randrange(60)
     batch = BatchBuilder(
         "PPD",
@@ -118,7 +122,7 @@ def _file(random: Random) -> bytes:
     for _ in range(random.randint(1, 5)):
         batch.add(
             transaction_code=random.choice((22, 27)),
-            routing_number=random.choice(_BANKS),
+            routing_number=random.choice((*_BANKS, _MEMBER)),
             account=random.choice((*_NUMBERS, "4")),
             amount_cents=random.randint(1, 60),
             individual_name="A PERSON",

@@ -11,6 +11,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.machine import Batch, Event, Received, Request
 from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.systems.payments.banks.messages import NewAccount, OpenAccounts, OpenInstitution, SetDebitCap
 from ropewalk.systems.payments.instant import record
 from ropewalk.systems.payments.instant.limits import NOTES_MAX, PAYMENTS_KEPT, RETURNS_MAX, WORDS_MAX, Terms
 from ropewalk.systems.payments.instant.messages import (
@@ -24,6 +25,7 @@ from ropewalk.systems.payments.instant.messages import (
     ListPayments,
     PaymentView,
     Take,
+    decode_reply,
     encode_command,
     encode_query,
 )
@@ -43,6 +45,7 @@ from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.testing.conformance.ports import check_machine
 from tests.systems.payments.instant.desks import Apart, Desk, Together
 from tests.systems.payments.instant.story import Story, uetr
+from tests.systems.payments.processing.town import Town
 
 STORIES = Path(__file__).parent / "stories"
 TOWN = """
@@ -251,3 +254,21 @@ def test_a_status_request_is_answered_in_xml_that_is_read_again(story: Story) ->
     assert read(write(Envelope(report))).message == msgspec.convert(msgspec.to_builtins(report), StatusReport)
     request = StatusRequest(message_id="M", created="2026-11-24T09:00:00Z", original=Original(uetr("a")))
     assert asked(story, AskStatus(request), StatusReport) == report
+
+
+def test_a_payment_over_the_cap_is_rejected_and_a_late_repeat_is_not_paid() -> None:
+    town, transfer = Town(), read(credit_transfer()).message
+    town.machine = PaymentsMachine(town.shelf, terms=Terms(payments_kept=1))
+    for agent, party in ((transfer.debtor_agent, transfer.debtor), (transfer.creditor_agent, transfer.creditor)):
+        town.do(OpenInstitution(agent.routing, "BANK", debit_cap_cents=transfer.amount.minor - 1))
+        town.do(OpenAccounts([NewAccount(agent.routing, party.account, overdraft=True)]))
+
+    def reasons(**changes: str) -> list[str]:
+        [reply] = town.batch([encode_command(Take(msgspec.structs.replace(transfer, **changes)))])
+        return [each.code for each in decode_reply(reply).message.reasons]
+
+    assert reasons() == ["AM13"]
+    town.do(SetDebitCap(transfer.debtor_agent.routing, None))
+    assert reasons(uetr=uetr("b")) == []
+    town.machine.load(town.machine.save().parts)
+    assert (reasons(), reasons(end_to_end_id="other")) == (["AM13"], ["DUPL"])

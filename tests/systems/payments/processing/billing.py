@@ -7,7 +7,7 @@ import msgspec
 from ropewalk.systems.payments.ach.builder import Addendum, corrected, returned
 from ropewalk.systems.payments.processing import messages
 from tests.systems.payments.processing.branches import Branches
-from tests.systems.payments.processing.town import HARBOR, MEADOW, Town, batch_of, file_of
+from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, Town, batch_of, file_of
 
 COMPANIES = ("CLUB", "PAPER")
 ORIGINAL: dict[str, Any] = {"trace": int(HARBOR[:8]) * 10**7 + 1, "rdfi": int(MEADOW[:8])}
@@ -71,6 +71,8 @@ class Billing:
 def history(town: Town) -> Billing:
     """Settle files 0 to 4: two debits, one to no account, a correction and a large file."""
     billing = Billing(town)
+    if town.version >= 9:
+        town.do(messages.OpenInstitution(CAPSTAN, "BANK", own_books=True, debit_cap_cents=5))
     billing.send("CLUB")
     billing.send("PAPER")
     billing.send("PAPER", account="nobody", first_sequence=2)

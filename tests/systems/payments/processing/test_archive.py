@@ -45,7 +45,7 @@ def test_an_entry_deep_in_a_large_file_is_returned_after_a_restart(monkeypatch: 
     assert [each["row"] for each in billing.ask(messages.ListEntries(4, state="returned"))] == [1_300]
 
 
-@pytest.mark.parametrize("rules", [7, 8])
+@pytest.mark.parametrize("rules", [7, 8, 9])
 def test_a_stored_snapshot_opens_as_its_log_replays_and_goes_on(rules: int) -> None:
     """Each sample has the parts and blobs of `history`. Release 0.3.0 wrote that of rules 7."""
     stored = lzma.decompress((Path(__file__).parent / "stored" / f"rules-{rules}.xz").read_bytes())

@@ -109,6 +109,9 @@ def test_of_two_transfers_with_one_id_none_is_taken_for_the_other() -> None:
                 assert await paid(client, 1, *ids) == "created"
             refused = problem(await client.post("/ledger/transfers/1/reversal", json=WHY))
             assert (refused["status"], refused["type"]) == (409, "urn:ropewalk:problem:several")
+            await told(client, "/ledger/transfers/1/reversal", WHY | {"payee": ids[1]})
+            accounts = [(await client.get(f"/institutions/{bank}/accounts/2")).json() for bank in (HARBOR, MEADOW)]
+            assert [each["balance_cents"] for each in accounts] == [100, 0]
 
     asyncio.run(main())
 
@@ -149,5 +152,7 @@ def test_a_reversal_is_answered_with_its_outcome(shards: int) -> None:
             await told(client, f"{payer}/unfreeze", WHY)
             await told(client, path, body)
             assert (await client.get(payer)).json()["balance_cents"] == 0
+            trail = [each["what"] for each in await by_pages(client)]
+            assert trail.count("reverse") - trail.count("reverse_failed") == 1
 
     asyncio.run(main())

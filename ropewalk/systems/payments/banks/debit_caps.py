@@ -1,0 +1,45 @@
+"""Net debit caps, which limit how far a bank's settlement balance may fall below zero.
+
+What a bank has promised counts at once: its pending ACH credits and instant payments. What it is owed counts when it
+is posted.
+
+Promise:    no forward ACH entry or instant payment takes a bank beyond its cap.
+Not given:  a limit on returns, which a bank must honour, or on the operator's own transfers.
+Checked by: tests/systems/payments/processing/test_own_books.py
+"""
+
+import numpy as np
+from numpy.typing import NDArray
+
+from ropewalk.systems.payments.banks.accounts import Holder, account_id
+from ropewalk.systems.payments.banks.directory import Directory
+from ropewalk.systems.payments.ledger.layout import get, ids_of
+from ropewalk.systems.payments.ledger.ledger import Ledger
+
+
+def available_cents(ledger: Ledger, directory: Directory, bank: int) -> int | None:
+    """Return how much more a bank may pay, which is negative beyond its cap, or None if it has no cap."""
+    if bank not in directory.caps:
+        return None
+    rows = ledger.lookup_accounts(ids_of([account_id(each, bank) for each in (Holder.SETTLEMENT, Holder.CLEARING)]))
+    owed = sum(get(row, "credits_posted") + get(row, "credits_pending") - get(row, "debits_posted") for row in rows)
+    return directory.caps[bank] - owed
+
+
+def over_cap(
+    ledger: Ledger, directory: Directory, payers: NDArray[np.int32], cents: NDArray[np.uint64]
+) -> NDArray[np.bool_]:
+    """Return a mask of the payments that their paying banks can't make, taking them in order."""
+    refused = np.zeros(payers.size, "?")
+    for bank in np.unique(payers).tolist() if directory.caps else ():
+        if (available := available_cents(ledger, directory, bank)) is None:
+            continue
+        places = np.flatnonzero((payers == bank) & (cents > 0))
+        if int(cents[places].sum()) <= available:
+            continue
+        for place, amount in zip(places.tolist(), cents[places].tolist(), strict=True):
+            if amount > available:
+                refused[place] = True
+            else:
+                available -= amount
+    return refused
