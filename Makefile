@@ -4,7 +4,7 @@ BIN := .venv/bin
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
 test quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo setup test quick programs lint check lowest newest prove prove-cluster bench reference docs
+.PHONY: demo setup test quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -53,12 +53,22 @@ lowest:  ## every test with the oldest dependencies that pyproject.toml allows
 
 # Without the extras' upper bounds too, to learn when one can be raised.
 newest:  ## the quick tests with the newest release of every dependency
-	$(PYTHON) -m venv .venv-newest
+	$(PYTHON) -m venv --clear .venv-newest
 	$(PYTHON) -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["dev"], sep="\n")' \
 		| sed 's/,<[0-9.]*//' > .venv-newest/newest.txt
 	$(NEWEST_INSTALL) --upgrade --upgrade-strategy eager -r .venv-newest/newest.txt
 	$(NEWEST_INSTALL) --no-deps --no-build-isolation --editable .
 	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(TEST)
+
+NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
+EXAMPLE_TESTS := tests/systems/test_story.py tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
+
+newest-python: $(NEWEST_PYTHON)  ## the tests of apps and examples on Python 3.14, with the newest dependencies
+	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="-m '' -n 4 tests/app $(EXAMPLE_TESTS)"
+	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or tutorials)"
+
+.tools/python3.14/bin/python:
+	micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python3.14 --channel conda-forge python=3.14
 
 NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --no-compile
 
