@@ -29,7 +29,7 @@ from pydantic import (
     model_validator,
 )
 
-from ropewalk import App, Refuse
+from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError, Encoded
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.encodings import EncodingError
@@ -213,6 +213,36 @@ def test_a_value_that_would_not_come_back_is_refused_by_its_field(hint, value, f
     with c.app.test() as test:
         with pytest.raises(Refuse, match=f"`{field}` of"):
             c.do(lambda: c.table.add(c.row(id=1, x=value)))
+        assert b"secret" not in logged(test)
+
+
+@pytest.mark.parametrize("hint", [ENCRYPTED, Annotated[ENCRYPTED, SEALED]])
+def test_waiting_work_and_results_keep_the_ciphertext_of_a_serializer(hint):
+    c, seen = clinic(row := model(hint)), []
+
+    @c.app.command
+    def note(given: row) -> row:
+        seen.append(given.x)
+        return given
+
+    @c.app.query
+    def field() -> ENCRYPTED:
+        return "secret"
+
+    @c.app.query
+    def load() -> row:
+        return row(id=1, x="secret")
+
+    @c.app.workflow
+    async def later(flow: Flow, given: row) -> None:
+        loaded = await flow.do(load)
+        await flow.sleep(1)
+        seen.extend([given.x, loaded.x])
+
+    with c.app.test() as test:
+        c.do(lambda: [each.enqueue(row(id=1, x="secret")) for each in (note, later)])
+        test.advance(hours=1)
+        assert [*seen, field.call_sync(), note.call_sync(row(id=1, x="secret")).x] == ["secret"] * 5
         assert b"secret" not in logged(test)
 
 

@@ -172,9 +172,9 @@ class Arguments:
     ) -> None:
         # An upgrade needs rows as they are stored: with all fields, and without serializers.
         for name in self._with_rows.keys() & given.keys() - validated.keys():
-            if values[name] is not None and (stored := self._codecs[name].exact.dump(values[name])).rstrip() != bytes(
-                given[name]
-            ):
+            if values[name] is not None and (
+                stored := self._codecs[name].exact.dump_stored(values[name])
+            ).rstrip() != bytes(given[name]):
                 validated[name] = Raw(stored)
 
     def for_server(self, json: bytes) -> bytes:
@@ -253,7 +253,7 @@ class Arguments:
                 codec = self._codecs[name]
                 try:
                     if codec.may_age or not same(codec.load(bytes(given[name])), values[name]):
-                        validated[name] = Raw(codec.exact.dump(values[name]))
+                        validated[name] = Raw(codec.exact.dump_stored(values[name]))
                 except INVALID as error:
                     raise self._invalid_value(name, error) from error
         return msgspec.json.format(_SORTED.encode({**given, VALIDATED: validated} if validated else given), indent=-1)

@@ -63,11 +63,12 @@ class FieldEncodings:
             for each in _declarations(hint, []):
                 if vars(self.declared.setdefault(name, each)) != vars(each):
                     raise TypeError(f"{self._shown(name)} is encoded as a whole, so it takes only one `Encoded`")
+        self._undeclared = self.serializers.paired.difference(self.declared if in_table else ())
         self.may_encode = bool(self.declared or self.serializers.paired)
 
     def encode(self, row: Any, data: dict[str, Any]) -> None:
         """Replace the encoded fields in a row's JSON data. Raises EncodingError."""
-        if self.serializers.paired - self.declared.keys():
+        if self._undeclared:
             data |= self._serialized(self._rules.row_class.values(row), data)
         for name, encoding in self.declared.items() if self._in_table else ():
             if encoding.encode is None or data.get(key := self._keys[name]) is None:
@@ -117,7 +118,7 @@ class FieldEncodings:
     def _serialized(self, values: Values, data: dict[str, Any]) -> dict[str, Any]:
         """Return the stored form of the fields that a serializer hides, and that a validator restores."""
         stored, hidden = {}, self.serializers.hidden(values, data)
-        for name in sorted(hidden.keys() - self.declared.keys()):
+        for name in sorted(hidden.keys() & self._undeclared):
             restored = self._restored(name, values, hidden)
             if same(restored, values[name]):
                 stored[name] = {TAG: SERIALIZED, VALUE: hidden[name]}

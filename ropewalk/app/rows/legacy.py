@@ -120,7 +120,7 @@ def _hooks(rules: Rules) -> list[Any]:
 
 @lru_cache(maxsize=1_024)
 def _reads_clock(*functions: Any) -> bool:
-    return not _CLOCKS.isdisjoint(behavior_of(functions, with_mutable=False).words)
+    return not _CLOCKS.isdisjoint(behavior_of(functions).words)
 
 
 def _attempt(function: Callable[[Any], Values], argument: Any) -> Values:
