@@ -617,13 +617,14 @@ class App:
         from ropewalk.app.serving.call_batch_routes import call_batch_operations
         from ropewalk.app.serving.routes import operations_of
         from ropewalk.app.split_control.splitter import AppSplitter
+        from ropewalk.app.sql.routes import MIRROR_OPERATION
         from ropewalk.observability.metrics import APP_CONTENTION
 
         self._check_types()
         APP_CONTENTION[self.name] = self.code.contention
         private = {field for table in self.code.tables.values() for field in table.private_names}
         operations = operations_of(self.code)
-        operations += [*batch_operations(self.code), *call_batch_operations(self.code, operations)]
+        operations += [*batch_operations(self.code), *call_batch_operations(self.code, operations), MIRROR_OPERATION]
         service = msgspec.structs.replace(self._sized(partitions), private=private, operations=operations)
         service = extend(
             service,

@@ -46,6 +46,7 @@ from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.resharder import Resharder
 from ropewalk.app.resharding.shares import Locality
 from ropewalk.app.sharding.placement import Placement, begins_with_key
+from ropewalk.app.sql.reports import mirror_warnings
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import CommandOverlay, Readable
 from ropewalk.app.store.read_sets import RecordingStore
@@ -580,6 +581,7 @@ class AppMachine(StoreMachine):
         """Which tables are being migrated or indexed, and which rows prevent that; indexes of newer code."""
         name = self.place.log_name
         warnings = migrations.progress_warnings(self.schema, name, self.store)
+        warnings += mirror_warnings(self.store, self.name, self._now_ns())
         warnings += migrations.refused_row_warnings(self.code, name, self.store)
         if self._needed is not None and not self._only_shows:
             warnings += migrations.history_warnings(self._needed[0], self.code, name)

@@ -16,6 +16,7 @@ from ropewalk.app.execution.repairs import ERASE_DELETED, REPAIR, Repair
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import REROUTE, Call, value_in
 from ropewalk.app.repairs.journal import read_records
+from ropewalk.app.sql.reports import REPORT_MIRROR, MirrorReceipt, MirrorReport
 from ropewalk.app.store.keys import first_value
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
@@ -46,6 +47,12 @@ async def send_step(node: Node, step: bytes, *, who: str, reason: str, caller: C
         if refusal.code == "not_found":
             raise Refuse("earlier_release", "The leader runs an earlier release. Finish the upgrade first.") from None
         raise
+
+
+async def send_mirror_report(node: Node, report: MirrorReport) -> MirrorReceipt:
+    """Store a SQL mirror's report."""
+    reply, _ = await _send(node, Call(REPORT_MIRROR, msgspec.json.encode(report)), NO_ID, None, node.partitions[0])
+    return msgspec.json.decode(reply, type=MirrorReceipt)
 
 
 async def erase_deleted(node: Node) -> None:

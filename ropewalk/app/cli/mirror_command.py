@@ -16,8 +16,10 @@ import click
 import msgspec
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
+from ropewalk.app.cli.mirror_reporter import MirrorReporter
 from ropewalk.app.sql.changes import ChangeReader
-from ropewalk.app.sql.mirror import MirrorStalled, SqlMirror, stored_states
+from ropewalk.app.sql.mirror import MirrorStalled, OtherApp, SqlMirror, stored_states
+from ropewalk.app.sql.reports import MirrorCondition
 from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.app.sql.target import OtherMirror, SqlTarget
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
@@ -64,10 +66,11 @@ class Mirrored(msgspec.Struct, frozen=True):
 )
 @click.option("--once", is_flag=True, help="Catch up, and end.")
 @click.option("--replace", is_flag=True, help="With --once: overwrite the mirror of another app of the same name.")
+@click.option("--forget", is_flag=True, help="Tell the app that this mirror has stopped for good. Its tables stay.")
 @click.option("--app", metavar="NAME", help="Which app, if several run together.")
 @mirror_options
 def mirror(
-    *, to: str, once: bool, replace: bool, app: str | None, with_private: bool, url: str, as_json: bool
+    *, to: str, once: bool, replace: bool, forget: bool, app: str | None, with_private: bool, url: str, as_json: bool
 ) -> None:
     """Keep an app's tables up to date in SQLite or PostgreSQL.
 
@@ -76,14 +79,22 @@ def mirror(
     """
     if replace and not once:
         raise click.UsageError("Use --replace with --once, and then follow the app without both.")
-    open_target = _opener(to)
+    open_target, reporter = _opener(to), MirrorReporter(url, app, to, follows=not once)
+    if forget:
+        if once or with_private:
+            raise click.UsageError("--forget copies nothing. Leave out --once and --private.")
+        if not reporter.send(MirrorCondition.DONE):
+            raise click.ClickException("The app knows no such mirror. Give --to and --url as they were when it ran.")
+        print_result({"forgotten": without_password(to)}, "The app has forgotten this mirror.", as_json=as_json)
+        return
 
     def announce(current: SqlMirror) -> None:
+        reporter.app = current.app
         result = Mirrored(without_password(to), current.app, current.time_ns, current.tables)
         words = f"{result.to} has {', '.join(result.tables) or 'no tables'} as of {moment(result.time_ns)}."
         print_result(result, words if once else f"{words} Following {result.app}.", as_json=as_json)
 
-    with open_run(url, app, with_private=with_private) as run:
+    with reporter.running(), open_run(url, app, with_private=with_private, note=reporter.note) as run:
         if once:
             announce(run.catch_up(open_target, replaces=replace))
         else:
@@ -94,6 +105,7 @@ def mirror(
                 signal.signal(signal.SIGTERM, previous)
 
 
+_Note = Callable[[MirrorCondition | None], None]
 _Opener = Callable[[], AbstractContextManager[SqlTarget]]
 
 
@@ -153,8 +165,10 @@ class _Display:
 class MirrorRun:
     """One command's work on a mirror. Made by `open_run`."""
 
-    def __init__(self, reader: ChangeReader, display: _Display, app: str | None, *, with_private: bool) -> None:
-        self._reader, self._display = reader, display
+    def __init__(
+        self, reader: ChangeReader, display: _Display, note: _Note, app: str | None, *, with_private: bool
+    ) -> None:
+        self._reader, self._display, self._note = reader, display, note
         self._mirror_in = partial(
             SqlMirror, reader, app=app, with_private=with_private, on_news=display.news, on_progress=display.progress
         )
@@ -167,6 +181,7 @@ class MirrorRun:
                 time.sleep(_STEP_S)
             if missing := current.missing_values():
                 self._display.news(missing)
+            self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.DONE)
             return current
 
     def follow(self, open_target: _Opener, announce: Callable[[SqlMirror], None]) -> None:
@@ -184,12 +199,13 @@ class MirrorRun:
                     raise
                 self._reader.close()
                 is_standby = isinstance(error, OtherMirror)
+                self._note(None if is_standby else MirrorCondition.STALLED)
                 self._display.news(f"{sentence(reason_of(error))} The mirror keeps trying.")
                 time.sleep(pause_s := min(2 * pause_s, _RETRY_MAX_S))
 
     def _steps(self, current: SqlMirror, announce: Callable[[SqlMirror], None]) -> Iterator[None]:
         """Yield whenever the mirror is current. It is announced at first, and after any news."""
-        is_announced, began_s = False, 0.0
+        is_announced, began_s, missing = False, 0.0, ""
         while True:
             time.sleep(max(0, began_s + _STEP_S - time.monotonic()))
             began_s = time.monotonic()
@@ -198,9 +214,13 @@ class MirrorRun:
                     continue
             except MirrorStalled as error:
                 self._display.news(f"{error} The mirror waits.")
+                self._note(MirrorCondition.STALLED)
                 time.sleep(_RETRY_MAX_S)
                 continue
             self._display.close()
+            if missing != (missing := current.missing_values()) and missing:
+                self._display.news(missing)
+            self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.FOLLOWING)
             if not is_announced or self._display.last_news:
                 announce(current)
                 is_announced, self._display.last_news = True, ""
@@ -215,7 +235,7 @@ def _await_other_mirror(target: SqlTarget) -> None:
 
 
 @contextmanager
-def open_run(url: str, app: str | None, *, with_private: bool) -> Iterator[MirrorRun]:
+def open_run(url: str, app: str | None, *, with_private: bool, note: _Note = lambda _: None) -> Iterator[MirrorRun]:
     """Connect to an app. An error in the block ends the command with its message and exit code."""
 
     @contextmanager
@@ -231,7 +251,13 @@ def open_run(url: str, app: str | None, *, with_private: bool) -> Iterator[Mirro
             client = stack.enter_context(open_command_client(url))
             display = stack.enter_context(closing(_Display()))
             reader = stack.enter_context(closing(ChangeReader(download, without_password(url))))
-            yield MirrorRun(reader, display, app, with_private=with_private)
+            try:
+                yield MirrorRun(reader, display, note, app, with_private=with_private)
+            except Exception as error:
+                # A mistyped address is no mirror of this app.
+                if reader.has_answered and not isinstance(error, OtherApp | OtherMirror):
+                    note(MirrorCondition.FAILED)
+                raise
     except RopewalkError as error:
         cause = error.__cause__
         raise cause if isinstance(cause, click.ClickException) else command_error(error) from None

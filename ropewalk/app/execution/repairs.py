@@ -22,6 +22,7 @@ from ropewalk.app.rows.codecs import reason_of
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.forms import without_tags
 from ropewalk.app.rows.origins import remember
+from ropewalk.app.sql.reports import REPORT_MIRROR, store_report
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import SCHEMA, decode_schema
 from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL, expire
@@ -172,5 +173,6 @@ BUILT_IN: Final = {
     EXPIRE: BuiltInCommand(_expire, "the expiry of a row"),
     INBOX: BuiltInCommand(dispatch, "the inbox"),
     ERASE_DELETED: BuiltInCommand(_erase_deleted, "a purge"),
+    REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
 }
