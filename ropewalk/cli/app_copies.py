@@ -18,7 +18,7 @@ from rich.progress import Progress
 
 from ropewalk.app.application import App
 from ropewalk.app.exports.copies import AppCopy, on_copy
-from ropewalk.app.exports.export import tables_of, write_csv, write_json_lines, write_sqlite
+from ropewalk.app.exports.export import tables_of, write_csv, write_json_lines, write_raw_csv, write_sqlite
 from ropewalk.app.exports.rehearsal import rehearse
 from ropewalk.cli.serve import found_app
 from ropewalk.cli_toolkit.client import client_options, open_command_client, print_result
@@ -61,17 +61,28 @@ class Exported(msgspec.Struct, frozen=True):
     required=True,
     help="A new folder for one file a table, or the new SQLite file.",
 )
+@click.option("--raw", is_flag=True, help="CSV for a program, such as PostgreSQL's COPY: text gets no apostrophe.")
 @click.option("--app", "name", metavar="NAME", help="Which app, if several run together.")
 @click.option("--code", metavar="MODULE:APP", help="The app's code, for rows that wait for a migration.")
 @_source_options
 def export(
-    *, kind: str, output: Path, name: str | None, code: str | None, backup: Path | None, url: str, as_json: bool
+    *,
+    kind: str,
+    output: Path,
+    raw: bool,
+    name: str | None,
+    code: str | None,
+    backup: Path | None,
+    url: str,
+    as_json: bool,
 ) -> None:
     """Write all tables of an app, as of one moment.
 
     The app continues meanwhile. Its data is first copied to the system's temporary folder. The output appears only
     when it is complete. It has private fields too.
     """
+    if raw and kind != "csv":
+        raise click.UsageError("Use --raw with --format csv.")
     if output.exists():
         raise click.ClickException(f"{output} exists. Remove it, or use another --output.")
     if not output.parent.is_dir():
@@ -90,7 +101,7 @@ def export(
         for table in tables:
             table.on_row = advance
         with TemporaryDirectory(dir=output.parent, prefix=f"{output.name}.", suffix=".part") as folder:
-            _WRITERS[kind](tables, Path(folder, "export"))
+            (write_raw_csv if raw else _WRITERS[kind])(tables, Path(folder, "export"))
             Path(folder, "export").rename(output)
         return Exported(str(output), copy.time_ns, {table.name: table.count for table in tables})
 

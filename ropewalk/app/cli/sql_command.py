@@ -12,7 +12,7 @@ from decimal import Decimal
 from functools import partial
 from importlib import import_module
 from itertools import islice
-from math import inf, isfinite
+from math import inf
 from pathlib import Path
 from typing import Any, Final
 
@@ -211,6 +211,6 @@ def _print_csv(answer: SqlAnswer, *, raw: bool) -> None:
 def _text(value: object) -> str | None:
     if isinstance(value, bytes):
         return f"\\x{value.hex()}"
-    if isinstance(value, Decimal) or (isinstance(value, float) and isfinite(value)):
+    if isinstance(value, Decimal) or (isinstance(value, float) and (not value or 1e-100 < abs(value) < 1e100)):
         return f"{Decimal(str(value)):f}"
     return None if value is None else str(value)

@@ -9,8 +9,11 @@ Checked by: tests/app/test_export.py
 
 import re
 import sqlite3
+from base64 import b64decode
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
+from datetime import timedelta
+from json import JSONDecoder
 from pathlib import Path
 from typing import Any, Final
 
@@ -60,6 +63,7 @@ class ExportedTable:
         types = {name: json_types(self.schema.fields[name]) for name in self._names}
         # An import reads these columns as text, and tries the others as JSON first. The pair is Pydantic's Decimal.
         self._texts = {name for name in self._names if types[name] in (["string"], ["number", "string"])}
+        self._texts |= {name for name in self._names if not types[name] and choice_types(self.schema, name) == {str}}
 
     def rows(self) -> Iterator[bytes]:
         """Yield each row as JSON: partition after partition, in the order of their keys."""
@@ -170,6 +174,19 @@ def write_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
                 file.write(",".join(map(export_cell, map(_csv_cell, row, columns.values()))) + "\r\n")
 
 
+def write_raw_csv(tables: Sequence[ExportedTable], folder: Path) -> None:
+    """Write TABLE.csv for each table into a new folder, as PostgreSQL's `COPY` reads it."""
+    folder.mkdir(mode=0o700)
+    for table in tables:
+        columns = list(table.columns())
+        columns += [EXACT] * table.needs_exact
+        types = [table.schema.types.get(name, []) for name in columns]
+        with (folder / f"{table.name}.csv").open("x", encoding="utf-8", newline="") as file:
+            file.write(",".join(map(export_cell, columns)) + "\n")
+            for row in table.cells(columns):
+                file.write(",".join(map(export_cell, map(_raw_cell, row, types))) + "\n")
+
+
 def write_sqlite(tables: Sequence[ExportedTable], file: Path) -> None:
     """Write a new SQLite database with a table for each table."""
     file.touch(mode=0o600)
@@ -218,11 +235,34 @@ def json_types(schema: str) -> list[str]:
     return sorted(re.findall(r'"type": "(?!null)(\w+)"', schema))
 
 
+def choice_types(table: TableSchema, name: str) -> set[type]:
+    """Return the types of the values of an enum or a Literal, which msgspec lists without them."""
+    if table.types.get(name) not in (["enum"], ["Literal"]):
+        return set()
+    choices, _ = JSONDecoder().raw_decode(table.fields.get(name, "").partition('"enum": ')[2] or '[""]')
+    return {type(each) for each in choices if each is not None}
+
+
 def _csv_cell(value: object, kind: str) -> str | None:
     if value is None:
         return None
     text = cell_text(value)
     return marked(text) if kind == "TEXT" or (kind == "INTEGER" and not _is_exact(text)) else text
+
+
+def _raw_cell(value: object, types: list[str]) -> str | None:
+    match value, types:
+        case None, _:
+            return None
+        case str(text), ["bytes"]:
+            return f"\\x{b64decode(text).hex()}"
+        case str(text), ["text bytes"]:
+            return f"\\x{text.encode().hex()}"
+        case str(text), ["timedelta"] if text.startswith("-P"):
+            # PostgreSQL reads no sign before an ISO 8601 duration.
+            size = -msgspec.convert(text, timedelta)
+            return f"-{size.days} days -{size % timedelta(days=1)}"
+    return cell_text(value)
 
 
 def _sql_value(value: object, kind: str) -> object:

@@ -7,14 +7,13 @@ If the target doesn't allow that widening, the value is kept in `VALUES`.
 Checked by: tests/app/sql/test_mirror.py
 """
 
-import json
 from collections.abc import Collection
 from enum import StrEnum
 from typing import Final
 
 import msgspec
 
-from ropewalk.app.exports.export import json_types
+from ropewalk.app.exports.export import choice_types, json_types
 from ropewalk.app.store.schema import TableSchema
 
 STATUS: Final = "_ropewalk_mirror"
@@ -147,11 +146,8 @@ def _declared_type(table: TableSchema, name: str) -> ColumnType:
         return _OF_PYTHON[types]
     if len(kinds := set(json_types(schema))) == 1:
         return _OF_JSON.get(kinds.pop(), ColumnType.JSON)
-    if types in (("enum",), ("Literal",)):
-        # msgspec lists the choices without their type.
-        choices, _ = json.JSONDecoder().raw_decode(schema.partition('"enum": ')[2] or '[""]')
-        classes = {type(each) for each in choices if each is not None}
-        if classes and classes <= {int, float}:
+    if classes := choice_types(table, name):
+        if classes <= {int, float}:
             return ColumnType.DECIMAL if float in classes else ColumnType.INTEGER
         return ColumnType.TEXT
     return ColumnType.TEXT if kinds and kinds <= _OF_JSON.keys() else ColumnType.JSON

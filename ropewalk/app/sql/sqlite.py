@@ -9,6 +9,7 @@ import sqlite3
 import time
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
+from datetime import timedelta
 from decimal import Decimal
 from functools import partial
 from itertools import takewhile
@@ -63,6 +64,10 @@ def _decimal(value: object) -> float:
     return float(text)
 
 
+def _seconds(value: object) -> float:
+    return _decimal(f"{CONVERTERS[ColumnType.DURATION](value) // timedelta.resolution}e-6")
+
+
 def _number(kind: ColumnType, value: object) -> Any:
     try:
         return CONVERTERS[kind](value)
@@ -77,7 +82,7 @@ _CONVERTERS: Final = {
     ColumnType.DECIMAL: _decimal,
     ColumnType.INTEGER: partial(_number, ColumnType.INTEGER),
     ColumnType.FLOAT: partial(_number, ColumnType.FLOAT),
-    ColumnType.DURATION: lambda value: CONVERTERS[ColumnType.DURATION](value).total_seconds(),
+    ColumnType.DURATION: _seconds,
 }
 
 
