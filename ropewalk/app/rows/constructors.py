@@ -72,10 +72,11 @@ class Constructor:
         return {name: each for name, each in altered.items() if same(again.get(name, ...), each) and follows(name)}
 
     def _takes(self, values: Values, keywords: _Keywords) -> bool:
-        try:
-            self._call(values, keywords, keeps_values=True)
-        except Exception as error:  # noqa: BLE001 - whatever the app's constructor raises
-            return not isinstance(error, _WRONG_INPUT)
+        with suppress(Exception):
+            try:
+                self._call(values, keywords, keeps_values=True)
+            except _WRONG_INPUT:
+                return False
         return True
 
     def _call(self, values: Values, keywords: _Keywords, *, keeps_values: bool) -> Any:
