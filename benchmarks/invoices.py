@@ -24,6 +24,11 @@ def bill(start: int, stop: int) -> None:
         invoices.add(Invoice(number, f"c{number % 10_000}", Decimal(number * 7_919 % 100_000).scaleb(-2)))
 
 
+@app.command
+def put(id: int, customer: str, amount: Decimal) -> None:
+    invoices.put(Invoice(id, customer, amount))
+
+
 @app.query
 def total() -> Decimal:
     return sum((each.amount for each in invoices.all()), Decimal(0))

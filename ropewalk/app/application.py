@@ -610,6 +610,7 @@ class App:
 
     def service(self, *, work: bool = True, partitions: int | None = None) -> Service:
         """Return the app as a service, for `open_node` and for features that take one. Options are as in `open`."""
+        from ropewalk.app.admin.import_routes import import_operation
         from ropewalk.app.admin.repair_calls import erase_deleted
         from ropewalk.app.background.event_delivery import deliver_events, wait_before_purge
         from ropewalk.app.cross_partition.purge import wait_for_deliveries, wait_for_releases
@@ -625,6 +626,7 @@ class App:
         private = {field for table in self.code.tables.values() for field in table.private_names}
         operations = operations_of(self.code)
         operations += [*batch_operations(self.code), *call_batch_operations(self.code, operations), MIRROR_OPERATION]
+        operations.append(import_operation(self.code))
         service = msgspec.structs.replace(self._sized(partitions), private=private, operations=operations)
         service = extend(
             service,

@@ -22,7 +22,7 @@ from ropewalk.app.deploys.schema_history import earlier_version, order_problems,
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.execution.evaluation import STOPPING, AppEvaluation, OwnResults, Tables, run_in, tables_under
 from ropewalk.app.execution.inbox_order import PostponedEntries
-from ropewalk.app.execution.repairs import BUILT_IN
+from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.limits import ANSWER_BYTES_MAX, COMMAND_TIMEOUT_S
 from ropewalk.app.locking.lock_messages import Commit
 from ropewalk.app.locking.lock_table import stored_locks
@@ -267,7 +267,7 @@ class AppMachine(StoreMachine):
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Rejected(f"{self.name} can't read this command: {error}") from error
         function = self.code.commands.get(call.name)
-        if function is None and call.name in BUILT_IN and call.name != INBOX:
+        if function is None and built_in(call.name, self.code) and call.name != INBOX:
             return
         if function is None or (function.is_internal and not function.is_run_by_jobs):
             raise Rejected(f"{self.name} has no command {call.name[:64]!r} that callers may send.")

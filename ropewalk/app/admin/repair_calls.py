@@ -33,7 +33,7 @@ _DEADLINE_S: Final = 30.0
 async def send_repair(node: Node, repair: Repair, *, request_id: bytes, caller: Caller | None) -> None:
     """Repair a row. Raises as the call of a command does."""
     call = Call(REPAIR, msgspec.json.encode(repair), first_value(repair.key).hex())
-    await _send(node, call, request_id, caller)
+    await send_built_in(node, call, request_id, caller)
 
 
 async def send_step(node: Node, step: bytes, *, who: str, reason: str, caller: Caller | None) -> bytes:
@@ -41,7 +41,7 @@ async def send_step(node: Node, step: bytes, *, who: str, reason: str, caller: C
     call = Call(REPAIR, msgspec.json.encode(Repair("", b"", "", who, reason, step=msgspec.Raw(step))))
     try:
         # Steps may be repeated, and a stored reply would keep values from a purge.
-        return (await _send(node, call, NO_ID, caller, node.partitions[0]))[0]
+        return (await send_built_in(node, call, NO_ID, caller, node.partitions[0]))[0]
     except Refuse as refusal:
         # Release 0.4.0 ignores the step, and looks for a table without a name.
         if refusal.code == "not_found":
@@ -51,7 +51,9 @@ async def send_step(node: Node, step: bytes, *, who: str, reason: str, caller: C
 
 async def send_mirror_report(node: Node, report: MirrorReport) -> MirrorReceipt:
     """Store a SQL mirror's report."""
-    reply, _ = await _send(node, Call(REPORT_MIRROR, msgspec.json.encode(report)), NO_ID, None, node.partitions[0])
+    reply, _ = await send_built_in(
+        node, Call(REPORT_MIRROR, msgspec.json.encode(report)), NO_ID, None, node.partitions[0]
+    )
     return msgspec.json.decode(reply, type=MirrorReceipt)
 
 
@@ -66,13 +68,13 @@ async def erase_deleted(node: Node) -> None:
             continue
         until = b"0"
         while True:
-            until, position = await _send(node, Call(ERASE_DELETED, until), os.urandom(16), None, partition)
+            until, position = await send_built_in(node, Call(ERASE_DELETED, until), os.urandom(16), None, partition)
             if until == b"0":
                 break
         await replica.read_snapshot(lambda _, __: None, level=AtLeast(replica.token(position)))
 
 
-async def _send(
+async def send_built_in(
     node: Node, call: Call, request_id: bytes, caller: Caller | None, partition: PartitionHandle | None = None
 ) -> tuple[bytes, Position]:
     """Send a call to a partition, by default its key's."""

@@ -45,7 +45,7 @@ def _as_encoding(_: click.Context, __: click.Parameter, name: str | None) -> str
 
 def _as_zone(_: click.Context, __: click.Parameter, name: str | None) -> tzinfo | None:
     try:
-        return None if name is None else UTC if name.upper() == "UTC" else ZoneInfo(name)
+        return None if name is None or name == "none" else UTC if name.upper() == "UTC" else ZoneInfo(name)
     except (LookupError, ValueError, OSError):
         raise click.BadParameter(f"{name!r} is unknown. Use a name such as UTC or Europe/Berlin.") from None
 
@@ -69,7 +69,9 @@ file_options: Final = stacked(
     ),
     click.option("--encoding", callback=_as_encoding, help="The file's encoding, such as cp1251. Default: detected."),
     click.option("--revalidate", is_flag=True, help="Let validators change the values of an exported file again."),
-    click.option("--timezone", "zone", callback=_as_zone, help="The zone of times without an offset, such as UTC."),
+    click.option(
+        "--timezone", "zone", callback=_as_zone, help="The zone of times without an offset, such as UTC, or none."
+    ),
 )
 
 

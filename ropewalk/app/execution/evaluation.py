@@ -23,7 +23,7 @@ from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.execution.crash_loops import Isolation, IsolationStep, next_step
 from ropewalk.app.execution.inbox_order import PostponedEntries
-from ropewalk.app.execution.repairs import BUILT_IN
+from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.limits import (
     CRASHES_MAX,
     ENQUEUED_AT_ONCE,
@@ -476,7 +476,7 @@ class AppEvaluation:
 
     def _execute(self, transaction: Transaction, call: Call, is_enqueued: bool) -> tuple[bytes, int]:
         """Run a command in a new transaction. Return its result, and the size of its changes."""
-        command = self._code.commands.get(call.name) or BUILT_IN.get(call.name)
+        command = self._code.commands.get(call.name) or built_in(call.name, self._code)
         if command is None:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1

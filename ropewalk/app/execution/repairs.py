@@ -7,13 +7,16 @@ Checked by: tests/console/test_rows.py, tests/app/test_history.py
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from ropewalk.app.deploys.deploy_checks import lost_paths
 from ropewalk.app.errors import Refuse
+from ropewalk.app.execution.imports import IMPORT, run_import
 from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
+from ropewalk.app.registry import Registry
 from ropewalk.app.repairs import journal
 from ropewalk.app.repairs.steps import run_step
 from ropewalk.app.resharding.requests import BEGIN_SPLIT, begin_split
@@ -176,3 +179,8 @@ BUILT_IN: Final = {
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
 }
+
+
+def built_in(name: str, code: Registry) -> BuiltInCommand | None:
+    """Return the built-in command of an app with this name, or None."""
+    return BuiltInCommand(partial(run_import, code), "an import") if name == IMPORT else BUILT_IN.get(name)

@@ -11,10 +11,10 @@ from collections.abc import Callable, Iterator, Sequence
 import msgspec
 
 from ropewalk.app.registry import Registry
-from ropewalk.app.sharding.placement import JOURNAL
 from ropewalk.app.store.keys import END, first_value
 from ropewalk.app.store.schema import (
     COUNTS,
+    JOURNAL,
     LOCKS,
     PREFIX_BYTES,
     QUEUE,

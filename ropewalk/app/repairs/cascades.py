@@ -6,9 +6,11 @@ Checked by: tests/app/repairs/test_cascades.py
 
 import sqlite3
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Final
 
 from ropewalk.app.repairs.messages import FindReferrers, StepReply
+from ropewalk.app.rows.reference_order import components
 
 _DOOMED: Final = """
     WITH RECURSIVE reached(id) AS (
@@ -67,26 +69,14 @@ def order_deletions(database: sqlite3.Connection) -> None:
     """Fill the plan with a group for each given row, which is that group's last."""
     for (root,) in database.execute("SELECT id FROM rows WHERE is_given ORDER BY id"):
         if not database.execute("SELECT 1 FROM plan WHERE id = ?", [root]).fetchone():
-            for cycle in _components(database, root):
+            for cycle in components(root, partial(_next_referrer, database)):
                 rows = [(each, root, each == cycle[-1]) for each in cycle]
                 database.executemany("INSERT INTO plan (id, root, may_end) VALUES (?, ?, ?)", rows)
 
 
-def _components(database: sqlite3.Connection, root: int) -> Iterator[list[int]]:
-    """Yield the strongly connected components of the unplanned referrers, by Gabow's path-based search."""
-    following = (
+def _next_referrer(database: sqlite3.Connection, parent: int, after: int) -> int | None:
+    query = (
         "SELECT child FROM edges WHERE parent = ? AND child > ? "
         "AND NOT EXISTS (SELECT 1 FROM plan WHERE id = child) ORDER BY child LIMIT 1"
     )
-    path, places, boundaries = [(root, 0)], {root: 0}, [0]
-    while path:
-        parent, after = path.pop()
-        if found := database.execute(following, [parent, after]).fetchone():
-            path.append((parent, child := found[0]))
-            if child not in places:
-                boundaries.append(places.setdefault(child, len(places)))
-                path.append((child, 0))
-            while boundaries[-1] > places[child]:
-                boundaries.pop()
-        elif boundaries[-1] == places[parent]:
-            yield [places.popitem()[0] for _ in range(len(places) - boundaries.pop())]
+    return next((child for (child,) in database.execute(query, [parent, after])), None)

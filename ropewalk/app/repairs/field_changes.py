@@ -16,6 +16,7 @@ import msgspec
 from ropewalk.app.deploys.deploy_checks import lost_paths
 from ropewalk.app.errors import Refuse
 from ropewalk.app.repairs.messages import ValueRules
+from ropewalk.app.repairs.stored_rows import read_row
 from ropewalk.app.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.forms import without_tags
@@ -54,8 +55,14 @@ class FieldChanger:
         """Give a row new values, which the commit validates. If this raises, the row is unchanged."""
         codec, current = self._table.codec, tracked.row
         stored, changes = msgspec.json.decode(cast(bytes, tracked.json)), {}
+        # SQL and exports show an encoded field as it is stored.
+        shown = (
+            msgspec.json.decode(codec.plain(read_row(transaction, self._table, tracked.key)[0]))
+            if codec.encoding
+            else {}
+        )
         for name, value in given.items():
-            if name not in self._key:
+            if name not in self._key and shown.get(name, ...) != value:
                 old = stored.get(name, ...)
                 new = self._adjusted(name, value, old, getattr(current, self._attributes.get(name, name), None))
                 if new is not old:
@@ -66,7 +73,7 @@ class FieldChanger:
         if codec.is_plainly_valid and TAG_BYTES not in json and changes.keys() <= self._attributes.keys():
             row = codec.load_exact(json)
         else:
-            row = codec.load(json := codec.adopt(fields, MARK))
+            row = codec.load(json := codec.clear_json(codec.adopt(fields, MARK)))
             for path in lost_paths(without_tags(changes), msgspec.json.decode(codec.plain(json)), ""):
                 raise ValueError(f"it has no field `{path}`")
             codec.remember_edit(row, current, fields, transaction.origins)

@@ -13,9 +13,9 @@ import msgspec
 
 from ropewalk.app.messages import Call
 from ropewalk.app.repairs.messages import RepairRecord
-from ropewalk.app.sharding.placement import JOURNAL
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import CommandOverlay, Readable, scan
+from ropewalk.app.store.schema import JOURNAL
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL
 from ropewalk.app.transactions.inbox import INBOX
@@ -29,12 +29,16 @@ _RECORD: Final = msgspec.msgpack.Decoder(RepairRecord)
 
 
 class EarlierRow(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A row's JSON before a repair, or nothing if it was unreadable. `etag` is empty if the repair has deleted it."""
+    """A row's JSON before a repair, or nothing if it was unreadable. `etag` is empty if the repair has deleted it.
+
+    Encoded fields differ at each write, so a row that has any also keeps its JSON from `after` the repair.
+    """
 
     table: str
     key: bytes
     json: bytes
     etag: bytes
+    after: bytes = b""
 
 
 class UndoEntry(msgspec.Struct, frozen=True, array_like=True):

@@ -86,7 +86,9 @@ def preview(transaction: Transaction, step: PreviewRows) -> StepReply:
 def _sample(position: int, table: StoredTable, before: bytes, after: bytes) -> SampleChange:
     if not after:
         return SampleChange(position, title_of(table, before), shown_fields(table, before), None)
-    old, new = (msgspec.json.decode(each, type=dict[str, msgspec.Raw]) for each in (before, after))
+    old, new = (
+        msgspec.json.decode(table.codec.clear_json(each), type=dict[str, msgspec.Raw]) for each in (before, after)
+    )
 
     def changed(json: bytes) -> dict[str, Any]:
         return {name: value for name, value in shown_fields(table, json).items() if old.get(name) != new.get(name)}

@@ -147,8 +147,9 @@ def _write_groups(transaction: Transaction, step: ApplyStep, reply: StepReply) -
         written = []
         for row in group:
             if (after := writes.get(tables[row.table].prefix + row.key)) is not None:
-                etag = after and checksum(after[GENERATION_BYTES:])
-                written.append(EarlierRow(row.table, row.key, before[row.position][0], etag))
+                json = after[GENERATION_BYTES:]
+                kept = json if tables[row.table].codec.encoding else b""
+                written.append(EarlierRow(row.table, row.key, before[row.position][0], json and checksum(json), kept))
         if written:
             groups.append(written)
     return UndoEntry(groups, {name: _layout_of(table) for name, table in tables.items()}, step.root is not None)
@@ -189,9 +190,7 @@ def _restore_groups(
     def write(inner: Transaction, group: Sequence[EarlierRow]) -> Refuse | None:
         if not group[-1].json:
             return Refuse("unreadable", "The code couldn't migrate it when it was deleted.")
-        states = [
-            (row, _earlier_json(row, *read_row(inner, tables[row.table], row.key))) for row in group if row.json
-        ]
+        states = [(row, _earlier_json(inner, tables[row.table], row)) for row in group if row.json]
         for row, json in states:
             if json is None:
                 subject = "It" if row is group[-1] else f"Its {title_of(tables[row.table], row.json)}"
@@ -213,9 +212,10 @@ def _restore_groups(
     return left[::-1], restored
 
 
-def _earlier_json(row: EarlierRow, json: bytes, etag: bytes) -> bytes | None:
+def _earlier_json(transaction: Transaction, table: StoredTable, row: EarlierRow) -> bytes | None:
     """Return the JSON that undoes a row's repair, or None if it has changed since. New fields keep their values."""
-    if etag == row.etag or json == row.json:
+    (json, etag), clear = read_row(transaction, table, row.key), table.codec.clear_json
+    if etag == row.etag or json == row.json or (json and row.after and clear(json) == clear(row.after)):
         return row.json
     earlier, current = _FIELDS.decode(row.json), _FIELDS.decode(json or b"{}")
     if checksum(msgspec.json.encode({name: current.get(name) for name in earlier}) + MARK) != row.etag:

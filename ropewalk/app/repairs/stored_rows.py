@@ -7,7 +7,8 @@ import msgspec
 from ropewalk.app.errors import Refuse
 from ropewalk.app.repairs.messages import SkippedRow
 from ropewalk.app.rows.definitions import StoredTable, shown
-from ropewalk.app.transactions.transaction import Transaction, UnreadableRow
+from ropewalk.app.store.schema import GENERATION_BYTES
+from ropewalk.app.transactions.transaction import IndexNotReady, Transaction, UnreadableRow
 from ropewalk.console.masking import masked, masked_text
 from ropewalk.core.codec import checksum
 
@@ -32,11 +33,21 @@ def read_row(transaction: Transaction, table: StoredTable, key: bytes) -> tuple[
             and table.has_failed_migration(key, stored)
         ):
             json = transaction.track(table, key).json
+            if json and table.codec.encoding:
+                json = _encoded_json(transaction, table, key)
             return (json, checksum(json)) if json else (b"", b"")
     except UnreadableRow:
         pass
     fields = table.renamed_fields(cast(bytes, transaction.store.get(table.prefix + key)))
     return b"", checksum(msgspec.json.encode(fields))
+
+
+def _encoded_json(transaction: Transaction, table: StoredTable, key: bytes) -> bytes:
+    """Return a row with its fields encoded. Etags are logged, so they must not let anyone test guesses."""
+    stored = cast(bytes, transaction.store.get(table.prefix + key))
+    if table.missed_migrations(stored):
+        raise IndexNotReady(f"This row of {table.definition.name} is still being migrated.")
+    return stored[GENERATION_BYTES:]
 
 
 def shown_fields(table: StoredTable, json: bytes) -> dict[str, Any]:

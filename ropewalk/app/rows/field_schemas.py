@@ -9,7 +9,7 @@ from ropewalk.app.rows.classes import RowClass, has_fields
 
 def row_schema(hint: Any, schema: dict[str, Any], components: dict[str, Any]) -> dict[str, Any]:
     """Return a type's own schema, with its fields as `properties`. A type that is no row has none."""
-    schema, hint = components.get(schema.get("$ref", "").rpartition("/")[2], schema), _bare(hint)
+    schema, hint = components.get(schema.get("$ref", "").rpartition("/")[2], schema), bare_type(hint)
     properties = dict(schema.get("properties", ()))
     if properties and has_fields(get_origin(hint) or hint):
         row_class = RowClass(hint)
@@ -20,7 +20,7 @@ def row_schema(hint: Any, schema: dict[str, Any], components: dict[str, Any]) ->
 
 def with_formats(schema: dict[str, Any], hint: Any) -> dict[str, Any]:
     """Add the format of a datetime or time, which msgspec names only if a time zone is required."""
-    if (hint := _bare(hint)) in (datetime, time):
+    if (hint := bare_type(hint)) in (datetime, time):
         return {**schema, "format": "time" if hint is time else "date-time"}
     if "anyOf" in schema and get_origin(hint) not in (Union, UnionType):
         return {**schema, "anyOf": [with_formats(each, hint) for each in schema["anyOf"]]}
@@ -29,8 +29,8 @@ def with_formats(schema: dict[str, Any], hint: Any) -> dict[str, Any]:
     return schema
 
 
-def _bare(hint: Any) -> Any:
+def bare_type(hint: Any) -> Any:
     """Return a type without `Annotated` and `| None`."""
     inner = [each for each in get_args(hint) if each is not NoneType]
     is_wrapped = get_origin(hint) is Annotated or (get_origin(hint) in (Union, UnionType) and len(inner) == 1)
-    return _bare(inner[0]) if is_wrapped else hint
+    return bare_type(inner[0]) if is_wrapped else hint

@@ -35,6 +35,7 @@ from ropewalk.app.rows.field_schemas import row_schema, with_formats
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.serving.revalidation import check_exported
 from ropewalk.app.sharding.routing import BATCH_KEY
+from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import BATCH_BYTES_MAX
 from ropewalk.core.logged_callers import attributed
@@ -197,6 +198,20 @@ _REQUEST_IDS: Final = Inspection(
 )
 
 
+def key_space_of(caller: Caller | None) -> bytes:
+    """Return the prefix that keeps a caller's keys apart from others'."""
+    return b"batch\0" if caller is None else f"batch of {caller.key_space}\0".encode()
+
+
+async def request_ids_of(
+    partition: PartitionHandle, http: HttpRequest, keys: Sequence[str]
+) -> list[tuple[bytes, bool]]:
+    """Return the request id for each of a caller's keys, and whether it has taken effect in a partition."""
+    space = key_space_of(verified_caller(http))
+    scoped = [checksum(space, each.encode()) for each in keys]
+    return await _REQUEST_IDS.of(partition, scoped, deadline_s=deadline_s_of(http), on_leader=True)
+
+
 class _Entry(NamedTuple):
     place: int
     key: bytes
@@ -210,7 +225,7 @@ class _Batch:
     def __init__(self, node: Node, http: HttpRequest) -> None:
         self._node, self._http = node, http
         self._caller = verified_caller(http)
-        self._keys = b"batch\0" if self._caller is None else f"batch of {self._caller.key_space}\0".encode()
+        self._keys = key_space_of(self._caller)
         self._request_id, self._priority = request_id_of(http), priority_of(http)
         if self._request_id == NO_ID:
             self._request_id = os.urandom(16)

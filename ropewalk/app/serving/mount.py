@@ -29,7 +29,7 @@ from ropewalk.net.urls import is_local_host
 
 Allow = Callable[[Request], bool | Awaitable[bool]]
 
-_HIDDEN: Final = frozenset({"commands", "queries", "job-runs", "workflow-runs", "docs", "openapi.json"})
+_HIDDEN: Final = frozenset({"commands", "imports", "queries", "job-runs", "workflow-runs", "docs", "openapi.json"})
 _OF_PROXIES: Final = FORWARDING_HEADERS | {b"x-forwarded-for", b"x-real-ip", b"via"}
 
 
@@ -55,7 +55,7 @@ class Mount:
             if inner["path"] == "/":
                 await RedirectResponse(service_link(inner, "/console"))(scope, receive, send)
                 return
-            if first in _HIDDEN and not (self._imports and inner["path"] == "/commands"):
+            if first in _HIDDEN and not (self._imports and inner["path"] in ("/commands", "/imports")):
                 if inner["path"] == "/commands":
                     detail = "To import into this program, mount `app.asgi(imports=True)`."
                     raise Problem(HTTPStatus.NOT_FOUND, "not_found", detail)

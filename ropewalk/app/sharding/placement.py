@@ -25,6 +25,7 @@ from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTa
 from ropewalk.app.store.keys import END, descending, first_value
 from ropewalk.app.store.schema import (
     GENERATION_BYTES,
+    JOURNAL,
     PREFIX_BYTES,
     QUEUE,
     QUEUE_KEYS,
@@ -36,7 +37,6 @@ from ropewalk.app.store.version_store import PRESENT, decode_version, encode_ver
 from ropewalk.core.codec import checksum
 from ropewalk.core.partitioning import PartitionId, Partitioning, partition_of
 
-JOURNAL: Final = b"j"
 _ID_BYTES: Final = 8
 _PADDING: Final = END * 17
 """As long as the longest value of fixed size, so that a truncated value shows."""

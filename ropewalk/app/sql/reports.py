@@ -11,8 +11,8 @@ from typing import Annotated, Final
 
 import msgspec
 
-from ropewalk.app.sharding.placement import JOURNAL
 from ropewalk.app.store.overlay import Readable
+from ropewalk.app.store.schema import JOURNAL
 from ropewalk.app.transactions.transaction import Transaction
 
 REPORT_MIRROR: Final = "ropewalk.report_mirror"

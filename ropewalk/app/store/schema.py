@@ -6,6 +6,7 @@
     k  function, key                the id of an enqueued command that has an idempotency key
     i                               the state of `execution.crash_loops`, while commands are isolated
     ir                              the state of `app.partitions.timer_reruns`
+    j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
     l  home, id                     a lock of another partition: see `app.partitions`
     w                               when the next record is due, while commands wait for locks
     u                               the routing rules: see `app.partitions.retries`
@@ -36,6 +37,7 @@ QUEUE: Final = b"q"
 QUEUE_END: Final = b"r"
 QUEUE_KEYS: Final = b"k"
 ISOLATION: Final = b"i"
+JOURNAL: Final = b"j"
 LOCKS: Final = b"l"
 LOCKS_END: Final = b"m"
 RERUNS: Final = b"ir"

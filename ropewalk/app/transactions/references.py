@@ -21,6 +21,10 @@ from ropewalk.app.transactions.expired_rows import evict, is_expired, referring_
 from ropewalk.app.transactions.transaction import Transaction, ready_index
 
 
+class DeferringTransaction(Transaction):
+    """One of several commands that commit together. Their new references are checked after the last."""
+
+
 def cascade(transaction: Transaction, table: StoredTable, key: bytes) -> None:
     """Delete the rows that go with a deleted row, to any depth, and the expired ones that would keep it."""
     deleted = deque([(table, key)])
@@ -40,6 +44,8 @@ def cascade(transaction: Transaction, table: StoredTable, key: bytes) -> None:
 
 def check_new_references(transaction: Transaction, table: StoredTable) -> None:
     """Raise Refuse if a command has made a row of this table refer to a missing row."""
+    if type(transaction) is DeferringTransaction:
+        return
     # All rows are read before any refusal, so that one run finds all the locks.
     dangling = [
         index.definition

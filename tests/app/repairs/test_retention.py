@@ -4,14 +4,16 @@ import asyncio
 import time
 from dataclasses import dataclass
 from functools import partial
+from typing import Annotated
 
 import pytest
 
 from ropewalk import Refuse
-from ropewalk.app.sharding.placement import JOURNAL
 from ropewalk.app.store.keys import END
+from ropewalk.app.store.schema import JOURNAL
 from ropewalk.host.suspendable import wait_on_loop
 from tests.app.repairs.store import Invoice, play, store
+from tests.app.test_encoded import SEALED
 from tests.app.test_history import MARKER, files_with_marker
 
 
@@ -85,3 +87,22 @@ def test_an_undo_follows_a_new_field_but_no_upgrade(tmp_path):
     ids = deploy(repaired)
     last = deploy(undo, code=store(Taxed))
     deploy(refuse, code=store(Taxed, upgrade=in_cents))
+
+
+@dataclass
+class Sealed(Invoice):
+    note: Annotated[str, SEALED] = MARKER
+
+
+def test_encoded_fields_stay_encoded_in_them():
+    def story(admin):
+        admin.call("bill", [Sealed(1)])
+        shown = admin.plan("Invoice", [{"id": 1}], deletes=True).preview().samples[0].before
+        assert (shown["note"] != MARKER, admin.plan("Invoice", [shown]).preview().unchanged) == (True, 1)
+        changes = {"is_paid": True}, {"note": "new"}
+        ids = [admin.apply(admin.plan("Invoice", [{"id": 1} | each])).id for each in changes]
+        assert admin.call("all_invoices") == [Sealed(1, is_paid=True, note="new")]
+        assert MARKER not in str(admin.node.replicas[0].partition.machine.store.page(limit=100))
+        assert ([*map(admin.undo, ids[::-1])], admin.call("all_invoices")) == ([[], []], [Sealed(1)])
+
+    play(story, code=store(Sealed))
