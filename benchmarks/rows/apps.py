@@ -131,7 +131,7 @@ def _fill(setting: Setting, count: int) -> None:
     random = Random(count)
     with filling(credits.app.service(), setting.folder / str(count)) as filled:
         machine: Any = filled.partition.machine
-        schema, tables = machine._layout()
+        schema, tables = machine.deployment.layout()
         table, store = tables[credits.bookings.definition], machine.store
         store.put(SCHEMA, msgspec.msgpack.encode(schema))
         store.put(table.count_key, b"%d" % count)

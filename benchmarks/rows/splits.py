@@ -106,7 +106,7 @@ def _fill(folder: Path, rows: int) -> None:
     """Store the rows that `install` would, without a log."""
     with filling(meters.app.service(), folder) as filled:
         machine: Any = filled.partition.machine
-        schema, tables = machine._layout()
+        schema, tables = machine.deployment.layout()
         table = tables[meters.meters.definition]
         machine.store.put_all([SCHEMA, msgspec.msgpack.encode(schema), table.count_key, b"%d" % rows])
         for page in _pages(rows):

@@ -257,7 +257,7 @@ class AppTest:
     def rows(self, table: Table[R]) -> list[R]:
         """Return copies of all rows of a table, in the order of their keys."""
         with self._lock:
-            return cast(AppMachine, self._partitions[0].machine).reading(
+            return cast(AppMachine, self._partitions[0].machine).queries.reading(
                 "rows", "the test", lambda: list(table.all())
             )
 
@@ -498,7 +498,8 @@ class AppTest:
         partition = self._partitions[number]
         with forbidding_io():
             proposal = partition.propose(time_ns=self._now_ns)
-            if proposal.evaluation.may_wait:
+            proposal.evaluation.has_messages = isinstance(note, Delivery)
+            if proposal.evaluation.waiting is not None:
                 if isinstance(note, Delivery):
                     note = note.before(proposal.waiting.receive(partition.mailbox.preview([note])))
                 for waiter in proposal.waiting.ready():

@@ -72,7 +72,7 @@ from ropewalk.core.mailbox import (
     Settings,
 )
 from ropewalk.core.partitioning import Topology
-from ropewalk.core.proposal import REUSED, Evaluating, Proposal
+from ropewalk.core.proposal import REUSED, Evaluating, Proposal, ResultStore
 from ropewalk.core.reply_store import ReplyStore
 from ropewalk.core.result_digests import NOTED_WITHIN, ResultDigests
 from ropewalk.core.round_trip import UNWRITABLE
@@ -158,9 +158,9 @@ class Partition:
         self.own_retention = Retention()
         """The retention that this process notes in the log when it opens a term."""
         self.evaluating: Evaluating | None = machine if isinstance(machine, Evaluating) else None
-        if self.evaluating is not None:
-            self.evaluating.mailbox, self.evaluating.replies = self.mailbox, self.replies
-            self.evaluating.feed = self.feed
+        self.stores_results = isinstance(machine, ResultStore)
+        if isinstance(machine, ResultStore):
+            machine.mailbox, machine.replies, machine.feed = self.mailbox, self.replies, self.feed
         self._streaming = machine if isinstance(machine, Streaming) else None
         self._resharding = machine if isinstance(machine, Resharding) else None
 
@@ -428,7 +428,7 @@ class Partition:
                     self.traces.arrive(note.sender, note.traces)
                 case Receipt(receiver, through):
                     # What is only shown has not sent all that its receivers have.
-                    if not self.only_shows or self.evaluating is not None:
+                    if not self.only_shows or self.stores_results:
                         self.mailbox.settle(note)
                         self.traces.settle(receiver, through)
                 case Opening(partitions, shape, rules):
@@ -471,7 +471,7 @@ class Partition:
         numbers = [each.number for each in again]
         newer = self._newer_senders(stored.record.notes) if messages else ()
 
-        notes = stored.record.notes if self.evaluating else ()
+        notes = stored.record.notes if self.stores_results else ()
         evaluated = next((note.results for note in notes if isinstance(note, Evaluated)), b"")
         retention = self.replies.retention
         recorded = join_callers(stored.record.requests, stored.record.notes)

@@ -51,8 +51,10 @@ class Evaluation(Protocol):
     Each command sees the applied state and the writes of the commands before it.
     """
 
-    may_wait: bool
-    """True if this is a `WaitingEvaluation`."""
+    waiting: "WaitingEvaluation | None"
+    """Its waiting commands, if commands may wait."""
+    has_messages: bool
+    """True if the record delivers messages. The leader sets it."""
     is_exclusive: bool
     """True if the record may take no request."""
     owes_record: bool
@@ -110,8 +112,8 @@ class Evaluation(Protocol):
         ...
 
 
-class WaitingEvaluation(Evaluation, Protocol):
-    """An evaluation whose commands may wait. It must see each message that its record delivers."""
+class WaitingEvaluation(Protocol):
+    """The part of an evaluation that lets commands wait. It must see each message that its record delivers."""
 
     congested: Sequence[str]
     """The logs whose undelivered messages are filling the outbox. The leader sets it."""
@@ -146,7 +148,19 @@ class WaitingEvaluation(Evaluation, Protocol):
 
 
 @runtime_checkable
-class Evaluating(Protocol):
+class ResultStore(Protocol):
+    """A machine whose `apply` stores the results that a leader has recorded. A copy of the data needs no more."""
+
+    mailbox: Mailbox
+    """The partition's mailbox, for reading. The partition sets it."""
+    replies: ReplyStore
+    """The partition's stored replies, which a split copies. The partition sets it."""
+    feed: Feed
+    """The partition's events, for reading. The partition sets it."""
+
+
+@runtime_checkable
+class Evaluating(ResultStore, Protocol):
     """A machine whose commands run only on the leader. Its `apply` only stores their results."""
 
     count_nodes: Callable[[], int]
@@ -155,12 +169,6 @@ class Evaluating(Protocol):
     """The machine of another partition in this process, or None. The node sets it."""
     is_only_replica: bool
     """True if no caller can have seen a newer state than this machine's. The node sets it."""
-    mailbox: Mailbox
-    """The partition's mailbox, for reading. The partition sets it."""
-    replies: ReplyStore
-    """The partition's stored replies, which a split copies. The partition sets it."""
-    feed: Feed
-    """The partition's events, for reading. The partition sets it."""
 
     @property
     def warnings(self) -> Sequence[str]:
@@ -205,7 +213,7 @@ class Proposal:
         self._unapplied: _Recent = {}
         for each in earlier:
             self._unapplied |= each
-        if evaluation.may_wait:
+        if evaluation.waiting is not None:
             period_ns = (replies.retention or Retention()).period_ns
             self.waiting.use_replies(partial(_entry_of, self._own, self._unapplied, replies), period_ns)
 
@@ -254,12 +262,12 @@ class Proposal:
 
     @property
     def waiting(self) -> WaitingEvaluation:
-        """The evaluation, which must be one that `may_wait`."""
-        return cast(WaitingEvaluation, self.evaluation)
+        """The waiting commands of an evaluation that has them."""
+        return cast(WaitingEvaluation, self.evaluation.waiting)
 
     def resume(self, request: Request, waiter: Waiter) -> bool:
         """Continue a ready request, and return True if it is now in the record. A retry may have come first."""
-        evaluation, request_id = self.waiting, request.id
+        evaluation, request_id = self.evaluation, request.id
         summary = checksum(evaluation.canonical(request.command))
         is_recent = request_id in self._own or request_id in self._unapplied
         if request_id != NO_ID and (is_recent or self._replies.store.get(request_id) is not None):
@@ -271,7 +279,7 @@ class Proposal:
             request_id = NO_ID
         else:
             return False
-        evaluation.end(waiter)
+        self.waiting.end(waiter)
         self.requests.append(attributed(Request(request_id, summary), request.caller))
         return True
 

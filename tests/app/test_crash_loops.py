@@ -50,7 +50,7 @@ def restarted(count, fatal, *, idle_starts=0):
                 await seconds_pass(10)
                 if leader.leads:
                     assert machine.store.get(ISOLATION) is None
-                    stored = machine.reading("rows", "", lambda: {each.id for each in rows.all()})
+                    stored = machine.queries.reading("rows", "", lambda: {each.id for each in rows.all()})
                     return crashes, stored, [each.error for each in leader.dead_letters()]
         raise AssertionError("It never stays up.")
 

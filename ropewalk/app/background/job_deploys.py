@@ -20,9 +20,9 @@ import msgspec
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
-from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codecs import to_json
+from ropewalk.app.state import AppState
 from ropewalk.app.store.schema import Schema, TableSchema
 from ropewalk.app.transactions.relays import relayed
 from ropewalk.app.transactions.row_copies import former_name_in, result_problem, rows_in
@@ -144,7 +144,7 @@ def job_problems(
     `senders` are the partitions of other apps, whose outboxes count too.
     """
     found, app_name = [], partitions[0].machine.name
-    schema = cast(AppMachine, partitions[0].machine).schema
+    schema = cast(AppState, partitions[0].machine).schema
     if queue is not None:
         sent = [
             each
@@ -189,7 +189,7 @@ def job_problems(
 
 def _changed_tables(code: Registry, partitions: Sequence[Partition]) -> dict[str, TableSchema]:
     """Return the tables whose rows in a workflow's journal this code may misread."""
-    schema = cast(AppMachine, partitions[0].machine).schema
+    schema = cast(AppState, partitions[0].machine).schema
     is_deployed = bool(schema.history) and schema.history[-1].id == code.schema_version.id
     if is_deployed or not any(each.startswith("workflow:") for each in schema.commands):
         return {}
@@ -252,13 +252,13 @@ def _suspects(
     stored = [
         (key, signature)
         for each in partitions
-        for key, signature in cast(AppMachine, each.machine).schema.commands.items()
+        for key, signature in cast(AppState, each.machine).schema.commands.items()
         if key.startswith(f"{noun}:")
     ]
     suspects = {
         key.partition(":")[2]: True for key, before in stored if not _is_compatible(before, code.signatures.get(key))
     }
-    schema = cast(AppMachine, partitions[0].machine).schema
+    schema = cast(AppState, partitions[0].machine).schema
     suspects |= {key.partition(":")[2]: True for key in dict(stored) if TypeChanges(key, schema, code)}
     if noun == "job" and not stored and any(each.applied.position > 1 for each in partitions):
         # Earlier releases stored no parameters. A command with a schedule has a queue too.

@@ -41,11 +41,11 @@ from ropewalk.app.limits import QUERY_BARRIER_S, QUERY_BARRIER_S_MAX, REMOTE_QUE
 from ropewalk.app.locking.lock_messages import Commit
 from ropewalk.app.messages import REROUTE
 from ropewalk.app.partitions.query_view import MissingPartitions, Moment, WriteLocks
-from ropewalk.app.partitions.read_snapshots import ReadSnapshots
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.sharding.placement import Placement
 from ropewalk.app.sharding.view import Pairs
 from ropewalk.app.store.overlay import Readable
+from ropewalk.app.store.read_snapshots import ReadSnapshots
 from ropewalk.app.store.schema import TableSchema
 from ropewalk.core.chain import Position
 from ropewalk.core.partitioning import PartitionId, log_name
@@ -127,7 +127,7 @@ class QueryCoordinator:
             detail = f"A query of {self.home.identity.service} did not end within {deadline_s:.3g} s."
             raise NotAccepted(f"{detail} {spanning.obstacle}", retry_after_s=1.0) from None
         except Failed as error:
-            machine_of(self.home).log_failure(query, error)
+            machine_of(self.home).queries.log_failure(query, error)
             raise
         finally:
             self.leave(spanning.snapshots)
@@ -303,7 +303,7 @@ class _SpanningQuery:
             # Only now, since the home may switch while the query waits for a thread.
             if not self._has_one_map(snapshots):
                 raise _MixedMaps
-            return machine_of(self._home).read_at(moment, self._query, timeout_s=timeout_s)
+            return machine_of(self._home).queries.read_at(moment, self._query, timeout_s=timeout_s)
 
         # Snapshots that contradict each other may cause an endless loop.
         timeout_s = max(self._left_s, 1.0)

@@ -11,9 +11,8 @@ import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain
-from math import inf
 from time import monotonic
-from typing import Final, Self, TypeVar
+from typing import Final, Protocol, Self, TypeVar
 
 import msgspec
 
@@ -21,37 +20,33 @@ from ropewalk.app import messages
 from ropewalk.app.calls.load import LoadMeter
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
-from ropewalk.app.execution.crash_loops import Isolation, IsolationStep, next_step
-from ropewalk.app.execution.inbox_order import PostponedEntries
 from ropewalk.app.execution.repairs import built_in
+from ropewalk.app.execution.scheduler import QueueScheduler, QueueTask
 from ropewalk.app.limits import (
     CRASHES_MAX,
-    ENQUEUED_AT_ONCE,
     HISTORY_REMOVAL_BYTES,
     RECORD_RESULT_BYTES,
     RECORD_RUN_S,
     RESULT_BYTES_MAX,
     SLOW_COMMAND_S,
 )
+from ropewalk.app.locking.leases import WaitingCommand
 from ropewalk.app.messages import Call, Results
 from ropewalk.app.registry import Registry
-from ropewalk.app.resharding.resharder import Resharder
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
-from ropewalk.app.store.overlay import CommandOverlay, Overlay
-from ropewalk.app.store.schema import ISOLATION, ORIGIN, QUEUE, QUEUE_END, SCHEMA, SPLIT_PLAN, Schema
+from ropewalk.app.state import AppState, OwnResults
+from ropewalk.app.store.overlay import Overlay
+from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
-from ropewalk.app.transactions.inbox import ORDERED
-from ropewalk.app.transactions.transaction import CURRENT, IndexNotReady, Transaction
+from ropewalk.app.transactions.transaction import CURRENT, Deferred, Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.earlier_ids import AMBIGUOUS
 from ropewalk.core.machine import NO_ID, Failure, Message, Step
-from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.partitioning import PartitionId
-from ropewalk.core.proposal import Waiter, reply_to_retry
+from ropewalk.core.proposal import Waiter, WaitingEvaluation, reply_to_retry
 from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import Bug, described
 from ropewalk.host.watchdog import Interrupted, Watch, WatchSeries
@@ -67,14 +62,11 @@ STOPPING: Final = (Bug, DamagedFile, KeyboardInterrupt)
 
 _ERROR_CHARS_MAX: Final = 1_000
 
-_SKIPPED_MAX: Final = 16 * ENQUEUED_AT_ONCE
-"""How many waiting commands a record reads to keep the inbox's order. Entries behind more of them wait too."""
-
 _SHARED_STATE: Final = (
     "ropewalk.core.",
     "ropewalk.storage.",
     "ropewalk.app.store.overlay",
-    "ropewalk.app.partitions.read_snapshots",
+    "ropewalk.app.store.read_snapshots",
 )
 """The modules whose state outlives a transaction, so that a timeout must not interrupt them."""
 
@@ -112,7 +104,7 @@ def run_in(transaction: Transaction, name: str, timeout_s: float, work: Callable
 class MustWait(Exception):
     """A command lacks locks, and is continued in a later record."""
 
-    def __init__(self, waiter: Waiter) -> None:
+    def __init__(self, waiter: WaitingCommand) -> None:
         self.waiter = waiter
 
 
@@ -123,85 +115,96 @@ class AnsweredElsewhere(Exception):
         self.entry = entry
 
 
-class OwnResults(msgspec.Struct, frozen=True):
-    """A record's results on the leader that made them, which need not decode them."""
+Execute = Callable[["AppEvaluation", Transaction, Call, bool], tuple[bytes, int]]
+"""`AppEvaluation.execute`, or a wrapper of it."""
 
-    encoded: bytes
-    results: Results
-    errors: Mapping[Failure, BaseException]
+
+class CommandRunner(Protocol):
+    """A leader's way to run one command, locally or with locks. A run has one of four outcomes:
+
+    committed   it returns the result as JSON
+    waiting     it raises MustWait, and is continued when it has its locks
+    deferred    it raises Deferred, and may be tried again
+    failed      it raises anything else, including a refusal
+    """
+
+    def begin_record(self, record: "AppEvaluation") -> None:
+        """Work on this record, under its present tables."""
+        ...
+
+    def end_record(self) -> None:
+        """Add the last writes and messages to the record."""
+        ...
+
+    def advance(self, schema: Schema) -> Schema:
+        """Take one step of the work that a schema lists."""
+        ...
+
+    def run(self, call: Call, cause: int, caller: Caller | None, waiter: Waiter | None, request_id: bytes) -> bytes:
+        """Run or continue the command of the record's request number `cause`."""
+        ...
+
+    def run_enqueued(self, task: QueueTask) -> bytes:
+        """Run or continue an enqueued command. One that was cancelled or dropped has an empty result."""
+        ...
+
+
+class LeaderState(msgspec.Struct, frozen=True):
+    """The state that a leader's records share. It lives until a record is discarded, or another leader's is applied.
+
+    `default_timeout_s` returns the limit of commands that have none of their own. `reroutes` tells whether a split
+    keeps a call from beginning here at a time.
+    """
+
+    applied: AppState
+    code: Registry
+    scheduler: QueueScheduler
+    runner: CommandRunner
+    waiting: WaitingEvaluation | None
+    meter: LoadMeter
+    default_timeout_s: Callable[[], float]
+    reroutes: Callable[[Call, int], bool]
 
 
 class AppEvaluation:
-    """The results of one record so far: see `core.proposal.Evaluation`. `errors` has the failures' exceptions.
+    """The writes, replies and size of one record so far: see `core.proposal.Evaluation`.
 
-    `default_timeout_s` returns the limit of commands that have none of their own. `on_encoded` gets the complete
-    results. Only a record that `is_routine` has a `successor`.
+    `errors` has the failures' exceptions. Only a record that `is_routine` has a `successor`.
     """
 
-    may_wait = is_exclusive = owes_record = is_full = is_routine = False
+    is_exclusive = owes_record = is_full = is_routine = has_messages = False
     pause_ns = 0
-    _first_backfilled_timer = b""
-    reroutes: Callable[[Call, int], bool] | None = None
-    """Whether a split keeps a call from beginning here at a time."""
-    resharder: Resharder | None = None
-    postponed: PostponedEntries
-    """Set by the machine before `run_due`."""
-    _holds_entries = False
 
-    def __init__(
-        self,
-        code: Registry,
-        store: OrderedStore,
-        place: PartitionId,
-        tables: Tables,
-        *,
-        time_ns: int,
-        follows: Position,
-        meter: LoadMeter,
-        default_timeout_s: Callable[[], float] = lambda: inf,
-        on_encoded: Callable[[OwnResults], None] = lambda _: None,
-    ) -> None:
-        self._default_timeout_s, self._timeout_s = default_timeout_s, default_timeout_s()
-        self._on_encoded, self._meter, self._ran_s = on_encoded, meter, 0.0
-        self._code, self._place, self._tables = code, place, tables
-        self.time_ns, self._follows = time_ns, follows
-        self._applied, self._store = store, Overlay(store)
-        store.read_error = None
-        self._results = Results([], [], [], [], [], [], [], b"")
-        self._queue_start = b""
-        self._runs = self._size = self._history_bytes = 0
-        self._with_history: dict[bytes, StoredTable] = {}
+    def __init__(self, leader: LeaderState, tables: Tables, *, time_ns: int, follows: Position) -> None:
+        self._leader, self._runner, self.waiting = leader, leader.runner, leader.waiting
+        self.timeout_s, self._meter, self._ran_s = leader.default_timeout_s(), leader.meter, 0.0
+        self.code, self.place, self.tables = leader.code, leader.applied.place, tables
+        self.time_ns, self.follows = time_ns, follows
+        self._applied, self.store = leader.applied.store, Overlay(leader.applied.store)
+        self._applied.read_error = None
+        resharder = leader.applied.resharder
+        self._may_reroute = resharder.is_active or resharder.state.map is not None
+        self.results = Results([], [], [], [], [], [], [], b"")
+        self._queue_start = self._first_enqueued = b""
+        self._runs = self.size = self.history_bytes = 0
+        self.with_history: dict[bytes, StoredTable] = {}
         for table in tables.values():
             if table.history is not None:
-                self._with_history[table.prefix] = table
-        self._waits_for_index = False
+                self.with_history[table.prefix] = table
         self.errors: dict[Failure, BaseException] = {}
+        self._runner.begin_record(self)
 
     def successor(self, unapplied: int = 1) -> Self | None:
         """Begin the next record on these results, unless a migration or the search for a fatal command goes on."""
-        if not self.is_routine or self._waits_for_index or (self.resharder and self.resharder.is_active):
+        if not self.is_routine or self._leader.applied.resharder.is_active or SPLIT_PLAN in self.store.writes:
             return None
-        if SPLIT_PLAN in self._store.writes:
-            return None
-        oldest = self._store
+        oldest = self.store
         while unapplied > 1 and isinstance(oldest.below, Overlay):
             oldest, unapplied = oldest.below, unapplied - 1
         oldest.below = self._applied
-        following = type(self)(
-            self._code,
-            self._applied,
-            self._place,
-            self._tables,
-            time_ns=self.time_ns,
-            # Duplicates in the log can only make the real position higher, so ids stay unique and ascending.
-            follows=Position(self._follows + 1),
-            meter=self._meter,
-            default_timeout_s=self._default_timeout_s,
-            on_encoded=self._on_encoded,
-        )
-        following._store.below, following._queue_start, following.is_routine = self._store, self._queue_start, True
-        following.reroutes, following.resharder = self.reroutes, self.resharder
-        following.postponed = self.postponed
+        # Duplicates in the log can only make the real position higher, so ids stay unique and ascending.
+        following = type(self)(self._leader, self.tables, time_ns=self.time_ns, follows=Position(self.follows + 1))
+        following.store.below, following._queue_start, following.is_routine = self.store, self._queue_start, True
         return following
 
     def advance(self, time_ns: int) -> bool:
@@ -219,152 +222,73 @@ class AppEvaluation:
 
     def migrate(self, stored: Schema, needed: Schema) -> None:
         """Write the schema that the code needs, after one step of the work that it lists."""
-        given, needed = needed, self._advanced(migrations.with_histories_begun(needed, self.time_ns))
+        given, needed = needed, self._runner.advance(migrations.with_histories_begun(needed, self.time_ns))
         if needed is not given:
-            timers = (key for key, value in self._store.writes.items() if value and key.startswith(QUEUE))
-            self._first_backfilled_timer = min(timers, default=b"")
-            self._tables = tables_under(needed, self._code)
-            self._with_history = {each.prefix: each for each in self._tables.values() if each.history is not None}
+            timers = (key for key, value in self.store.writes.items() if value and key.startswith(QUEUE))
+            self._leader.scheduler.add(timers)
+            self.tables = tables_under(needed, self.code)
+            self.with_history = {each.prefix: each for each in self.tables.values() if each.history is not None}
+            self._runner.begin_record(self)
         if needed != stored:
-            self._store.writes[SCHEMA] = msgspec.msgpack.encode(needed)
-        if self._store.get(ORIGIN) is None:
-            self._store.writes[ORIGIN] = self.time_ns.to_bytes(8)
-
-    def _advanced(self, schema: Schema) -> Schema:
-        return migrations.advance(schema, self._code, self._store, time_ns=self.time_ns, timeout_s=self._timeout_s)
+            self.store.writes[SCHEMA] = msgspec.msgpack.encode(needed)
+        if self.store.get(ORIGIN) is None:
+            self.store.writes[ORIGIN] = self.time_ns.to_bytes(8)
 
     def take_split_step(self, step: messages.SplitStep, outgoing: Sequence[Message]) -> None:
         """Add a split's step and messages to the record, before anything else."""
-        self._results = msgspec.structs.replace(
-            self._results, split_step=step, sent=list(outgoing), sent_by=[0] * len(outgoing)
+        self.results = msgspec.structs.replace(
+            self.results, split_step=step, sent=list(outgoing), sent_by=[0] * len(outgoing)
         )
 
-    def postpone_due(self, queue_start: bytes) -> None:
-        """Run no enqueued command in this record, in place of `run_due`."""
-        self._queue_start, self._waits_for_index = queue_start, True
+    def run_due(self, *, new_terms: int, is_paused: bool) -> None:
+        """Run the enqueued commands that the scheduler selects."""
+        scheduler = self._leader.scheduler
+        for task in scheduler.due(self, new_terms=new_terms, is_paused=is_paused):
+            self.run_enqueued(task)
+        if name := scheduler.crashed:
+            LOG.warning("%s: the last leader ended while it ran the command %s.", self.place.log_name, name)
 
-    def run_due(self, queue_start: bytes, *, resume_at: bytes = b"", new_terms: int = 0) -> bytes:
-        """Run the enqueued commands that are due. `queue_start` is as in `Results`.
-
-        Return the next record's `resume_at`: the commands before that key wait for an index, and are passed over.
-        """
-        self._queue_start = queue_start
-        if not queue_start or queue.due_ns_of(queue_start) > self.time_ns:
-            return b""
-        if resume_at <= queue_start:
-            self._queue_start = b""
-        stored = self._store.get(ISOLATION)
-        if stored is not None or new_terms > 1:
-            state = Isolation() if stored is None else msgspec.msgpack.decode(stored, type=Isolation)
-            self._isolate(state, queue_start, is_new_term=new_terms > 0)
-            return b""
-        page = self._store.page(max(queue_start, resume_at), QUEUE_END, limit=ENQUEUED_AT_ONCE + 1)
-        if resume_at > queue_start:
-            self._note_skipped(queue_start, page)
-        for index, (key, value) in enumerate(page):
-            is_due = queue.due_ns_of(key) <= self.time_ns
-            if index == ENQUEUED_AT_ONCE or self.is_full or not is_due:
-                self._note_enqueued(key)
-                if is_due and (self._waits_for_index or resume_at):
-                    self._waits_for_index = False
-                    return key
-                break
-            # An earlier one may have cancelled it.
-            if self._store.writes.get(key) != b"":
-                self._run_enqueued(index, key, value)
-        self._waits_for_index |= bool(resume_at)
-        return b""
-
-    def _isolate(self, state: Isolation, queue_start: bytes, *, is_new_term: bool) -> None:
-        """Take a step of `execution.crash_loops` with the first due command that has not been isolated yet."""
-        self._queue_start, self.is_routine = queue_start, False
-        page = self._store.page(max(queue_start, state.key), QUEUE_END, limit=1)
-        after = None
-        if page and queue.due_ns_of(page[0][0]) <= self.time_ns:
-            [(key, value)] = page
-            after, step = next_step(state, key, is_new_term=is_new_term, time_ns=self.time_ns)
-            if step is not IsolationStep.WAIT:
-                self.is_exclusive = True
-                self._note_skipped(queue_start, page)
-                self._run_enqueued(0, key, value, is_fatal=step is IsolationStep.GIVE_UP)
-                if self._waits_for_index:
-                    # It stays in the queue, so it doesn't bring the culprit nearer to the front.
-                    after, self._waits_for_index = Isolation(state.left, key + b"\0"), False
-            elif after is not None and after.is_announced:
-                self.owes_record = True
-            elif after is not None:
-                self.pause_ns = after.paused_until_ns - self.time_ns
-                if after.crashes > state.crashes:
-                    name = queue.ENQUEUED.decode(value).call.name
-                    LOG.warning("%s: the last leader ended while it ran the command %s.", self._place.log_name, name)
-        self._store.writes[ISOLATION] = b"" if after is None else msgspec.msgpack.encode(after)
-
-    def _note_skipped(self, queue_start: bytes, page: Sequence[tuple[bytes, bytes]]) -> None:
-        """Find the inbox entries before a page that begins in the middle of the queue."""
-        if page and queue_start < page[0][0] and any(key.endswith(ORDERED) for key, _ in page):
-            skipped = self._store.page(queue_start, page[0][0], limit=_SKIPPED_MAX)
-            self._holds_entries = len(skipped) == _SKIPPED_MAX
-            for key, value in skipped:
-                if key.endswith(ORDERED) and not self._is_under_way(key):
-                    self.postponed.add(queue.ENQUEUED.decode(value).call.partition_key, key)
-
-    def _is_under_way(self, key: bytes) -> bool:
-        del key
-        return False
-
-    def _check_turn(self, key: bytes, call: Call) -> None:
-        """Raise IndexNotReady if an inbox entry would overtake another."""
-        if self._holds_entries or not self.postponed.admit(call.partition_key, key, self._store):
-            raise IndexNotReady("An earlier event or command of another app is waiting.")
-
-    def _run_enqueued(self, index: int, key: bytes, value: bytes, *, is_fatal: bool = False) -> None:
-        enqueued, writes = queue.ENQUEUED.decode(value), self._store.writes
-        before = {each: self._store.get(each) or b"" for each in (key, enqueued.marker) if each}
-        writes.update(dict.fromkeys(before, b""))
+    def run_enqueued(self, task: QueueTask) -> None:
+        """Run or continue an enqueued command, and report its outcome to the scheduler."""
+        scheduler = self._leader.scheduler
         try:
-            if key.endswith(ORDERED):
-                self._check_turn(key, enqueued.call)
-            if self._may_run(enqueued.call, is_fatal):
-                self._run(enqueued.call, cause=0)
-            self.is_full |= self._size >= RECORD_RESULT_BYTES
-        except IndexNotReady:
-            # It stays in the queue, and is tried again with the next step of the backfill.
-            writes.update(before)
-            if key.endswith(ORDERED):
-                self.postponed.add(enqueued.call.partition_key, key)
-            self._note_enqueued(key)
-            self._waits_for_index = True
+            self._runner.run_enqueued(task)
+        except MustWait as waiting:
+            scheduler.wait_for_locks(task, waiting.waiter)
+        except Deferred as reason:
+            scheduler.defer(task, str(reason), self.time_ns)
         except STOPPING:
             raise
         except BaseException as error:  # noqa: BLE001 - nobody waits for it, so a refusal is a dead letter too
-            self._fail_enqueued(index, key, enqueued.call, error)
+            letter = queue.Transfer(task.key, msgspec.msgpack.encode(queue.Enqueued(task.call)))
+            self._fail(Step.TIMER, len(self.results.failures), task.call.name, error, msgspec.msgpack.encode(letter))
+            scheduler.end(task)
+        else:
+            scheduler.end(task)
+        self.is_full |= self.size >= RECORD_RESULT_BYTES
 
-    def _may_run(self, call: Call, is_fatal: bool) -> bool:
+    def may_run(self, task: QueueTask) -> bool:
         """Return False for an enqueued command whose function is dropped. Raises AppUsageError if it `is_fatal`."""
-        if (name := call.name) not in self._code.commands and name in self._code.dropped:
+        if (name := task.call.name) not in self.code.commands and name in self.code.dropped:
             return False
-        if is_fatal:
+        if task.is_fatal:
             mistake = f"{name} has ended or hung its process {CRASHES_MAX} times. Check its memory and its loops."
             raise AppUsageError(mistake, where=self._line_of(name))
         return True
-
-    def _fail_enqueued(self, index: int, key: bytes, call: Call, error: BaseException) -> None:
-        letter = queue.Transfer(key, msgspec.msgpack.encode(queue.Enqueued(call)))
-        self._fail(Step.TIMER, index, call.name, error, msgspec.msgpack.encode(letter))
 
     def run(
         self, command: bytes, caller: Caller | None = None, waiter: Waiter | None = None, request_id: bytes = NO_ID
     ) -> bytes | Waiter | None:
         """Run the next request's command: see `core.proposal.Evaluation`."""
-        call, replies = messages.CALLS.decode(command), self._results.replies
-        if self.reroutes is not None and not self._has_begun(waiter) and self.reroutes(call, self.time_ns):
+        call, replies = messages.CALLS.decode(command), self.results.replies
+        if self._may_reroute and not _has_begun(waiter) and self._leader.reroutes(call, self.time_ns):
             replies.append(messages.REROUTE)
             return None
-        if self._size >= 4 * RECORD_RESULT_BYTES or (self._ran_s >= self._timeout_s and replies):
+        if self.size >= 4 * RECORD_RESULT_BYTES or (self._ran_s >= self.timeout_s and replies):
             replies.append(messages.later("The earlier commands of this request have filled its record."))
             return None
         try:
-            reply = messages.RESULT + self._run(call, len(replies) + 1, caller, waiter, request_id)
+            reply = messages.RESULT + self._runner.run(call, len(replies) + 1, caller, waiter, request_id)
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:
@@ -372,7 +296,7 @@ class AppEvaluation:
             return None
         except Refuse as refusal:
             reply = messages.refusal(refusal)
-        except IndexNotReady as error:
+        except Deferred as error:
             replies.append(messages.later(str(error)))
             return None
         except STOPPING:
@@ -384,15 +308,12 @@ class AppEvaluation:
         self.reply(reply)
         return reply
 
-    def _has_begun(self, waiter: Waiter | None) -> bool:
-        return waiter is not None
-
     def canonical(self, command: bytes) -> bytes:
         """Return the form of a command that all equal commands have."""
         if command.find(b"[") < 0 and command.count(b"{") == 1:
             return command
         call = messages.CALLS.decode(command)
-        function = self._code.commands.get(call.name)
+        function = self.code.commands.get(call.name)
         if function is not None and not function.arguments.is_canonical(call.arguments):
             # Running the command refuses invalid arguments.
             with suppress(AttributeError, *INVALID):
@@ -407,7 +328,7 @@ class AppEvaluation:
         """
         yield command
         call = messages.CALLS.decode(command)
-        if (function := self._code.commands.get(call.name)) is None:
+        if (function := self.code.commands.get(call.name)) is None:
             return
         forms = dict.fromkeys([messages.CALLS.decode(self.canonical(command)).arguments, call.arguments])
         keys = function.possible_keys(call)
@@ -424,9 +345,9 @@ class AppEvaluation:
 
     def reply(self, reply: bytes) -> None:
         """Answer the next request without running anything."""
-        self._results.replies.append(reply)
-        self._size += len(reply)
-        if self._size >= RECORD_RESULT_BYTES:
+        self.results.replies.append(reply)
+        self.size += len(reply)
+        if self.size >= RECORD_RESULT_BYTES:
             self.is_full = True
 
     def check_reads(self) -> None:
@@ -436,52 +357,39 @@ class AppEvaluation:
 
     def encoded(self) -> bytes:
         """Return the record's results. Raises as `check_reads` does."""
-        if self._with_history:
+        self._runner.end_record()
+        self._queue_start, sleeps = self._leader.scheduler.end_record(self, self._first_enqueued)
+        self.is_routine &= not sleeps
+        if self.with_history and self._leader.applied.expires_versions:
             self._expire_versions()
-        if self._first_backfilled_timer:
-            self._note_enqueued(self._first_backfilled_timer)
         self.check_reads()
-        writes = list(chain.from_iterable(self._store.writes.items()))
+        writes = list(chain.from_iterable(self.store.writes.items()))
         results = msgspec.structs.replace(
-            self._results, writes=writes, queue_start=self._queue_start, waits_for_index=self._waits_for_index
+            self.results,
+            writes=writes,
+            queue_start=self._queue_start,
+            waits_for_index=sleeps and not self.has_messages,
         )
-        self._on_encoded(OwnResults(encoded := msgspec.msgpack.encode(results), results, self.errors))
+        self._leader.applied.expect(OwnResults(encoded := msgspec.msgpack.encode(results), results, self.errors))
         return encoded
 
     def _expire_versions(self) -> None:
         # A record may remove as much as it adds, so expiry keeps up with the writes.
-        bytes_max = HISTORY_REMOVAL_BYTES + min(self._history_bytes, RECORD_RESULT_BYTES // 2)
-        for table in self._with_history.values():
+        bytes_max = HISTORY_REMOVAL_BYTES + min(self.history_bytes, RECORD_RESULT_BYTES // 2)
+        for table in self.with_history.values():
             if table.history is not None and bytes_max > 0:
-                writes = table.history.expire(self._store, time_ns=self.time_ns, bytes_max=bytes_max)
-                self._store.writes.update(writes)
+                writes = table.history.expire(self.store, time_ns=self.time_ns, bytes_max=bytes_max)
+                self.store.writes.update(writes)
                 bytes_max -= sum(map(len, writes))
 
-    def _run(
-        self,
-        call: Call,
-        cause: int,
-        caller: Caller | None = None,
-        waiter: Waiter | None = None,
-        request_id: bytes = NO_ID,
-    ) -> bytes:
-        """Run a command, add its writes and effects to the record, and return its result as JSON."""
-        del waiter, request_id
-        transaction = Transaction(
-            CommandOverlay(self._store), self._tables, self._place, self.time_ns, "", b"", caller
-        )
-        result, size = self._execute(transaction, call, cause == 0)
-        self._keep(transaction, call.name, cause, size)
-        return result
-
-    def _execute(self, transaction: Transaction, call: Call, is_enqueued: bool) -> tuple[bytes, int]:
+    def execute(self, transaction: Transaction, call: Call, is_enqueued: bool) -> tuple[bytes, int]:
         """Run a command in a new transaction. Return its result, and the size of its changes."""
-        command = self._code.commands.get(call.name) or built_in(call.name, self._code)
+        command = self.code.commands.get(call.name) or built_in(call.name, self.code)
         if command is None:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1
-        transaction.id, transaction.line = (self._follows << 32 | self._runs).to_bytes(12), command.line
-        timeout_s, began_s = command.timeout_s or self._timeout_s, monotonic()
+        transaction.id, transaction.line = (self.follows << 32 | self._runs).to_bytes(12), command.line
+        timeout_s, began_s = command.timeout_s or self.timeout_s, monotonic()
         try:
             result = run_in(transaction, call.name, timeout_s, command.run, transaction, call.arguments, is_enqueued)
         finally:
@@ -506,16 +414,16 @@ class AppEvaluation:
             )
         return result, size
 
-    def _keep(self, transaction: Transaction, name: str, cause: int, size: int) -> None:
+    def keep(self, transaction: Transaction, name: str, cause: int, size: int) -> None:
         """Add a command's writes and effects to the record. Raises Refuse if its history is too large."""
-        writes, results = transaction.store.writes, self._results
-        if self._with_history:
-            size += (added := record_versions(transaction, name, self._with_history))
-            self._history_bytes += added
-        self._size += size
-        self._store.writes.update(writes)
+        writes, results = transaction.store.writes, self.results
+        if self.with_history:
+            size += (added := record_versions(transaction, name, self.with_history))
+            self.history_bytes += added
+        self.size += size
+        self.store.writes.update(writes)
         if transaction.first_enqueued:
-            self._note_enqueued(transaction.first_enqueued)
+            self.note_enqueued(transaction.first_enqueued)
         if transaction.events or transaction.sent:
             results.events.extend(transaction.events)
             results.published_by.extend([cause] * len(transaction.events))
@@ -523,17 +431,23 @@ class AppEvaluation:
             results.sent_by.extend([cause] * len(transaction.sent))
 
     def _line_of(self, name: str) -> str:
-        return self._code.commands[name].line if name in self._code.commands else "the app"
+        return self.code.commands[name].line if name in self.code.commands else "the app"
 
-    def _note_enqueued(self, key: bytes) -> None:
+    def note_enqueued(self, key: bytes) -> None:
+        """Take note that this record adds a row to the queue."""
+        self._first_enqueued = min(self._first_enqueued or key, key)
         self._queue_start = min(self._queue_start or key, key)
 
     def _fail(self, step: Step, index: int, name: str, error: BaseException, letter: bytes = b"") -> None:
         failure = Failure(
             step, index, described(error)[:_ERROR_CHARS_MAX], line_that_raised(error, self._line_of(name)), letter
         )
-        self._results.failures.append(failure)
-        self._size += len(failure.error) + len(letter)
-        self.is_full |= self._size >= RECORD_RESULT_BYTES
+        self.results.failures.append(failure)
+        self.size += len(failure.error) + len(letter)
+        self.is_full |= self.size >= RECORD_RESULT_BYTES
         self.errors[failure] = error
-        LOG.error("%s: the command %s raised an exception", self._place.log_name, name, exc_info=error)
+        LOG.error("%s: the command %s raised an exception", self.place.log_name, name, exc_info=error)
+
+
+def _has_begun(waiter: Waiter | None) -> bool:
+    return isinstance(waiter, WaitingCommand) and bool(waiter.name)

@@ -17,11 +17,10 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple, TypeVar, cast
 
 from ropewalk.app.background.job_deploys import recovered_journal, recovered_queue
-from ropewalk.app.machine import AppMachine
 from ropewalk.app.partitions.participant import write_commit
 from ropewalk.app.partitions.undelivered import MailInTransit, UndeliveredCommit
-from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.protocol import COORDINATOR
+from ropewalk.app.state import AppState
 from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import TableSchema, prefix_of
 from ropewalk.app.store.version_store import VersionStore
@@ -49,7 +48,7 @@ class AppCopy(NamedTuple):
 
     name: str
     time_ns: int
-    machines: Sequence[AppMachine]
+    machines: Sequence[AppState]
     partitions: Sequence[Partition] = ()
     """The replicas that hold the machines, with their undelivered messages. `queue` and `journal` need them."""
     queue: Sequence[JobMachine] | None = None
@@ -57,7 +56,7 @@ class AppCopy(NamedTuple):
     undelivered: Sequence[UndeliveredCommit] = ()
     """The commits that were in transit. The machines have their writes."""
 
-    def parts_of(self, table: str) -> list[tuple[AppMachine, TableSchema]]:
+    def parts_of(self, table: str) -> list[tuple[AppState, TableSchema]]:
         """Return the partitions that together have each row of a table once, with their schemas of it."""
         parts = [(each, each.schema.tables[table]) for each in self.machines if table in each.schema.tables]
         if any(schema.is_moving or schema.is_replicated != parts[0][1].is_replicated for _, schema in parts):
@@ -82,10 +81,10 @@ async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIt
         async with open_folder(Path(folder)) as engine:
             name = await _chosen(head, engine, name)
             places = sorted((at.partition, at.partitions) for at in head.partitions.values() if at.service == name)
-            partitions = [await _recovered(engine, PartitionId(name, *place), head.time_ns) for place in places]
+            partitions = [await _recovered(engine, PartitionId(name, *place)) for place in places]
             queue = await recovered_queue(engine, name) if queue_log(name) in head.partitions else None
             journal = await recovered_journal(engine, name) if journal_log(name) in head.partitions else None
-            machines = [cast(AppMachine, each.machine) for each in partitions]
+            machines = [cast(AppState, each.machine) for each in partitions]
             _complete_switch(machines, head.time_ns)
             del machines[machines[0].place.partitions :], partitions[len(machines) :]
             yield AppCopy(name, head.time_ns, machines, partitions, queue, journal, _complete_commands(machines))
@@ -109,7 +108,7 @@ def on_copy(frames: Iterator[Frame], name: str | None, work: Callable[[AppCopy],
                 loop.run_until_complete(asyncio.wait([task]))
 
 
-def _complete_switch(machines: Sequence[AppMachine], time_ns: int) -> None:
+def _complete_switch(machines: Sequence[AppState], time_ns: int) -> None:
     """Deliver a split's messages to the partitions that don't have the coordinator's map yet."""
     coordinator = machines[COORDINATOR]
     unsent = list(coordinator.resharder.state.outgoing)
@@ -126,12 +125,12 @@ def _complete_switch(machines: Sequence[AppMachine], time_ns: int) -> None:
         invariant(machine.topology.partitioning == coordinator.topology.partitioning, "a copy has one map", log=log)
 
 
-def _outbox(sender: AppMachine, receiver: str, *, after: int = 0) -> list[bytes]:
+def _outbox(sender: AppState, receiver: str, *, after: int = 0) -> list[bytes]:
     _, letters = sender.mailbox.letters(receiver, after=after, count_max=2**31, bytes_max=2**62)
     return [each.command for each in letters]
 
 
-def _complete_commands(machines: Sequence[AppMachine]) -> list[UndeliveredCommit]:
+def _complete_commands(machines: Sequence[AppState]) -> list[UndeliveredCommit]:
     """Write the commits in the outboxes to their owners' stores, and return them."""
     by_log = {each.place.log_name: each for each in machines}
     mail = MailInTransit({log: each.mailbox.counts() for log, each in by_log.items()})
@@ -164,8 +163,8 @@ async def _chosen(head: Head, engine: Engine, name: str | None) -> str:
     return apps[0]
 
 
-async def _recovered(engine: Engine, place: PartitionId, time_ns: int) -> Partition:
+async def _recovered(engine: Engine, place: PartitionId) -> Partition:
     storage = await engine.open(place.service, place.partition)
-    machine = AppMachine(Registry(), open_store(storage.shelf, "app"), place, now_ns=lambda: time_ns)
+    machine = AppState(open_store(storage.shelf, "app"), place)
     await recover(partition := Partition(machine), storage, place)
     return partition

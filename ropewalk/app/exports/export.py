@@ -22,10 +22,10 @@ import msgspec
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.imports.cells import ABSENT, EXACT, EXPORT_LINE_END, cell_text, json_in
 from ropewalk.app.imports.csv_records import export_cell, export_header
-from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.definitions import StoredTable
+from ropewalk.app.state import AppState
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, TableSchema, prefix_of
 from ropewalk.core.spreadsheet_cells import marked
@@ -89,7 +89,7 @@ class ExportedTable:
         # An empty cell of an extra field means that the row lacks it.
         return name not in self._names if value is None else name in self._texts
 
-    def _rows_in(self, machine: AppMachine, table: TableSchema) -> Iterator[bytes]:
+    def _rows_in(self, machine: AppState, table: TableSchema) -> Iterator[bytes]:
         prefix, generation = prefix_of(table.number), table.generation.to_bytes(GENERATION_BYTES)
         for _, stored in machine.store.items(prefix, prefix + END):
             self.on_row()

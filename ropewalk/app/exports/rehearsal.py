@@ -16,10 +16,10 @@ from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.earlier_rows import unconverted_fields
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
-from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.sharding.placement import owner_of
+from ropewalk.app.state import AppState
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Overlay, Readable
 from ropewalk.app.store.schema import COUNTS, PREFIX_BYTES, Schema, prefix_of
@@ -73,7 +73,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
 class _WithReferencedRows:
     """A partition's store, which gets the rows of referenced tables from their owners."""
 
-    def __init__(self, machine: AppMachine, copy: AppCopy, schema: Schema) -> None:
+    def __init__(self, machine: AppState, copy: AppCopy, schema: Schema) -> None:
         self._own, self._machines, self.page = machine, copy.machines, machine.store.page
         self._referenced = {prefix_of(each.number): name for name, each in schema.tables.items() if each.referrers}
 
@@ -107,7 +107,7 @@ def _duplicates_between(copy: AppCopy, tables: Sequence[StoredTable]) -> Iterato
                 )
 
 
-def _changes(machine: AppMachine, needed: Schema) -> Iterator[str]:
+def _changes(machine: AppState, needed: Schema) -> Iterator[str]:
     stored = machine.schema.tables
     for name, table in needed.tables.items():
         if name not in stored:
@@ -164,7 +164,7 @@ def _overwritten_fields(copy: AppCopy, definition: TableDefinition, schemas: Seq
         yield f"The upgrade overwrites `{name}` in {count:,} of {rows:,} rows of {definition.name}{history}."
 
 
-def _unreadable_versions(machine: AppMachine, needed: Schema) -> Iterator[str]:
+def _unreadable_versions(machine: AppState, needed: Schema) -> Iterator[str]:
     """Name the tables with versions that the rehearsed migration has failed on."""
     for name, table in needed.tables.items():
         if table.history is not None and table.backfill is not None and table.backfill.migrates:
@@ -173,7 +173,7 @@ def _unreadable_versions(machine: AppMachine, needed: Schema) -> Iterator[str]:
                 yield f"Some earlier versions of {name} can't be migrated. Only the console shows them."
 
 
-def _problems(machine: AppMachine, schema: Schema, code: Registry, readable: Readable) -> Iterator[str]:
+def _problems(machine: AppState, schema: Schema, code: Registry, readable: Readable) -> Iterator[str]:
     """Yield what a start doesn't look for: validators that refuse stored data, and rows that break a constraint."""
     store = machine.store
     yield from deploy_checks.queue_problems(code, store, machine.schema)

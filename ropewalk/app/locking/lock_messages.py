@@ -17,6 +17,8 @@ import msgspec
 
 from ropewalk.app.store.schema import SchemaReport
 from ropewalk.app.store.version_store import StoredVersion
+from ropewalk.core.machine import Received
+from ropewalk.core.partitioning import PartitionId, parse_log_name
 
 Age = tuple[int, int]
 """A command's priority: when it first waited, and its home. The lower is the older, and wins."""
@@ -141,3 +143,9 @@ def encode_mail(messages: Sequence[LockMessage]) -> Iterator[bytes]:
 def decode_mail(encoded: bytes) -> list[LockMessage]:
     """Decode one part from `encode_mail`."""
     return _MAIL.decode(encoded[len(MAIL_TAG) :])
+
+
+def sender_of_mail(message: Received, place: PartitionId) -> int | None:
+    """Return the partition that has sent lock messages, or None if this is another kind of message."""
+    sender = parse_log_name(message.sender) if message.command.startswith(MAIL_TAG) else None
+    return sender[1] if sender is not None and sender[0] == place.service else None

@@ -25,7 +25,7 @@ from ropewalk.app.sharding.view import Pairs, Scan, View
 from ropewalk.app.store.overlay import Overlay, Readable
 from ropewalk.app.store.read_sets import RecordingStore
 from ropewalk.app.store.schema import PREFIX_BYTES
-from ropewalk.app.transactions.transaction import IndexNotReady, Transaction
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.mailbox import Mailbox
 from ropewalk.errors import NotAccepted, RopewalkError
 
@@ -78,7 +78,7 @@ class Moment(msgspec.Struct, eq=False):
     def fail(self, error: RopewalkError) -> NoReturn:
         """End the run with an exception that passes `except Exception`."""
         self.failure = self.failure or error
-        raise IndexNotReady(str(error))
+        raise Deferred(str(error))
 
     def open(self, owner: int) -> tuple[Placement, Readable]:
         """Return a partition's keyspaces, and its store with whole commands."""
@@ -141,7 +141,7 @@ class QueryView(View, msgspec.Struct, kw_only=True):
         else:
             self.meets_migration |= there.table is not None and there.table.schema.backfill is not None
             return there, opened[1]
-        raise IndexNotReady(f"This needs {space.name}, but partition {owner} {reason}.")
+        raise Deferred(f"This needs {space.name}, but partition {owner} {reason}.")
 
     def _visible(self, space: Keyspace, owners: Sequence[int]) -> Sequence[int]:
         owners = super()._visible(space, owners)

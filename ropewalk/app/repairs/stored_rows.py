@@ -8,7 +8,7 @@ from ropewalk.app.errors import Refuse
 from ropewalk.app.repairs.messages import SkippedRow
 from ropewalk.app.rows.definitions import StoredTable, shown
 from ropewalk.app.store.schema import GENERATION_BYTES
-from ropewalk.app.transactions.transaction import IndexNotReady, Transaction, UnreadableRow
+from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow
 from ropewalk.console.masking import masked, masked_text
 from ropewalk.core.codec import checksum
 
@@ -46,7 +46,7 @@ def _encoded_json(transaction: Transaction, table: StoredTable, key: bytes) -> b
     """Return a row with its fields encoded. Etags are logged, so they must not let anyone test guesses."""
     stored = cast(bytes, transaction.store.get(table.prefix + key))
     if table.missed_migrations(stored):
-        raise IndexNotReady(f"This row of {table.definition.name} is still being migrated.")
+        raise Deferred(f"This row of {table.definition.name} is still being migrated.")
     return stored[GENERATION_BYTES:]
 
 

@@ -61,6 +61,15 @@ class Overlay(msgspec.Struct, eq=False):
             return self.below.page(start, stop, limit=limit, reverse=reverse)
         return self._empty_ranges().page(partial(self._merged, limit), start, stop, limit=limit, reverse=reverse)
 
+    def restore(self, before: Mapping[bytes, bytes | None]) -> None:
+        """Set writes back to their earlier values, where None stands for no write."""
+        for key, value in before.items():
+            if value is None:
+                del self.writes[key]
+                self._memtable = None
+            else:
+                self.writes[key] = value
+
     def _sorted(self) -> Memtable:
         if self._memtable is None:
             self._memtable = Memtable(self.writes)

@@ -5,7 +5,7 @@
     q  due time, id                 an enqueued command
     k  function, key                the id of an enqueued command that has an idempotency key
     i                               the state of `execution.crash_loops`, while commands are isolated
-    ir                              the state of `app.partitions.timer_reruns`
+    ir                              the state of `app.execution.timer_reruns`
     j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
     l  home, id                     a lock of another partition: see `app.partitions`
     w                               when the next record is due, while commands wait for locks

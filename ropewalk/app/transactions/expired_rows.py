@@ -19,7 +19,7 @@ from ropewalk.app.rows.row_tracking import TrackedRow
 from ropewalk.app.store.keys import END, encode_key
 from ropewalk.app.store.overlay import scan
 from ropewalk.app.transactions.queue import EPOCH, moment_of
-from ropewalk.app.transactions.transaction import IndexNotReady, Transaction, UnreadableRow, ready_index
+from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow, ready_index
 
 
 def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
@@ -72,11 +72,11 @@ def expired_keys(transaction: Transaction, table: StoredTable) -> list[bytes]:
 
 
 def evict(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
-    """Delete a row with its cascade and return True, if it has expired. Raises IndexNotReady if that is too much."""
+    """Delete a row with its cascade and return True, if it has expired. Raises Deferred if that is too much."""
     if not is_expired(transaction, table, key):
         return False
     if not delete_step(transaction, table, key):
-        raise IndexNotReady(f"An expired {table.definition.name} with this key or value is still being deleted.")
+        raise Deferred(f"An expired {table.definition.name} with this key or value is still being deleted.")
     return True
 
 

@@ -20,7 +20,7 @@ from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import PREFIX_BYTES, Schema, prefix_of
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.expired_rows import delete_step
-from ropewalk.app.transactions.transaction import IndexNotReady, Transaction
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 
 EXPIRE: Final = "ropewalk.expire"
 
@@ -104,7 +104,7 @@ def _check_not_begun(transaction: Transaction, table: StoredTable, timer: Expiry
         return
     transaction.view.assign(timer.key, transaction.place.partition_of(timer.partition_key))
     if transaction.store.get(timer.key) not in (None, timer.value):
-        raise IndexNotReady(f"This {table.definition.name} has just expired, and is being deleted.")
+        raise Deferred(f"This {table.definition.name} has just expired, and is being deleted.")
 
 
 def _continue_later(transaction: Transaction, table: StoredTable, entry: bytes) -> None:

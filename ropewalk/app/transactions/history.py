@@ -16,7 +16,7 @@ from ropewalk.app.rows.origins import remember
 from ropewalk.app.store.schema import PREFIX_BYTES
 from ropewalk.app.store.version_store import StoredVersion, VersionStore
 from ropewalk.app.transactions.queue import moment_of
-from ropewalk.app.transactions.transaction import IndexNotReady, Transaction
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 
 R = TypeVar("R")
 
@@ -104,7 +104,7 @@ def row_in(table: StoredTable, version: StoredVersion) -> Any:
         raise ValueError("A migration has failed on this version")
     json = table.json_of(version.row)
     if table.varies(version.row, json):
-        raise IndexNotReady(f"The history of {table.definition.name} is still being migrated.")
+        raise Deferred(f"The history of {table.definition.name} is still being migrated.")
     return table.codec.load(json)
 
 

@@ -34,7 +34,7 @@ _DISPATCHED: Final = b"\0\0\0\1\xff\xff"
 """The ends of an entry's two queue keys. No partition has this number."""
 
 ORDERED: Final = (_ARRIVED, _DISPATCHED)
-"""The ends of the queue keys that keep their order: see `execution.inbox_order`."""
+"""The ends of the queue keys that keep their order: see `execution.scheduler`."""
 
 
 class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -17,7 +17,8 @@ import msgspec
 
 from ropewalk.app.errors import Refuse
 from ropewalk.app.messages import Call
-from ropewalk.app.store.schema import QUEUE, QUEUE_KEYS
+from ropewalk.app.store.overlay import Readable
+from ropewalk.app.store.schema import QUEUE, QUEUE_END, QUEUE_KEYS
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
 from ropewalk.core.machine import Message
@@ -29,6 +30,9 @@ ALIAS: Final = b"+"
 """The suffix of a marker's copy that a split leaves with its command, where `is_partition_local` functions look."""
 
 MARKER_BYTES: Final = len(QUEUE_KEYS + checksum(b""))
+
+RETRY_NS: Final = 500_000_000
+"""How long a queue sleeps if all its due commands are deferred. Replicas must agree on it."""
 
 _MICROSECOND: Final = timedelta(microseconds=1)
 _DUE: Final = slice(1, 9)
@@ -174,6 +178,11 @@ def derived_key(due_ns: int, identity: bytes) -> bytes:
 def write_derived(transaction: Transaction, partition_key: str, key: bytes, value: bytes) -> None:
     """Write or delete the row with a `derived_key`. In another partition, that always takes a lock."""
     _write(transaction, partition_key, key, value, is_keyed=True)
+
+
+def first_key(store: Readable) -> bytes:
+    """Return the key of the first enqueued command, or empty bytes."""
+    return next((key for key, _ in store.page(QUEUE, QUEUE_END, limit=1)), b"")
 
 
 def due_ns_of(key: bytes) -> int:

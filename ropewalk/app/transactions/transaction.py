@@ -46,11 +46,16 @@ _Change = tuple[TrackedRow, bytes | None, list[bytes | None]]
 """A row with its new JSON, or None for a deletion, and its new `StoredTable.entries_of`."""
 
 
-class IndexNotReady(BaseException):
-    """A call needs an index that is still being built, or a row that is not migrated yet. It may be sent again.
+class Deferred(BaseException):
+    """A run needs something that is not ready, such as an index, a migrated row or a lock. Its text is the reason.
+
+    A caller may send the call again, and the scheduler retries an enqueued command.
 
     It passes an `except Exception` in the app's code, which would otherwise go on as if no row had been found.
     """
+
+
+IndexNotReady = Deferred
 
 
 class UnreadableRow(AppUsageError):
@@ -365,7 +370,7 @@ class Transaction(msgspec.Struct, eq=False):
             # A random default may be seen only if it is stored.
             adds_versions = self.view is not None and table.schema.is_replicated and table.history is not None
             if self.id is None or adds_versions or self._read_bytes > RESULT_BYTES_MAX // 4:
-                raise IndexNotReady(f"This row of {definition.name} is still being migrated.")
+                raise Deferred(f"This row of {definition.name} is still being migrated.")
             self.store.update({table.prefix + key: table.generation + json})
         return json
 
@@ -445,7 +450,7 @@ class Transaction(msgspec.Struct, eq=False):
                         names = table.definition.name, index.definition.name
                         raise Refuse("exists", "Another {} has this value in the unique index {}.".format(*names))
                     if not index.is_ready and table.schema.indexes[index.definition.name].holds_writes:
-                        raise IndexNotReady(f"The unique index {index.definition.name} is being rebuilt.")
+                        raise Deferred(f"The unique index {index.definition.name} is being rebuilt.")
                 writes[entry] = tracked.key
         if self.view is not None:
             for tracked, json, entries in changes:
@@ -524,20 +529,18 @@ def current(action: str) -> Transaction:
 
 
 def ready_index(table: StoredTable, definition: IndexDefinition) -> StoredIndex:
-    """Return an index's place in the store. Raises IndexNotReady while it is being built."""
+    """Return an index's place in the store. Raises Deferred while it is being built."""
     index = table.indexes[table.definition.indexes.index(definition)]
     if not index.is_ready:
         obstacles = table.schema.backfill.obstacles if table.schema.backfill else []
         why = " It can't be finished until conflicting rows are changed: see /health." if obstacles else ""
-        raise IndexNotReady(f"The index {definition.name} of {table.definition.name} is still being built.{why}")
+        raise Deferred(f"The index {definition.name} of {table.definition.name} is still being built.{why}")
     return index
 
 
 def refuse_moving(table: StoredTable) -> NoReturn:
     """Make a call wait until a table's rows have reached their partitions."""
-    raise IndexNotReady(
-        f"The rows of {table.definition.name} are moving because `replicated` has changed: see /health."
-    )
+    raise Deferred(f"The rows of {table.definition.name} are moving because `replicated` has changed: see /health.")
 
 
 def refuse_key(table: TableDefinition, error: InvalidKey, where: str = "") -> NoReturn:

@@ -73,7 +73,8 @@ class Evaluator:
             proposal, has_room = self._partition.propose(time_ns=time_ns), True
         else:
             has_room = proposal.evaluation.advance(time_ns)
-        if proposal.evaluation.may_wait:
+        proposal.evaluation.has_messages = bool(arrivals)
+        if proposal.evaluation.waiting is not None:
             proposal.waiting.congested = congested
             if arrivals:
                 messages = self._partition.mailbox.preview([each.delivery for each in arrivals])
@@ -87,7 +88,9 @@ class Evaluator:
             self._queue.put_back(calls)
         calls, took_s = self.ahead, self.took_s + self._loop.time() - began_s
         self._next, self.ahead, self.took_s, self.has_begun = None, [], 0.0, False
-        self.should_gather = proposal.evaluation.may_wait and (len(calls) > 1 or bool(self.suspended.calls))
+        self.should_gather = proposal.evaluation.waiting is not None and (
+            len(calls) > 1 or bool(self.suspended.calls)
+        )
         return proposal, calls, took_s
 
     def can_follow(self) -> bool:

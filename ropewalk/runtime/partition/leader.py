@@ -540,7 +540,7 @@ class Leader:
         if (
             proposal is not None
             and not (again or purges or rewind)
-            and (not arrivals or (self._pipeline.is_slow and proposal.evaluation.may_wait))
+            and (not arrivals or (self._pipeline.is_slow and proposal.evaluation.waiting is not None))
         ):
             self._evaluator.begin_overlap(proposal, len(records))
         return records[-1]

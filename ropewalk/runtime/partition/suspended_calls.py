@@ -51,7 +51,7 @@ class SuspendedCalls:
         self._crowded_at = evaluation.waiters_max * 3 // 4
         while self._expired:
             evaluation.end(self._expired.pop())
-        with evaluation.running():
+        with proposal.evaluation.running():
             for waiter in evaluation.ready():
                 if (call := self.calls[waiter]).answers.done():
                     evaluation.end(waiter)

@@ -19,7 +19,7 @@ from ropewalk.core.codec import VERSION_MAX, Stored, checksum, decode_record
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.machine import NO_ID, Batch, Failure, Machine, Outcome, Received, Request
 from ropewalk.core.partition import Partition
-from ropewalk.core.proposal import Evaluating
+from ropewalk.core.proposal import ResultStore
 from ropewalk.testing.promises import Promise
 from ropewalk.testing.workload import Oracle
 
@@ -109,7 +109,7 @@ class LogReplay:
         self.written: list[Request] = []
         self._observed = _Observed(machine)
         self.replica = Partition(self._observed)
-        self.replica.evaluating = machine if isinstance(machine, Evaluating) else None
+        self.replica.stores_results = isinstance(machine, ResultStore)
         self._judge = judge
         self._history = history
         self._reads = _by_position(history.seen)
@@ -154,7 +154,7 @@ class LogReplay:
             if request.id != NO_ID:
                 self._answers[request.id] = _Answer(request.command, answer, self._time_ns)
         for request, reply in zip(requests, replies, strict=True):
-            key = (position, request.id if self.replica.evaluating is None else NO_ID, request.command)
+            key = (position, NO_ID if self.replica.stores_results else request.id, request.command)
             self._told.setdefault(key, []).append(_first_answer(request, reply, self._answers))
         self.check_machine()
         for read in self._reads.get(position, ()):
@@ -187,7 +187,7 @@ class LogReplay:
         if self._judge is not None:
             self._judge.check(self.machine)
         acknowledged = self._history.acknowledged
-        if self.replica.evaluating is not None:
+        if self.replica.stores_results:
             # Such a log has each command's checksum, and a retry without its id.
             acknowledged = [
                 msgspec.structs.replace(each, request=Request(NO_ID, checksum(each.request.command)))

@@ -3,22 +3,25 @@
 Checked by: tests/testing/canaries/test_app_partitions.py
 """
 
+from collections.abc import Callable, Iterator
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
 from ropewalk.app import messages
 from ropewalk.app.errors import Refuse
-from ropewalk.app.execution.evaluation import AnsweredElsewhere, AppEvaluation, MustWait
+from ropewalk.app.execution.evaluation import AnsweredElsewhere, AppEvaluation, CommandRunner, LeaderState, MustWait
+from ropewalk.app.execution.scheduler import QueueTask
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import Call
-from ropewalk.app.partitions.evaluation import PartitionedEvaluation
 from ropewalk.app.partitions.query_view import Moment
+from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.resharding.requests import BEGIN_SPLIT
+from ropewalk.app.store.schema import Schema
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.callers import Caller
-from ropewalk.core.machine import NO_ID, Event
+from ropewalk.core.machine import Event
 from ropewalk.core.proposal import Waiter
 from ropewalk.testing.checkers.serializability import CommandRun
 from ropewalk.testing.virtual_time import seeded
@@ -27,76 +30,85 @@ COMMITTED: Final = "(committed)"
 """The kind of the event whose subject is the number of a committed run."""
 
 
+class _RecordingRunner:
+    """A `CommandRunner` that wraps another, whose commands it must also `execute`."""
+
+    inner: CommandRunner
+
+    def __init__(self, runs: list[CommandRun], seeds: Iterator[int]) -> None:
+        self._runs, self._seeds = runs, seeds
+        self._kept: dict[Waiter | None, CommandRun | None] = {}
+        self._last: CommandRun | None = None
+
+    def execute(
+        self, record: AppEvaluation, transaction: Transaction, call: Call, is_enqueued: bool
+    ) -> tuple[bytes, int]:
+        run = self._last = CommandRun(call, record.place, transaction.time_ns, next(self._seeds))
+        try:
+            with seeded(run.seed):
+                return record.execute(transaction, call, is_enqueued)
+        finally:
+            run.id, run.writes = transaction.id, dict(transaction.store.writes)
+
+    def begin_record(self, record: AppEvaluation) -> None:
+        self._record = record
+        self.inner.begin_record(record)
+
+    def end_record(self) -> None:
+        self.inner.end_record()
+
+    def advance(self, schema: Schema) -> Schema:
+        return self.inner.advance(schema)
+
+    def run(self, call: Call, cause: int, caller: Caller | None, waiter: Waiter | None, request_id: bytes) -> bytes:
+        return self._recorded(lambda: self.inner.run(call, cause, caller, waiter, request_id), waiter, cause, b"")
+
+    def run_enqueued(self, task: QueueTask) -> bytes:
+        return self._recorded(lambda: self.inner.run_enqueued(task), task.waiter, 0, task.key)
+
+    def _recorded(self, run: Callable[[], bytes], waiter: Waiter | None, cause: int, timer: bytes) -> bytes:
+        self._last = self._kept.pop(waiter, None)
+        try:
+            result = run()
+        except MustWait as waiting:
+            self._kept[waiting.waiter] = self._last
+            raise
+        except AnsweredElsewhere:
+            raise
+        except Exception as error:
+            self._note(messages.refusal(error) if isinstance(error, Refuse) else b"", cause, timer)
+            raise
+        # An enqueued command that was cancelled has no result.
+        if result:
+            self._note(messages.RESULT + result, cause, timer)
+        return result
+
+    def _note(self, reply: bytes, cause: int, timer: bytes) -> None:
+        if (run := self._last) is not None and run.call.name != BEGIN_SPLIT:
+            self._record.results.events.append(Event(COMMITTED, str(len(self._runs)), b"\xc0"))
+            self._record.results.published_by.append(0)
+            writes = run.writes if reply.startswith(messages.RESULT) else {}
+            self._runs.append(msgspec.structs.replace(run, reply=reply, cause=cause, timer=timer, writes=writes))
+
+
 def recording_machine(runs: list[CommandRun], seed: int) -> type[AppMachine]:
     """Return a machine class that adds committed runs to `runs`. Each has its own seed, and queries have `seed`."""
-    kept: dict[Waiter | None, CommandRun | None] = {}
     seeds = iter(range(seed << 32, seed + 1 << 32))
 
-    class RecordingEvaluation(AppEvaluation):
-        _last: CommandRun | None = None
-        _timer = b""
-
-        def _run_enqueued(self, index: int, key: bytes, value: bytes, *, is_fatal: bool = False) -> None:
-            self._timer = key
-            super()._run_enqueued(index, key, value, is_fatal=is_fatal)
-
-        def _execute(self, transaction: Transaction, call: Call, is_enqueued: bool) -> tuple[bytes, int]:
-            run = self._last = CommandRun(call, self._place, transaction.time_ns, next(seeds))
-            try:
-                with seeded(run.seed):
-                    return super()._execute(transaction, call, is_enqueued)
-            finally:
-                run.id, run.writes = transaction.id, dict(transaction.store.writes)
-
-        def _run(
-            self,
-            call: Call,
-            cause: int,
-            caller: Caller | None = None,
-            waiter: Waiter | None = None,
-            request_id: bytes = NO_ID,
-            timer: bytes = b"",
-        ) -> bytes:
-            self._last = kept.pop(waiter, None)
-            more, timer = [timer] * self.may_wait, timer or (b"" if cause else self._timer)
-            try:
-                result = super()._run(call, cause, caller, waiter, request_id, *more)
-            except MustWait as waiting:
-                kept[waiting.waiter] = self._last
-                raise
-            except AnsweredElsewhere:
-                raise
-            except Exception as error:
-                self._note(messages.refusal(error) if isinstance(error, Refuse) else b"", cause, timer)
-                raise
-            # An enqueued command that was cancelled has no result.
-            if result:
-                self._note(messages.RESULT + result, cause, timer)
-            return result
-
-        def _note(self, reply: bytes, cause: int, timer: bytes) -> None:
-            if (run := self._last) is not None and run.call.name != BEGIN_SPLIT:
-                self._results.events.append(Event(COMMITTED, str(len(runs)), b"\xc0"))
-                self._results.published_by.append(0)
-                writes = run.writes if reply.startswith(messages.RESULT) else {}
-                runs.append(msgspec.structs.replace(run, reply=reply, cause=cause, timer=timer, writes=writes))
-
-        def _expire_versions(self) -> None:
-            """Keep all versions, as the serial run does."""
-
-    class RecordingPartitionedEvaluation(RecordingEvaluation, PartitionedEvaluation):
-        pass
-
-    class RecordingMachine(AppMachine):
-        single_evaluation = RecordingEvaluation
-        partitioned_evaluation = RecordingPartitionedEvaluation
-
+    class SeededQueries(QueryRunner):
         def read_at(self, moment: Moment | None, query: bytes, *, timeout_s: float = inf) -> bytes:
             with seeded(seed):
                 return super().read_at(moment, query, timeout_s=timeout_s)
 
-        def _read_schema(self) -> None:
-            super()._read_schema()
-            self.histories = []
+    class RecordingMachine(AppMachine):
+        query_runner = SeededQueries
+        # The serial run keeps all versions.
+        expires_versions = False
+
+        def _begin_leading(self, **options: Any) -> LeaderState:
+            recorder = _RecordingRunner(runs, seeds)
+            leader = super()._begin_leading(**options, execute=recorder.execute)
+            recorder.inner = leader.runner
+            return msgspec.structs.replace(leader, runner=recorder)
 
     return RecordingMachine

@@ -122,7 +122,7 @@ async def with_different_prefixes(url, **options):
         return reconciled(Schema(last_number=place.partition), code, store)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("ropewalk.app.machine.needed_schema", numbered)
+        patch.setattr("ropewalk.app.deployment.needed_schema", numbered)
         async with app.open(url, partitions=2, **options) as node:
             yield node
             assert len({each.partition.machine.schema.tables["Member"].number for each in node.replicas}) == 2

@@ -6,8 +6,8 @@ from datetime import timedelta
 import pytest
 
 from ropewalk import App
+from ropewalk.app.execution.timer_reruns import TimerReruns
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.partitions.timer_reruns import TimerReruns
 from ropewalk.app.store.schema import RERUNS
 from ropewalk.errors import Bug
 from ropewalk.storage.memory import MemoryEngine

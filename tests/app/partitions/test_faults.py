@@ -14,7 +14,7 @@ from ropewalk import App, Refuse
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import value_in
-from ropewalk.app.partitions import evaluation, speculation
+from ropewalk.app.partitions import locking_runner, speculation
 from ropewalk.app.sharding.placement import owner_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.errors import NotAccepted, OutcomeUnknown
@@ -209,7 +209,7 @@ def test_calls_for_a_partition_that_is_down_do_not_fill_the_outbox():
 
 
 def test_calls_for_a_partition_that_is_down_make_room_for_others_that_must_wait(monkeypatch):
-    monkeypatch.setattr(evaluation, "WAITING_COMMANDS_MAX", 8)
+    monkeypatch.setattr(locking_runner, "WAITING_COMMANDS_MAX", 8)
 
     async def story(s):
         s.take_down(2)
@@ -247,8 +247,8 @@ def test_a_full_outbox_does_not_block_a_release(monkeypatch):
     [
         (speculation, "REMOTE_READS_MAX", 7, (last_of, A[0], B[0])),
         (speculation, "REMOTE_BYTES_MAX", 333, (total, A[0])),
-        (evaluation, "REMOTE_WRITE_BYTES_MAX", 777, (add, A[0], B[:10])),
-        (evaluation, "RUNS_MAX", 6, (last_of, A[0], B[0])),
+        (locking_runner, "REMOTE_WRITE_BYTES_MAX", 777, (add, A[0], B[:10])),
+        (locking_runner, "RUNS_MAX", 6, (last_of, A[0], B[0])),
     ],
 )
 def test_a_refusal_names_its_limit(monkeypatch, module, limit, value, call):
@@ -330,7 +330,7 @@ def test_a_scan_up_to_the_present_ends_though_each_run_is_later():
 
 def test_a_random_scan_ends_though_each_run_draws_another_range(monkeypatch):
     monkeypatch.setattr(AppMachine, "_replica", lambda *_: None)
-    monkeypatch.setattr(evaluation, "RUNS_MAX", 30)
+    monkeypatch.setattr(locking_runner, "RUNS_MAX", 30)
     with app.test(partitions=3):
         add.call_sync(A[0], [A[0], B[0], C[0]])
         assert sample.call_sync(A[0]) == 3

@@ -2,6 +2,7 @@
 
 from ropewalk.app.execution.evaluation import AppEvaluation
 from ropewalk.app.machine import AppMachine
+from ropewalk.app.store.schema import QUEUE_END
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.proposal import Proposal
 from ropewalk.runtime.partition.evaluator import Evaluator
@@ -21,7 +22,7 @@ def test_a_result_that_is_read_from_a_record_which_never_counts(monkeypatch):
         evaluation = evaluate(machine, follows=follows, **options)
         position, refused = getattr(machine, "last", (None, None))
         if position == follows:
-            evaluation._store.below = refused._store
+            evaluation.store.below = refused.store
         machine.last = follows, evaluation
         return evaluation
 
@@ -72,11 +73,10 @@ def test_a_retry_of_the_record_being_appended_that_runs_again(monkeypatch):
 def test_a_timer_that_is_forgotten_when_an_earlier_one_runs(monkeypatch):
     run_due = AppEvaluation.run_due
 
-    def run_and_forget(evaluation, queue_start, **options):
-        resume_at = run_due(evaluation, queue_start, **options)
+    def run_and_forget(evaluation, **options):
+        run_due(evaluation, **options)
         if evaluation._runs:
-            evaluation._queue_start = b""
-        return resume_at
+            evaluation._leader.scheduler._cursor = QUEUE_END
 
     monkeypatch.setattr(AppEvaluation, "run_due", run_and_forget)
     assert "an enqueued command runs once" in claim_found()

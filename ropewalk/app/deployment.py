@@ -1,0 +1,166 @@
+"""This process's code on one partition's stored data: whether it fits, and where it finds its tables.
+
+Checked by: tests/app/test_deploys.py, tests/app/test_migrations.py
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from ropewalk.app.deploys import deploy_checks, migrations
+from ropewalk.app.deploys.schema_history import earlier_version, order_problems, way_back
+from ropewalk.app.execution.evaluation import Tables, tables_under
+from ropewalk.app.partitions.agreement import needed_schema
+from ropewalk.app.registry import Registry
+from ropewalk.app.sharding.placement import Placement, begins_with_key
+from ropewalk.app.state import AppState
+from ropewalk.app.store.keys import END
+from ropewalk.app.store.schema import (
+    Schema,
+)
+from ropewalk.core.machine import IncompatibleCode
+from ropewalk.errors import Rejected, invariant
+
+_DORMANT: Final = Schema()
+
+
+class Deployment:
+    """An app's code and a replica. If it `only_shows`, the code is outdated, and the replica only applies the log."""
+
+    def __init__(self, code: Registry, state: AppState) -> None:
+        self.code, self._state, self.only_shows = code, state, False
+        self._needed: tuple[Schema, Tables] | None = None
+        self._placement: tuple[Tables, Placement] | None = None
+        self._accepted: Schema | None = None
+        """The stored schema that this code was last checked against."""
+
+    def note_schema(self) -> None:
+        """Take note of a new stored schema."""
+        self._needed = None
+        if self._accepted is not None:
+            self.code.stored_schemas[self._state.place.log_name] = self._state.schema
+
+    def note_rows(self) -> None:
+        """Take note of changed rows, which decide what work the code needs until its schema is stored."""
+        state = self._state
+        if self._needed is not None and self._needed[0] is not state.schema and not state.topology.is_dormant:
+            self._needed = None
+
+    def placement_of(self, tables: Tables) -> Placement:
+        """Return the keyspaces of the code's tables in this partition."""
+        if self._placement is None or self._placement[0] is not tables:
+            self._placement = tables, Placement(tables.values(), self._state.place)
+        return self._placement[1]
+
+    def check_again(self) -> None:
+        """Raise IncompatibleCode unless the code fits the schema, which other nodes may have written."""
+        state = self._state
+        if found := deploy_checks.problems(state.schema, self.code, state.store, state.place, reads_rows=False):
+            raise IncompatibleCode(" ".join(found))
+
+    def layout(self) -> tuple[Schema, Tables]:
+        """Return the schema that the code needs, and its tables under that."""
+        state = self._state
+        if self._needed is None:
+            needed = needed_schema(state.schema, self.code, state.store, state.place)
+            self._needed = state.schema if needed == state.schema else needed, tables_under(needed, self.code)
+        return self._needed
+
+    def check_code(self, *, is_starting: bool) -> None:
+        """Check that this code can work on the stored schema: see `core.proposal.Evaluating`."""
+        state = self._state
+        if self.only_shows or state.schema is self._accepted:
+            return
+        if state.topology.is_dormant:
+            self._accepted = _DORMANT
+            return
+        if self._accepted is _DORMANT and not is_starting:
+            self.check_again()
+        elif is_starting or self._accepted is None:
+            if found := deploy_checks.problems(state.schema, self.code, state.store, state.place):
+                raise Rejected(f"{state.name} can't start on its stored data. Nothing was changed. {' '.join(found)}")
+        elif changed := self._changed_by_others(self._accepted):
+            raise IncompatibleCode(f"Newer code has changed the table {changed}. Deploy that code on this node too.")
+        elif found := list(order_problems(state.schema, self.code)):
+            raise IncompatibleCode(" ".join(found))
+        self._accepted = self.code.accepted_schema = self.code.stored_schemas[state.place.log_name] = state.schema
+
+    def _changed_by_others(self, accepted: Schema) -> str:
+        """Return a table that another node has changed so that it is neither as it was nor as this code has it."""
+        for name in sorted({*self._state.schema.tables, *accepted.tables}):
+            now, before, own = (
+                self._state.schema.tables.get(name),
+                accepted.tables.get(name),
+                self.code.tables.get(name),
+            )
+            if now is not None and before is not None and now.generation == before.generation:
+                added = {
+                    index: each
+                    for index, each in now.indexes.items()
+                    if each.is_unique and index not in before.indexes
+                }
+                is_lacking = own is not None and not all(own.has_index(*each) for each in added.items())
+                is_lacking |= own is not None and bool({*now.referrers} - {*before.referrers, *own.referrer_names})
+                # Code that has never led is not in the history, and would drop the index.
+                if is_lacking and earlier_version(self._state.schema, self.code) is None:
+                    return name
+                continue
+            if now is None or own is None:
+                if (now is None) != (own is None):
+                    return name
+                continue
+            started = now.upgrades[len(before.upgrades) :] if before else []
+            if not own.has_fields_of(now) or started not in ([], migrations.upgrade_of(own)):
+                return name
+        return ""
+
+    @property
+    def warnings(self) -> Sequence[str]:
+        """Which tables are being migrated or indexed, and which rows prevent that; indexes of newer code."""
+        state = self._state
+        name = state.place.log_name
+        warnings = migrations.progress_warnings(state.schema, name, state.store)
+        warnings += migrations.refused_row_warnings(self.code, name, state.store)
+        if self._needed is not None and not self.only_shows:
+            warnings += migrations.history_warnings(self._needed[0], self.code, name)
+        for table in () if self._needed is None or self.only_shows else self._needed[1].values():
+            for index in table.indexes[table.own_indexes :]:
+                what = f"the unique index {index.definition.name} of {table.definition.name}"
+                warnings.append(
+                    f"{name} keeps {what}, which newer code added. To remove it, use {way_back(state.schema)}."
+                )
+        return warnings
+
+    def check_tables(self) -> None:
+        """Raise Bug unless each table's count and ready indexes agree with its rows. It reads them all."""
+        state = self._state
+        if state.topology.is_dormant:
+            return
+        placement = self.placement_of(tables := self.layout()[1])
+        for table in tables.values():
+            if (backfill := table.schema.backfill) and any(not each.indexes for each in backfill.obstacles):
+                continue
+            # A pass that waits for other partitions may not have met its unreadable rows yet.
+            if backfill and backfill.retry_ns is None and state.place.partitions > 1:
+                continue
+            expected: dict[bytes, dict[bytes, bytes]] = {
+                index.prefix: {} for index in table.indexes if index.is_ready
+            }
+            count, name = 0, table.definition.name
+            for stored_key, stored in state.store.items(table.prefix, table.prefix + END):
+                key, row = stored_key[len(table.prefix) :], table.definition.codec.load(table.json_of(stored))
+                count += 1
+                for index in table.indexes:
+                    for entry in index.entries_of(row, key) if index.is_ready else ():
+                        invariant(entry not in expected[index.prefix], "a unique value is in one row", table=name)
+                        expected[index.prefix][entry] = key
+            invariant(count == int(state.store.get(table.count_key) or 0), "a table's count is right", table=name)
+            for index in table.indexes:
+                space = placement.by_prefix[index.prefix]
+                is_scattered = index.prefix in placement.by_first_value and not begins_with_key(space)
+                if index.is_ready and (state.place.partitions == 1 or not is_scattered):
+                    entries = dict(state.store.items(index.prefix, index.prefix + END))
+                    invariant(
+                        entries == expected[index.prefix],
+                        "an index agrees with its rows",
+                        index=index.definition.name,
+                    )

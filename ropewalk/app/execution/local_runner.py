@@ -1,0 +1,68 @@
+"""Runs the commands of an app with one partition, which need no locks.
+
+Checked by: tests/app/test_calls.py, tests/app/test_queue.py
+"""
+
+from ropewalk.app.deploys import migrations
+from ropewalk.app.execution.evaluation import AppEvaluation, Execute
+from ropewalk.app.execution.scheduler import QueueTask
+from ropewalk.app.messages import Call
+from ropewalk.app.store.overlay import CommandOverlay
+from ropewalk.app.store.schema import Schema
+from ropewalk.app.transactions.transaction import Deferred, Transaction
+from ropewalk.core.callers import Caller
+from ropewalk.core.machine import NO_ID
+from ropewalk.core.proposal import Waiter
+
+
+class LocalRunner:
+    """A `CommandRunner` whose commands see only the record's own partition."""
+
+    _record: AppEvaluation
+
+    def __init__(self, execute: Execute) -> None:
+        self._execute = execute
+
+    def begin_record(self, record: AppEvaluation) -> None:
+        """Work on this record."""
+        self._record = record
+
+    def end_record(self) -> None:
+        """Let the record be freed."""
+        del self._record
+
+    def advance(self, schema: Schema) -> Schema:
+        """Take one step of the work that a schema lists."""
+        record = self._record
+        return migrations.advance(
+            schema, record.code, record.store, time_ns=record.time_ns, timeout_s=record.timeout_s
+        )
+
+    def run(
+        self,
+        call: Call,
+        cause: int,
+        caller: Caller | None = None,
+        waiter: Waiter | None = None,
+        request_id: bytes = NO_ID,
+    ) -> bytes:
+        """Run and commit a request's command."""
+        del waiter, request_id
+        record = self._record
+        transaction = Transaction(
+            CommandOverlay(record.store), record.tables, record.place, record.time_ns, "", b"", caller
+        )
+        result, size = self._execute(record, transaction, call, cause == 0)
+        record.keep(transaction, call.name, cause, size)
+        return result
+
+    def run_enqueued(self, task: QueueTask) -> bytes:
+        """Run and commit an enqueued command. It leaves the queue unless it is deferred."""
+        store = self._record.store
+        before = {each: store.writes.get(each) for each in (task.key, task.marker) if each}
+        store.writes.update(dict.fromkeys(before, b""))
+        try:
+            return self.run(task.call, 0) if self._record.may_run(task) else b""
+        except Deferred:
+            store.restore(before)
+            raise

@@ -1,0 +1,169 @@
+"""Runs an app's queries on a replica's applied state.
+
+Checked by: tests/app/test_calls.py, tests/app/partitions/test_queries.py
+"""
+
+import logging
+from collections.abc import Callable
+from math import inf
+from typing import Any, TypeVar
+
+import msgspec
+
+from ropewalk.app import messages
+from ropewalk.app.calls.functions import Query
+from ropewalk.app.calls.load import LoadMeter
+from ropewalk.app.deployment import Deployment
+from ropewalk.app.errors import AppUsageError, Refuse
+from ropewalk.app.execution.evaluation import STOPPING, run_in
+from ropewalk.app.limits import ANSWER_BYTES_MAX
+from ropewalk.app.partitions.query_view import (
+    Moment,
+    QueryTransaction,
+    QueryView,
+)
+from ropewalk.app.state import AppState
+from ropewalk.app.store.overlay import CommandOverlay
+from ropewalk.app.store.read_sets import RecordingStore
+from ropewalk.app.transactions.transaction import Deferred, Transaction, current
+from ropewalk.core.callers import Caller
+from ropewalk.errors import Failed, Rejected, described
+
+LOG = logging.getLogger("ropewalk")
+
+T = TypeVar("T")
+
+
+class QueryRunner:
+    """The queries of one replica. `now_ns` is their clock, and `present` returns the moment of the applied state."""
+
+    def __init__(
+        self,
+        state: AppState,
+        deployment: Deployment,
+        meter: LoadMeter,
+        *,
+        now_ns: Callable[[], int],
+        present: Callable[[], Moment],
+        count_nodes: Callable[[], int],
+    ) -> None:
+        self._state, self._deployment, self._meter = state, deployment, meter
+        self._now_ns, self._present, self._count_nodes = now_ns, present, count_nodes
+        self._contention = deployment.code.contention[state.place.partition]
+
+    def log_failure(self, query: bytes, error: Failed) -> None:
+        """Log the exception of a query."""
+        name = messages.QUERY_CALLS.decode(query).name
+        LOG.error("%s: the query %s raised an exception", self._state.place.log_name, name, exc_info=error.__cause__)
+
+    def read_at(self, moment: Moment | None, query: bytes, *, timeout_s: float = inf) -> bytes:
+        """Run a query on the partitions of a moment. Raises MissingPartitions if it needs others."""
+        state = self._state
+        try:
+            call = messages.QUERY_CALLS.decode(query)
+            function = self._deployment.code.queries[call.name]
+        except (msgspec.DecodeError, UnicodeError, KeyError) as error:
+            raise Rejected(f"{state.name} has no such query: {str(error)[:100]}") from error
+        # Any other query reads moved rows at their new owners.
+        if state.topology.is_dormant or (function.is_partition_local and state.has_left(call.partition_key)):
+            return messages.REROUTE
+        timeout_s = function.timeout_s or (call.deadline_s if self._count_nodes() > 1 else timeout_s)
+        state.store.read_error = None
+        try:
+            if not call.is_live:
+                return self._reply_to(call, function, timeout_s, moment)
+            if moment is None:
+                recording = RecordingStore(state.store)
+                return recording.with_reads(self._reply_to(call, function, timeout_s, None, recording), {})
+            moment.is_recorded = True
+            reply = self._reply_to(call, function, timeout_s, moment)
+            return moment.recordings[state.place.partition].with_reads(reply, moment.recordings)
+        finally:
+            # The app's code may have caught it, and gone on with a wrong value.
+            if (failure := state.store.read_error or (moment.failure if moment else None)) is not None:
+                raise failure
+            if moment is not None:
+                self._contention[call.name, "", "calls"] += 1
+                if moment.remote_tables:
+                    self._contention.update((call.name, each, "spans") for each in ("", *moment.remote_tables))
+
+    def _reply_to(
+        self,
+        call: messages.QueryCall,
+        function: Query[Any, Any],
+        timeout_s: float,
+        moment: Moment | None,
+        recording: RecordingStore | None = None,
+    ) -> bytes:
+        def run() -> bytes:
+            transaction = current("")
+            try:
+                return function.run(transaction, call.arguments)
+            finally:
+                self._meter.countdown -= 1
+                # A timeout may have interrupted the last sample.
+                if self._meter.countdown <= 0:
+                    self._meter.sample(function, call, transaction)
+
+        try:
+            result = self.reading(
+                call.name,
+                function.line,
+                run,
+                caller=call.caller,
+                recording=recording,
+                moment=moment,
+                is_partition_local=function.is_partition_local,
+                timeout_s=timeout_s,
+            )
+            if len(result) > ANSWER_BYTES_MAX:
+                size = f"{len(result)} bytes, over the limit of {ANSWER_BYTES_MAX}"
+                raise Refuse(
+                    "too_large", f"The answer of {call.name} ({function.line}) has {size}. Return pages.", 413
+                )
+        except Refuse as refusal:
+            return messages.refusal(refusal)
+        except Deferred as error:
+            return messages.later(str(error))
+        except STOPPING:
+            raise
+        except BaseException as error:
+            mistake = error.mistake if isinstance(error, AppUsageError) else "The app's code raised it."
+            raise Failed(f"Internal error ({described(error).partition(':')[0]}). {mistake}") from error
+        return messages.RESULT + result
+
+    def reading(
+        self,
+        name: str,
+        line: str,
+        work: Callable[[], T],
+        *,
+        caller: Caller | None = None,
+        timeout_s: float = inf,
+        time_ns: int | None = None,
+        recording: RecordingStore | None = None,
+        moment: Moment | None = None,
+        is_partition_local: bool = False,
+    ) -> T:
+        """Run a function that reads tables, as a query does."""
+        state = self._state
+        time_ns = self._now_ns() if time_ns is None else time_ns
+        tables = self._deployment.layout()[1]
+        if state.place.partitions == 1:
+            store = CommandOverlay(recording or state.store)
+            transaction = Transaction(store, tables, state.place, time_ns, line, None, caller)
+        else:
+            moment = moment or self._present()
+            placement, local = moment.open(state.place.partition)
+            own = self._deployment.placement_of(tables)
+            view = QueryView(own, local, is_partition_local, moment=moment, is_direct=placement is own)
+            transaction = QueryTransaction(
+                CommandOverlay(view), tables, state.place, time_ns, line, None, caller, view
+            )
+
+        def read() -> T:
+            result = work()
+            transaction.commit()
+            return result
+
+        return run_in(transaction, name, timeout_s, read)

@@ -1,0 +1,294 @@
+"""The replicated state of one partition of an app: an ordered store, to which the leader's results are applied.
+
+Promise:    the state is a function of the log alone, whatever code each node has.
+Checked by: tests/app/test_calls.py, tests/app/test_stored.py, tests/app/test_export.py
+"""
+
+from collections import deque
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+
+from ropewalk.app.locking.lock_messages import sender_of_mail
+from ropewalk.app.locking.lock_table import stored_locks
+from ropewalk.app.messages import Results
+from ropewalk.app.resharding.resharder import Resharder
+from ropewalk.app.store.read_snapshots import ReadSnapshots
+from ropewalk.app.store.schema import (
+    SCHEMA,
+    SPLIT_PLAN,
+    WAITING,
+    Schema,
+    decode_schema,
+)
+from ropewalk.app.store.version_store import VersionStore
+from ropewalk.app.store.write_log import WriteLog
+from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.inbox import INBOX, INBOX_TAG, inbox_row
+from ropewalk.app.transactions.relays import RELAY_TAG, relayed
+from ropewalk.core.codec import encode_value
+from ropewalk.core.event_feed import Feed
+from ropewalk.core.limits import IN_FLIGHT_RECORDS_MAX
+from ropewalk.core.machine import Batch, Causes, Failure, Message, Outcome, Received, Saved, Step
+from ropewalk.core.mailbox import Mailbox
+from ropewalk.core.ordered_store import OrderedStore
+from ropewalk.core.partitioning import PartitionId, place_in
+from ropewalk.core.reply_store import ReplyStore
+from ropewalk.core.store_machine import StoreMachine
+from ropewalk.errors import Damaged, Rejected
+
+
+class OwnResults(msgspec.Struct, frozen=True):
+    """A record's results on the leader that made them, which need not decode them."""
+
+    encoded: bytes
+    results: Results
+    errors: Mapping[Failure, BaseException]
+
+
+_RESULTS: Final = msgspec.msgpack.Decoder(Results)
+_NO_RESULTS: Final = OwnResults(b"", Results([], [], [], [], [], [], [], b""), {})
+
+
+class AppState(StoreMachine):
+    """A partition's store, stored `schema` and splits: see `core.proposal.ResultStore`. It runs no app code."""
+
+    version: Final = 3
+    """Version 2 stores rows without serializers, and checksums of canonical calls. Older nodes misread both.
+
+    Version 3 keeps the history of rows. An older leader would change rows without it, and never purge it.
+    """
+
+    expires_versions = True
+    """False in a simulation that compares whole histories."""
+
+    def __init__(self, store: OrderedStore, place: PartitionId) -> None:
+        self.name, self.store, self.place = place.service, store, place
+        self.schema = Schema()
+        self.histories: list[VersionStore] = []
+        self._work_due_ns: int | None = None
+        self.mailbox, self.feed, self.resharder = Mailbox(), Feed(), Resharder(store, place)
+        self.topology = self.resharder.topology
+        self.on_topology: Callable[[], None] = lambda: None
+        self.snapshots = ReadSnapshots(store)
+        self._queue_start = b""
+        self._has_waiters = False
+        self._own: deque[OwnResults] = deque(maxlen=IN_FLIGHT_RECORDS_MAX)
+        self.write_log: WriteLog | None = None
+        """Set by the live queries that follow this replica."""
+
+    def expect(self, own: OwnResults) -> None:
+        """Keep the results of this replica's own record, which it then need not decode."""
+        self._own.append(own)
+
+    def apply(self, batch: Batch) -> Outcome:
+        """Store a record's results, and the commands that other partitions have enqueued here."""
+        while self._own and self._own[0].encoded != batch.evaluated:
+            self._own.popleft()
+        own = self._own.popleft() if self._own else _NO_RESULTS
+        results = _RESULTS.decode(batch.evaluated) if batch.evaluated and own is _NO_RESULTS else own.results
+        if len(results.replies) != len(batch.requests):
+            raise Damaged(f"The log of {self.name} was written by a Service. Give the app another name or engine.")
+        if own is _NO_RESULTS:
+            self.discard_waiters()
+        self._write(batch, results)
+        received = [self._receive(batch, index, message) for index, message in enumerate(batch.messages)]
+        copies, split_due_ns = self._reshard(batch, results)
+        before = len(batch.messages)
+        sent, sent_by = results.sent, _after(before, results.sent_by)
+        if before and (
+            relays := {n: to for n, each in enumerate(batch.messages, 1) if (to := relayed(each.command))}
+        ):
+            # They come first: this record's commands may have waited for their locks.
+            sent, sent_by = [*relays.values(), *sent], [*relays, *sent_by]
+        if copies:
+            sent, sent_by = [*sent, *copies], [*sent_by, *[0] * len(copies)]
+        return Outcome(
+            [*[b""] * before, *results.replies],
+            self._wakes_at_ns(batch, results, split_due_ns),
+            sent,
+            results.events,
+            failures=[*filter(None, received), *results.failures],
+            causes=Causes(sent_by, _after(before, results.published_by)),
+            errors=own.errors,
+        )
+
+    def _write(self, batch: Batch, results: Results) -> None:
+        keys, resharder = results.writes[::2], self.resharder
+        if self.snapshots.pinned:
+            self.snapshots.before_write(batch.position, keys)
+        if resharder.is_active:
+            resharder.before_write(results.writes)
+            if results.split_step is not None:
+                resharder.state.outgoing.clear()
+        self.store.put_all(results.writes)
+        if self.write_log is not None:
+            self.write_log.add(batch.position, keys)
+            if self.write_log.is_abandoned:
+                self.write_log = None
+        if batch.evaluated:
+            self._queue_start = results.queue_start
+        if SCHEMA in keys:
+            self._read_schema()
+        self._has_waiters = self.place.partitions > 1 and (self._has_waiters or WAITING in keys)
+
+    def _reshard(self, batch: Batch, results: Results) -> tuple[list[Message], int | None]:
+        """Take a record's part in a split. Return the messages that it sends, and when the next step is due."""
+        resharder = self.resharder
+        has_mail = batch.messages and any(each is not None for each in map(resharder.sender_of, batch.messages))
+        if not (resharder.is_active or has_mail or SPLIT_PLAN in results.writes[::2]):
+            return [], None
+        was_paused = resharder.is_paused
+        copies = resharder.apply(batch, results.split_step, last_event=self.feed.last)
+        self._follow_topology()
+        # The first record after a pause lets new code migrate, and runs the commands that became due.
+        return copies, 0 if was_paused and not resharder.is_paused else resharder.due_ns(self.mailbox)
+
+    def _wakes_at_ns(self, batch: Batch, results: Results, split_due_ns: int | None) -> int | None:
+        wakes = [split_due_ns]
+        if (self._work_due_ns is not None or self.histories) and not self.resharder.is_frozen:
+            wakes += [self._work_due_ns, *(each.expiry_ns(self.store) for each in self.histories)]
+        if self._has_waiters:
+            waiting = self.store.get(WAITING)
+            self._has_waiters = waiting is not None
+            wakes.append(int.from_bytes(waiting) if waiting else None)
+        if self._queue_start:
+            pause_ns = batch.time_ns + queue.RETRY_NS if results.waits_for_index else 0
+            wakes.append(max(queue.due_ns_of(self._queue_start), pause_ns))
+        return min([each for each in wakes if each is not None], default=None)
+
+    def _receive(self, batch: Batch, index: int, message: Received) -> Failure | None:
+        if sender_of_mail(message, self.place) is not None or message.command.startswith(RELAY_TAG):
+            # Its effects are among the record's writes and messages.
+            return None
+        if self.resharder.sender_of(message) is not None:
+            return None
+        try:
+            # A leader of version 1 has made it a dead letter, and all replicas must agree.
+            is_entry = batch.version > 1 and message.command.startswith(INBOX_TAG)
+            transfer = inbox_row(batch, index) if is_entry else queue.TRANSFERS.decode(message.command)
+        except (msgspec.DecodeError, RecursionError):
+            return Failure(
+                Step.MESSAGE, index, f"TypeError: {self.name} is an app, and takes no messages from services."
+            )
+        if transfer.value and self.resharder.state.map is not None:
+            # A dead letter stays in the partition where it failed.
+            key = queue.ENQUEUED.decode(transfer.value).call.partition_key
+            if key != INBOX and (owner := self.place.partition_of(key)) != self.place.partition:
+                self.resharder.forward(owner, message.command)
+                return None
+        writes = [transfer.key, transfer.value]
+        if (cancelled := self.store.get(transfer.key)) and (marker := queue.ENQUEUED.decode(cancelled).marker):
+            writes += [marker, b"", marker + queue.ALIAS, b""]
+        self.resharder.before_write(writes)
+        self.store.put_all(writes)
+        if transfer.value:
+            self._note_received(transfer.key)
+        return None
+
+    def _note_received(self, key: bytes) -> None:
+        self._queue_start = min(self._queue_start or key, key)
+
+    def _read_schema(self) -> None:
+        self.schema = decode_schema(None if self.topology.is_dormant else self.store.get(SCHEMA))
+        self._work_due_ns, self.resharder.schema = self.schema.work_due_ns, self.schema
+        tables = self.schema.tables.values() if self.expires_versions else ()
+        self.histories = [VersionStore(each.history) for each in tables if each.history]
+
+    def discard_waiters(self) -> None:
+        """Forget a leader's decisions. A mere replica has none."""
+
+    def vet(self, command: bytes) -> None:
+        """Raise Rejected, since commands need the app's code."""
+        self.read(command)
+
+    def read(self, query: bytes) -> bytes:
+        """Raise Rejected, since queries need the app's code."""
+        del query
+        raise Rejected(f"This copy of {self.name} has no code.")
+
+    def check(self) -> None:
+        """Check nothing, since indexes need the app's code."""
+
+    @property
+    def queue_head(self) -> bytes:
+        """A lower bound for the keys of enqueued commands, also of those that wait for locks. Empty if none waits."""
+        if self.store.get(WAITING) is None:
+            return self._queue_start
+        return queue.first_key(self.store)
+
+    @property
+    def has_stored_jobs(self) -> bool:
+        """True if the code that wrote the schema had jobs or workflows."""
+        return any(":" in name for name in self.schema.commands)
+
+    @property
+    def is_drained(self) -> bool:
+        """True if this partition neither holds nor grants a lock."""
+        return self.store.get(WAITING) is None and not any(stored_locks(self.store))
+
+    # Snapshots.
+
+    def save_in_pieces(self) -> Saved:
+        """Return a snapshot whose store is flushed while it is written."""
+        return Saved({"queue_start": self._queue_start}).joined(self.store.save("app_rows"))
+
+    def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
+        """Restore from a snapshot."""
+        if "app_rows" not in parts:
+            raise Damaged("It was written by a Service, not by an App.")
+        self.store.load(parts["app_rows"])
+        self._reset()
+        self.resharder.load()
+        self._follow_topology()
+        self._queue_start = bytes(parts["queue_start"])
+        self._read_schema()
+
+    def _encoded_memory(self) -> bytes:
+        return encode_value(self._queue_start)
+
+    def _reset(self) -> None:
+        """Forget all that was derived from the store, which now has other rows."""
+        self.snapshots.clear()
+        self.write_log = None
+        self._has_waiters = True
+        self.discard_waiters()
+
+    # Online splits: see `app.resharding`.
+
+    @property
+    def replies(self) -> ReplyStore:
+        """The partition's stored replies."""
+        return self.resharder.replies
+
+    @replies.setter
+    def replies(self, replies: ReplyStore) -> None:
+        self.resharder.replies = replies
+
+    def _follow_topology(self) -> None:
+        if (before := self.topology) == self.resharder.topology:
+            return
+        self.topology = self.resharder.topology
+        if self.topology.partitioning != before.partitioning:
+            self.place = place_in(self.name, self.place.partition, self.topology.partitioning)
+            self._reset()
+            self._read_schema()
+            if before.is_dormant:
+                self._queue_start = queue.first_key(self.store)
+        self.on_topology()
+
+    def has_left(self, partition_key: str) -> bool:
+        """Return True if a split has taken a key from this partition."""
+        if (partition_map := self.resharder.state.map) is None:
+            return False
+        ancestor: int | None = self.place.partition_of(partition_key)
+        while ancestor is not None and ancestor > self.place.partition:
+            if (ancestor := partition_map.parent_of(ancestor)) == self.place.partition:
+                return True
+        return False
+
+
+def _after(message_count: int, causes: list[int]) -> list[int]:
+    """Return causes, which count a record's requests, as `Causes` has them: after its messages."""
+    return [each and each + message_count for each in causes] if message_count else causes
