@@ -12,7 +12,7 @@ from ropewalk import Refuse
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown
 from tests.soak import model, untidy
 from tests.soak.history import check_history
-from tests.soak.mirrors import mirror_of
+from tests.soak.mirrors import UsersObjects, mirrors_of
 from tests.soak.nodes import deployed
 from tests.soak.splits import Splits
 from tests.soak.watcher import watching_balances
@@ -63,8 +63,9 @@ def soak(
         archive = deployment.archive
         archive.wait_current(wait, deployment)
         wait(deployment.is_healthy)
-        mirror = mirror_of(deployment, folder)
-        stack.callback(mirror.end)
+        mirrors = stack.enter_context(mirrors_of(deployment, folder))
+        wait(mirrors[-1].has_table, "posting")
+        users_objects = UsersObjects(mirrors[-1])
         splits = Splits(deployment, folder, partitions, split_to)
         stack.callback(splits.end)
 
@@ -101,7 +102,9 @@ def soak(
             deployment.restore_regions()
             archive.recover()
             done.extend(batch)
-            mirror.crash()
+            users_objects.force_copy()
+            for mirror in mirrors:
+                mirror.crash()
             wait(lambda: dead_letters(deployment) >= model.dead_letters_of(done))
             for page in PAGES:
                 wait(deployment.get, random.choice(deployment.nodes), page)
@@ -115,7 +118,9 @@ def soak(
             node.end()
         check_books(deployment, done)
         check_history(wait, done)
-        wait(mirror.equals_export)
+        for mirror in mirrors:
+            wait(mirror.equals_export)
+        users_objects.check(model.books_of(done).postings)
         archive.wait_current(wait, deployment)
         archive.check(done, random, nodes=nodes)
     return len(done)

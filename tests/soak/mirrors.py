@@ -5,7 +5,8 @@ import os
 import resource
 import subprocess
 import sys
-from datetime import datetime
+from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 from decimal import Decimal
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,10 +17,11 @@ from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.app.sql.conftest import Target
 from tests.cli.running import ROOT
+from tests.storage.postgresql.conftest import running_server
 
 PARSERS = {
     "amount": lambda value: Decimal(str(value)),
-    "until": lambda value: datetime.fromisoformat(value).replace(tzinfo=None),
+    "until": lambda value: _in_utc(datetime.fromisoformat(str(value))),
     **dict.fromkeys(["digits", "postings"], lambda value: json.loads(value) if isinstance(value, str) else value),
 }
 """For the columns that a mirror and an export spell differently."""
@@ -63,6 +65,9 @@ class Mirror:
             self.start()
         return words.encode() in self.output
 
+    def has_table(self, name):
+        return self.has_said("Following") and self.target(f"SELECT 1 FROM pg_tables WHERE tablename = '{name}'")
+
     def fill_disk(self, *, is_full=True):
         """Make all of its writes to files fail."""
         _, most = resource.getrlimit(resource.RLIMIT_FSIZE)
@@ -82,9 +87,46 @@ class Mirror:
         return _comparable(mirrored) == _comparable(map(json.loads, file.read_text().splitlines()))
 
 
-def mirror_of(deployment, folder):
+class UsersObjects:
+    """A team's trigger, foreign key and view on the postings in a PostgreSQL mirror. The app deletes none."""
+
+    def __init__(self, mirror):
+        self.mirror, self.sql = mirror, mirror.target
+        self.sql(
+            """CREATE TABLE review (posting bigint REFERENCES posting ON DELETE CASCADE);
+            CREATE FUNCTION review() RETURNS trigger LANGUAGE plpgsql
+                AS 'BEGIN INSERT INTO review VALUES (new.id); RETURN new; END';
+            CREATE TRIGGER review AFTER INSERT ON posting FOR EACH ROW EXECUTE FUNCTION review();
+            CREATE VIEW reviewed AS SELECT id, account FROM posting JOIN review ON review.posting = id"""
+        )
+        self.sql.audit("posting", "BEFORE INSERT", "inserted")
+        self.sql.audit("review", "AFTER DELETE", "deleted")
+
+    def force_copy(self):
+        self.mirror.has_said("")
+        self.mirror.end()
+        self.sql("DROP TABLE IF EXISTS _ropewalk_values")
+        self.mirror.start()
+
+    def check(self, postings):
+        assert self.sql("SELECT id FROM reviewed ORDER BY id") == sorted(zip(postings))
+        assert self.sql.events() == {"inserted": len(postings)}
+
+
+@contextmanager
+def mirrors_of(deployment, folder):
+    """Run a mirror to SQLite, and one to PostgreSQL."""
     credentials = {"ROPEWALK_API_KEY": deployment.key, "ROPEWALK_CA": str(deployment.ca)}
-    return Mirror(folder, deployment.nodes[-1].url, Target(folder / "mirror.db"), "--app", "untidy", **credentials)
+    with running_server() as server, ExitStack() as stack:
+        mirrors = []
+        for target in Target(folder / "mirror.db"), Target.in_new_schema(server):
+            mirrors.append(Mirror(folder, deployment.nodes[-1].url, target, "--app", "untidy", **credentials))
+            stack.callback(mirrors[-1].end)
+        yield mirrors
+
+
+def _in_utc(moment):
+    return moment if moment.tzinfo else moment.replace(tzinfo=UTC)
 
 
 def _comparable(rows):

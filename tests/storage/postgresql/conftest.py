@@ -2,7 +2,7 @@
 
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import psycopg
@@ -32,6 +32,12 @@ class Server:
 
 @pytest.fixture(scope="session")
 def database() -> Iterator[Server]:
+    with running_server() as running:
+        yield running
+
+
+@contextmanager
+def running_server() -> Iterator[Server]:
     with tempfile.TemporaryDirectory() as made, ExitStack() as stack:
         Path(made).chmod(0o755)
         [port] = free_ports(1)
