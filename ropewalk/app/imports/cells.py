@@ -46,7 +46,7 @@ _NUMBERS: Final = {
 }
 _NUMBER_CHARS_MAX: Final = 200
 _DIFFER_IN_SQL: Final = frozenset(("boolean", "duration", "array", "object", "decimal"))
-_SECONDS: Final = re.compile(r"-?[0-9]{1,13}(?:\.[0-9]+)?")
+_SECONDS: Final = re.compile(r"-?[0-9]{1,14}(?:\.[0-9]+)?")
 _MOMENT: Final = re.compile(
     r"([0-9]{1,4})([-/.])([0-9]{1,2})\2([0-9]{1,4})"
     r"(?:,?[T ]+([0-9]{1,2}):([0-9]{2})(?::([0-9]{2})([.,][0-9]+)?)?"

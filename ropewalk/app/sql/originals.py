@@ -55,15 +55,18 @@ def copy_with(database: sqlite3.Connection, columns: Sequence[MirrorColumn], sta
 def number_reader(sources: Collection[MirrorColumn], stand_ins: StandIns) -> Callable[[Any], Any]:
     """Return the function that restores the digits in a column of a result.
 
-    A long decimal from a row is text, as in the app's API, since most readers of JSON would round a number.
+    A long decimal from a row is text, as in the app's API, since most readers of JSON would round a number. So are
+    the seconds of a duration that no double holds.
     """
 
     def stored(value: Any) -> Any:
         if (exact := stand_ins.exact(value)) is value:
             return value
-        return float(exact) if is_short(exact) else f"{exact:f}"
+        is_number = is_short(exact) if ColumnType.DECIMAL in kinds else Decimal(repr(float(exact))) == exact
+        return float(exact) if is_number else f"{exact:f}"
 
-    return stored if any(each.kind is ColumnType.DECIMAL for each in sources) else stand_ins.exact
+    kinds = {each.kind for each in sources}
+    return stored if kinds & {ColumnType.DECIMAL, ColumnType.DURATION} else stand_ins.exact
 
 
 def time_reader(database: sqlite3.Connection, sources: Collection[MirrorColumn]) -> Callable[[Any], Any]:
