@@ -62,7 +62,7 @@ REPAIR_STEP_ROWS: Final = 1_000
 REPAIR_STEP_BYTES: Final = 128 * 1_024
 """Size of the rows in one step of a repair, unless it is one row. It also writes their earlier values."""
 
-REPAIR_STEP_S: Final = 0.025
+REPAIR_STEP_S: Final = 0.04
 """Running time that a step of a repair aims at. Other callers of partition 0 wait for it."""
 
 CONSOLE_REPAIR_ROWS_MAX: Final = 10_000

@@ -98,9 +98,11 @@ class FieldChanger:
         ):
             return stored
         if isinstance(current, Decimal):
-            with suppress(ArithmeticError):
+            try:
                 return stored if Decimal(str(given)) == current else given
-        elif type(given) is str and (isinstance(current, datetime) or name in self._rules.aware_fields):
+            except ArithmeticError:
+                return given
+        if type(given) is str and (isinstance(current, datetime) or name in self._rules.aware_fields):
             with suppress(ValueError):
                 moment = self._moment(name, parsed := datetime.fromisoformat(given), current)
                 return stored if moment == current else given if moment is parsed else moment.isoformat()

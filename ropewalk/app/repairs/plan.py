@@ -256,11 +256,11 @@ class RepairPlan:
     def _next_rows(self, rows_max: int) -> list[Any]:
         """Return the rows of the next step: whole groups, or a part of one."""
         state, query = self.state, f"{_PLANNED} WHERE position > ? ORDER BY position LIMIT ?"
-        rows = _fitting(self._database.execute(query, [state.position, rows_max]), size_at=_SIZE)
-        ends = [count for count, row in enumerate(rows, 1) if row[_IS_ROOT]]
-        if ends:
-            wanted = self._rows_wanted if state.group_step == state.step else 0
-            return rows[: max((each for each in ends if each <= wanted), default=ends[0])]
+        wanted = min(self._rows_wanted, rows_max) if state.group_step == state.step else 1
+        for limit, choose in (wanted, max), (rows_max, min):
+            rows = _fitting(self._database.execute(query, [state.position, limit]), size_at=_SIZE)
+            if ends := [count for count, row in enumerate(rows, 1) if row[_IS_ROOT]]:
+                return rows[: choose(ends)]
         if end := max((count for count, row in enumerate(rows, 1) if row[_MAY_END]), default=0):
             return rows[:end]
         rows = []
