@@ -8,7 +8,6 @@ import html
 import json
 import random
 import sys
-import time
 from base64 import urlsafe_b64encode
 from datetime import UTC, date, datetime
 from decimal import Decimal
@@ -137,6 +136,10 @@ def generated_app(seed, *, is_first=False, upgrade=None):
             for row in () if each.hooks else each.table.all():
                 row.touched = True
 
+    @app.command
+    def idle() -> None:
+        pass
+
     @app.query
     def read() -> dict[str, str]:
         return {
@@ -150,16 +153,16 @@ def generated_app(seed, *, is_first=False, upgrade=None):
     def find(state: str) -> list[str]:
         return [f"{each.name} {row.id} state" for each in tables if each.index for row in each.index.find(state)]
 
-    return SimpleNamespace(app=app, tables=tables, write=write, touch=touch, read=read, find=find)
+    return SimpleNamespace(app=app, tables=tables, write=write, touch=touch, idle=idle, read=read, find=find)
 
 
-def migrated_machine(node):
-    """Return a node's machine when its tables have no work left."""
+def migrated_machine(program, node):
+    """Return a node's machine when its tables have no work left. Each record does a step of it."""
     for _ in range(6_000):
         machine = node.replicas[0].partition.machine
         if all(not each.backfill and getattr(each, "types", True) for each in machine.schema.tables.values()):
             return machine
-        time.sleep(0.01)
+        program.idle.call_sync()
     raise TimeoutError(machine.warnings)
 
 
@@ -169,5 +172,5 @@ if __name__ == "__main__":
         with program.app.open("sqlite:data") as running:
             if step == "write":
                 program.write.call_sync()
-            migrated_machine(running)
+            migrated_machine(program, running)
             sys.stdout.write(json.dumps(program.read.call_sync()) + "\n")

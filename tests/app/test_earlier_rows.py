@@ -58,7 +58,7 @@ def test_generated_rows_are_read_as_their_release_read_them(run, release, seed):
     assert (expected != written) == bool(undecided) == (release == "0.3.0")
     with program.app.open("sqlite:data") as node:
         assert program.read.call_sync() == expected
-        machine = migrated_machine(node)
+        machine = migrated_machine(program, node)
         rows = {each.name: [stored for _, stored in stored_rows(machine, each.name)] for each in program.tables}
         left = {(name, str(id)) for name in rows for id, stored in enumerate(rows[name]) if stored.endswith(b"}")}
         assert left == {tuple(cell.split()[:2]) for cell in undecided}
@@ -70,7 +70,7 @@ def test_generated_rows_are_read_as_their_release_read_them(run, release, seed):
         program.touch.call_sync()
     with program.app.open("sqlite:data") as node:
         assert program.read.call_sync() == expected
-        warnings = " ".join((machine := migrated_machine(node)).warnings)
+        warnings = " ".join((machine := migrated_machine(program, node)).warnings)
         named = re.findall(r"`(\w+)\.(\w+)` depended on the code at generated_rows.py, line \d+", warnings)
         assert {*named} == {tuple(cell.split()[::2]) for cell in undecided}
         touched = b"".join(
@@ -96,14 +96,14 @@ def test_the_upgrade_page_finds_and_mends_what_0_4_0_rewrote(run):
     damaged = {cell for cell in right if right[cell] != wrong[cell] and cell.split()[2] not in UNDECIDED}
     with (program := generated_app(0)).app.open("sqlite:data") as node:
         assert program.read.call_sync() == wrong
-        before = found(migrated_machine(node))
+        before = found(migrated_machine(program, node))
         assert {each for each in before if each[1] != "stamped"} == {tuple(cell.split()[::2]) for cell in damaged}
     flat = {each.name for each in program.tables if not each.is_nested}
     cells = {cell for cell in damaged if cell.split()[0] in flat and cell.split()[2] in ("diagnosis", "state")}
     assert {cell.split()[2] for cell in cells} == {"diagnosis", "state"}
     with (program := generated_app(0, upgrade=mend)).app.open("sqlite:data") as node:
         program.touch.call_sync()
-        machine, read = migrated_machine(node), program.read.call_sync()
+        machine, read = migrated_machine(program, node), program.read.call_sync()
         assert {cell: read[cell] for cell in cells} == {cell: right[cell] for cell in cells}
         assert found(machine).isdisjoint(tuple(cell.split()[::2]) for cell in cells)
         assert not any(b"secret" in row for name in flat for _, row in stored_rows(machine, name))
