@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from tests.waiting import Wait
+
 _PIECE_BYTES = 65_536
 
 
@@ -31,10 +33,11 @@ class Relay:
         """End all connections, and take no new ones."""
         assert self._server is not None
         self._server.close()
+        wait = Wait()
         while self._open:
             for each in self._open:
                 each.end()
-            await asyncio.sleep(0)
+            await wait.pause(0)
 
     async def come_back(self) -> None:
         """Take connections, at the same port as before."""

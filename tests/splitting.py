@@ -8,7 +8,7 @@ from ropewalk.app.resharding.requests import begin_call
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import count_of
 from ropewalk.runtime.inspections import Inspection
-from tests.waiting import pause
+from tests.waiting import Wait
 
 
 async def _is_splitting(local, _):
@@ -30,8 +30,9 @@ async def begin_split(node, **target):
 async def wait_for_split(node):
     """Wait until the split in progress has ended. Partition 0 must be led in this process, by any node."""
     async with asyncio.timeout(120):
+        wait = Wait()
         while await _IS_SPLITTING.of(node.partitions[0], None, deadline_s=60, on_leader=True):
-            await pause()
+            await wait.pause()
     await node.refresh_topology(deadline_s=60)
     assert count_of(node.partitioning) == len(node.partitions)
 

@@ -15,7 +15,7 @@ from click.testing import CliRunner, Result
 from ropewalk.cli.main import main
 from tests.access.secured import access_folder
 from tests.cli.running import ROOT
-from tests.waiting import pause_thread
+from tests.waiting import Wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
@@ -46,15 +46,17 @@ class Operator:
 
     def run(self, words: str, url: str, key: str = "") -> str:
         # A loaded machine may fail to confirm its keys for a while.
+        wait = Wait()
         while (result := self.attempt(words, url, key)).exit_code == 75:
-            pause_thread()
+            wait.pause_sync()
         assert result.exit_code == 0, result.output
         return result.stdout.strip()
 
     def wait_until_refused(self, url: str, key: str) -> None:
+        wait = Wait()
         while (result := self.attempt("access whoami", url, key)).exit_code != 77:
             assert result.exit_code in (0, 75), result.output
-            pause_thread()
+            wait.pause_sync()
 
 
 def refuses_anonymous(nats_port: int) -> bool:
@@ -106,6 +108,7 @@ def test_local_sites_reach_each_other(tmp_path: Path) -> None:
     words = ("up", "clinical", "--sites", 2, "--engine", "memory:", "--access", operator.folder / "node")
     with started(*words) as group:
         url = group["sites"][0]["url"]
+        wait = Wait()
         while "site2" not in (links := operator.run("sites --json", url)):
             assert "not trusted" not in links
-            pause_thread()
+            wait.pause_sync()

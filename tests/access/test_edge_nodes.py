@@ -19,7 +19,8 @@ from ropewalk.replication.caches.service import with_edges
 from ropewalk.storage.caches.urls import open_cache
 from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, bearer, problem, running, secured, trusting
-from tests.replication.caches.books import CACHED, books, open_shop, until
+from tests.replication.caches.books import CACHED, books, open_shop
+from tests.waiting import until
 
 
 @asynccontextmanager

@@ -18,7 +18,7 @@ from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, problem, secured
 from tests.access.test_revocation import Unreachable
 from tests.runtime.served import counters
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 
 class Electing:
@@ -102,14 +102,13 @@ def test_responses_under_way_wait_for_the_keys_and_reach_only_callers_that_are_s
             await paused.began()
             add = {"counter": "a", "amount": 1}
             calls = [tasks.create_task(site.http.post("/commands/Add", json=add, headers=key)) for key in keys]
-            while len(guard.open_requests) < len(calls):
-                await pause()
+            await until(lambda: len(guard.open_requests) >= len(calls))
             store, guard._directory.store = guard._directory.store, Unreachable()
-            while not all(WITHHELD in scope for scope, _ in guard.open_requests.values()):
-                await pause()
+            await until(lambda: all((WITHHELD in scope for scope, _ in guard.open_requests.values())))
             await paused.end()
+            wait = Wait()
             while (await site.node.get("a")).value != len(calls):
-                await pause()
+                await wait.pause()
             assert len(guard.open_requests) == len(calls)
             for name in ("eve", "mal"):
                 await store.call(Revoke(f"key:{name}"))

@@ -11,7 +11,7 @@ from ropewalk.access.service import node_folder
 from ropewalk.errors import Rejected
 from tests.access.secured import access_folder, bearer, secured, trusting
 from tests.runtime.served import counters
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 
 def test_init_writes_private_files_and_the_edge_gets_no_data_key(tmp_path) -> None:
@@ -67,11 +67,11 @@ def test_a_replaced_certificate_is_served_and_a_broken_one_leaves_it_in_force(tm
         async with secured(counters(), tmp_path) as site, asyncio.timeout(60):
             assert await served_name(site) == "node"
             certify(tmp_path, "renewed", ["127.0.0.1"]).replace(tmp_path / "node" / "tls.pem")
+            wait = Wait()
             while await served_name(site) != "renewed":
-                await pause()
+                await wait.pause()
             (tmp_path / "node" / "tls.pem").write_bytes((tmp_path / "ca.pem").read_bytes())
-            while not site.node.cluster.warnings:
-                await pause()
+            await until(lambda: site.node.cluster.warnings)
             assert "stays in force" in site.node.cluster.warnings[0]
             assert await served_name(site) == "renewed"
 

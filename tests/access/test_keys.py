@@ -7,7 +7,7 @@ import pytest
 from ropewalk import open_engine
 from tests.access.secured import bearer, problem, secured
 from tests.runtime.served import counters
-from tests.waiting import pause
+from tests.waiting import Wait
 
 ADD = {"counter": "a", "amount": 1}
 
@@ -71,8 +71,9 @@ def test_a_cached_key_ends_when_it_expires(tmp_path) -> None:
     async def main() -> None:
         async with secured(counters(), tmp_path) as site, asyncio.timeout(60):
             key = await site.key("ada", "client", expires=0.3)
+            wait = Wait()
             while (response := await site.http.get("/access/me", headers=key)).status_code == 200:
-                await pause()
+                await wait.pause()
             assert "expired" in response.json()["detail"]
 
     asyncio.run(main())

@@ -28,7 +28,7 @@ from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.access.secured import secured
 from tests.runtime.served import client_of
 from tests.stored import records_in
-from tests.waiting import pause
+from tests.waiting import Wait
 
 SAMPLE = Path(__file__).with_name("callers.log")
 
@@ -76,8 +76,9 @@ def test_every_route_of_a_follower_passes_the_caller_and_messages_have_none(tmp_
             batch = await post("/commands", json=[{"type": "Sign", "page": "c"}] * 2, headers=other.admin)
             assert batch.json()["replies"] == ["key:admin"] * 2
             assert (await other.node.call(Sign("d"))).value == "nobody"
+            wait = Wait()
             while (await one.node.get("a again")).value is None:
-                await pause()
+                await wait.pause()
             for node in one.node, other.node:
                 names = [(await node.get(page)).value for page in ("a", "c", "a again")]
                 assert names == ["key:ada", "key:admin", "nobody"]

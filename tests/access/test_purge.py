@@ -24,7 +24,7 @@ from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, running, secured, trusting
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import pause
+from tests.waiting import Wait
 
 MARKER = "Rosa-Marker-7f3a"
 FILLER = "x" * 400_000
@@ -198,8 +198,9 @@ def test_a_follower_purges_every_node_and_the_log_and_checkpoints_of_the_engine(
             one, other = await start("one"), await start("other")
             await write_and_delete(one, fillers=6)
             storage = one.replicas[0].replica.storage
+            wait = Wait()
             while not await storage.archive.positions():
-                await pause()
+                await wait.pause()
             # On NATS, the next leader writes to the other stream, and this record stays the last of the first.
             await one.call(Put(MARKER))
             await other.replicas[0].take_lead()

@@ -15,7 +15,7 @@ from ropewalk.testing.workloads.travel_services import travel
 from tests.access.secured import secured
 from tests.access.test_purge import MARKER, backup_of, files_with_marker
 from tests.coordination.test_id_retention import HOUR_NS, at_hour, two_trips
-from tests.waiting import pause
+from tests.waiting import Wait
 
 
 def mail() -> App:
@@ -51,8 +51,9 @@ async def finish(site, path: str) -> str:
         return (await site.http.post(path, json=body, headers=site.admin)).json()["answer"]
 
     id_ = await post(path, to=MARKER)
+    wait = Wait()
     while (await post(f"{path}/result", id=id_, wait_s=5))["state"] not in ("done", "failed"):
-        await pause()
+        await wait.pause()
     return id_
 
 
@@ -89,8 +90,9 @@ def test_a_dead_letter_on_two_nodes_is_listed_once_with_what_removes_it(tmp_path
             secured(mail().service(), tmp_path, shared.engine()),
         ):
             (await site.http.post("/commands/cause", json={}, headers=site.admin)).raise_for_status()
+            wait = Wait()
             while not site.node.replicas[0].dead_letters():
-                await pause()
+                await wait.pause()
             purged = await site.http.post("/access/purge", json={"before": "now"}, headers=site.admin)
             lines = [line for log in purged.json()["partitions"] for line in _described(log) if "keeps" in line]
             assert lines == ["  It keeps dead letters (1) until `ropewalk dead-letters retry` removes them."]
@@ -107,8 +109,9 @@ def test_finished_sagas_and_transactions_are_listed() -> None:
         async with at_hour(1, bank(1), MemoryEngine()) as node:
             await transact(node, Move("m1", "ada", "bob", 4))
             async with asyncio.timeout(120):
+                wait = Wait()
                 while not (kinds := await kept_by(node)):
-                    await pause()
+                    await wait.pause()
             assert kinds["finished transactions"].count == 1
 
     asyncio.run(main())

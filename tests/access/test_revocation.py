@@ -14,7 +14,7 @@ from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.access.secured import access_folder, problem, secured
 from tests.runtime.served import counters, with_operations
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 
 async def endless(_: object, __: object) -> StreamingResponse:
@@ -40,8 +40,7 @@ def test_a_revocation_at_one_node_ends_the_streams_and_long_polls_at_another(tmp
             ada = await one.key("ada", "client")
             polling = tasks.create_task(other.http.get("/events/0?wait_s=50", headers=ada))
             async with other.http.stream("GET", "/stream", headers=ada) as stream:
-                while len(other.node.guard.open_requests) < 2:
-                    await pause()
+                await until(lambda: len(other.node.guard.open_requests) >= 2)
                 await one.http.post("/access/callers/key:ada/revoke", headers=one.admin)
                 assert await stream.aread() == b"data: 1\n\n"
             assert problem(await polling) == (401, "bad_credential")
@@ -101,10 +100,8 @@ def test_a_node_without_access_control_warns_while_a_later_node_has_it(tmp_path)
             assert not warns()
             async with asyncio.timeout(60):
                 async with open_guarded_nodes([counters()], shared.engine(), access=access, **options):
-                    while not warns():
-                        await pause()
-                while warns():
-                    await pause()
+                    await until(warns)
+                await until(lambda: not warns())
 
     run_virtual(main())
 
@@ -127,15 +124,15 @@ def test_a_node_that_cannot_confirm_its_keys_admits_only_the_admin_and_public_ro
             assert (await site.http.get("/state/a", headers=ada)).status_code == 200
             directory: KeyDirectory = site.node.guard._directory
             store, directory.store = directory.store, Unreachable()
-            while directory.is_confirmed:
-                await pause()
+            await until(lambda: not directory.is_confirmed)
             response = await site.http.get("/state/a", headers={**ada, DEADLINE: "0.1"})
             assert problem(response) == (503, "access_unknown")
             assert problem(await site.http.get("/access/me", headers=ada)) == (503, "access_unknown")
             assert (await site.http.get("/docs", headers=ada)).status_code == 200
             assert "can't confirm" in (await site.http.get("/health", headers=site.admin)).json()["warnings"][0]
             directory.store = store
+            wait = Wait()
             while (await site.http.get("/state/a", headers=ada)).status_code != 200:
-                await pause()
+                await wait.pause()
 
     asyncio.run(main())

@@ -16,7 +16,7 @@ from tests import patient_httpx as httpx
 from tests.access.issuer import Issuer, open_issuer
 from tests.access.secured import access_folder, bearer, running, trusting
 from tests.systems.clinical.sites import consent, patient
-from tests.waiting import pause_thread
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -84,10 +84,11 @@ class Walk:
 
     def __init__(self, http: httpx.Client, routes: list[tuple[str, str]], headers: dict) -> None:
         self.http, ends_s = http, time.monotonic() + 60
+        wait = Wait()
         while (response := http.get("/access/me", headers=headers)).status_code != 200:
             assert response.status_code == 503, response.text
             assert time.monotonic() < ends_s
-            pause_thread()
+            wait.pause_sync()
         statuses = {route: status_of(http, *route, headers) for route in routes}
         self.closed = {route: status for route, status in statuses.items() if status in (401, 403, 404)}
         assert 0 < len(self.closed) < len(routes)
@@ -146,12 +147,13 @@ def check_that_nothing_missing_gives_a_right(
         # The node has read the file when it knows the new host name, or reports the file as invalid.
         write_private(file, fewer.replace("bank.example", name).encode())
         ends_s = time.monotonic() + 60
+        wait = Wait()
         while (
             http.get("/health", headers={"host": name}).status_code == 403
             and "Name its claim" not in http.get("/health", headers=admin).text
         ):
             assert time.monotonic() < ends_s
-            pause_thread()
+            wait.pause_sync()
         assert walk.gains(token) == [], name
 
 

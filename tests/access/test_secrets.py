@@ -20,6 +20,7 @@ from ropewalk.net.http_client.client import HttpSender
 from tests.access.secured import Secured, access_folder, problem, secured
 from tests.events.webhooks.receiver import Got, receiving
 from tests.events.webhooks.shop import Pay, apply
+from tests.waiting import Wait
 
 ORDERS = with_webhooks(Service.keyed("orders", commands=Pay, value=int, reply=str, apply=apply))
 LOOPBACK = '["127.0.0.1/32"]'
@@ -35,8 +36,9 @@ def check_signature(got: Got, secret: str) -> None:
 
 
 async def until(served: Secured, path: str, holds: Callable[[list], object]) -> list:
+    wait = Wait()
     while not holds(items := (await served.http.get(path, headers=served.admin)).json()["items"]):
-        pass
+        await wait.pause()
     return items
 
 

@@ -16,7 +16,7 @@ from tests.access.issuer import new_key, open_issuer
 from tests.access.secured import Secured, access_folder, bearer, problem, secured
 from tests.programs import NODE_MODULES
 from tests.requirements import require
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 
@@ -35,8 +35,9 @@ async def me(node: Secured, headers: dict) -> httpx.Response:
 
 async def until(node: Secured, headers: dict, status: int) -> httpx.Response:
     async with asyncio.timeout(60):
+        wait = Wait()
         while (response := await me(node, headers)).status_code != status:
-            await pause()
+            await wait.pause()
     return response
 
 

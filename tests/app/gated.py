@@ -8,7 +8,7 @@ from datetime import datetime
 from pathlib import Path
 
 from ropewalk import App, Flow, Refuse, this_step
-from tests.waiting import pause
+from tests.waiting import Wait
 
 app = App("gated")
 
@@ -39,8 +39,9 @@ async def hold(folder: str, name: str) -> int:
         with Path(folder, slot).open("w") as file, suppress(BlockingIOError):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
             Path(folder, f"{name}.began").touch()
+            wait = Wait()
             while not Path(folder, "open").exists():
-                await pause()
+                await wait.pause()
             await mark.using(key=this_step().key).call(name)
             return os.getpid()
     raise Refuse("too_many")

@@ -12,7 +12,7 @@ from ropewalk.errors import Failed, Rejected, RopewalkError
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.bank import KINDS, bank
-from tests.runtime.partition.test_leader import seconds_pass
+from tests.waiting import Wait
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -109,8 +109,9 @@ def test_no_money_is_lost_while_the_lead_moves_among_three_nodes():
 
             await asyncio.gather(mover(), *map(caller, range(4)))
             async with asyncio.timeout(60):
+                wait = Wait()
                 while [(await b.account.call(name)).balance for name in names] != [100] * 4:
-                    await seconds_pass(1)
+                    await wait.pause(1)
             assert all(each.is_equal for each in await nodes[0].cluster.verify())
 
     run_virtual(main())

@@ -46,7 +46,7 @@ from tests.events.webhooks.shop import Pay
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.splitting import split
 from tests.storage.nats.conftest import one_server  # noqa: F401 - a fixture
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 CUSTOMERS = [f"customer-{number}" for number in range(8)]
 FUNCTIONS = ["thank", "post", "offer"]
@@ -62,11 +62,12 @@ async def sell_round(euros):
 
 async def expect(expected):
     async with asyncio.timeout(120):
+        wait = Wait()
         while True:
             found = await letters.using(deadline_s=60).call()
             if sum(map(len, found.values())) >= sum(map(len, expected.values())):
                 break
-            await pause()
+            await wait.pause()
     assert found == expected
 
 
@@ -269,8 +270,7 @@ def test_a_service_s_event_counts_as_waiting_until_its_handler_has_run():
             assert partition.mailbox.taken_in("events:shop/0@0") == 1
             partition.machine.is_draining = False
             async with asyncio.timeout(120):
-                while partition.feed.last < 2:
-                    await seconds_pass(1)
+                await until(lambda: partition.feed.last >= 2, every_s=1)
             await wait_for_inbox(node)
 
     run_virtual(main())
@@ -366,8 +366,7 @@ def test_a_deploy_checks_the_calls_in_another_app_s_outbox(tmp_path, monkeypatch
             async with version("FAST SLOW")[0]:
                 pass
         async with version("SLOW FAST AIR")[0], asyncio.timeout(120):
-            while not received:
-                await pause()
+            await until(lambda: received)
         assert received == ["SLOW"]
 
     asyncio.run(main())
@@ -408,8 +407,7 @@ def test_a_purge_waits_for_events_and_commands_between_apps_and_erases_them(tmp_
             await node.cluster.purger.purge(before_ns=None)
             assert (received, files()) == ({"command forget-me", "event forget-me"}, [])
             await leave.using(deadline_s=60).call("ada")
-            while len(received) < 4:
-                await pause()
+            await until(lambda: len(received) >= 4)
 
     asyncio.run(main())
 

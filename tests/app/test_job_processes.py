@@ -11,7 +11,7 @@ from tests.access.secured import access_folder
 from tests.app import gated
 from tests.cli.running import ROOT, asked, ropewalk, running
 from tests.storage.nats.conftest import one_server  # noqa: F401 - a fixture
-from tests.waiting import pause_thread
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -19,8 +19,7 @@ APP = "tests.app.gated:app"
 
 
 def wait_for_jobs(folder, count):
-    while len(list(folder.glob("*.began"))) < count:
-        pause_thread()
+    until_sync(lambda: len(list(folder.glob("*.began"))) >= count)
 
 
 def test_a_worker_needs_its_role_and_finishes_its_jobs_at_sigterm(tmp_path, monkeypatch):
@@ -67,8 +66,7 @@ def test_at_once_schedules_and_workflows_hold_when_the_queue_s_leader_is_killed(
         ids.append(gated.hold.using(deadline_s=60).start_sync(str(tmp_path), "8").id)
         asked(second, "schedule", "run", "tick")
         counts = gated.counts.using(deadline_s=60)
-        while not any(each.startswith("tick") for each in counts.call_sync()):
-            pause_thread()
+        until_sync(lambda: any(each.startswith("tick") for each in counts.call_sync()))
         (tmp_path / "open").touch()
         pids = {run.result_sync(), *(gated.hold.using(deadline_s=60).run_with_id(each).result_sync() for each in ids)}
         assert pids <= {second.process.pid, third.process.pid}

@@ -22,7 +22,7 @@ from tests.cli.test_nodes import leaders, three_nodes
 from tests.console.consoles import JSON
 from tests.coordination.jobs.test_operating import command
 from tests.runtime.test_replicas import passed
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -31,8 +31,9 @@ PATIENT = {"deadline_s": 60}
 
 
 async def split(node, queue):
+    wait = Wait()
     while (await split_queue(node, QueueOrSchedule(queue), CallOptions())).phase != "done":
-        await pause()
+        await wait.pause()
 
 
 async def order(id_):

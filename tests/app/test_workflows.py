@@ -18,7 +18,7 @@ from ropewalk.errors import Failed, OutcomeUnknown, Rejected
 from tests.app.onboarding import Account, nightly, onboarding
 from tests.app.test_jobs import served
 from tests.cli.running import ROOT
-from tests.waiting import pause_thread
+from tests.waiting import until_sync
 
 DAY_S = 86_400
 
@@ -105,8 +105,7 @@ def test_a_run_is_answered_and_cancelled_from_outside_and_from_a_command(o):
     assert (first.result_sync(), second.result_sync()) == (True, True)
     assert code_of(first.answer_sync, "approve", False) in ("answered", "ended")
     run = o.onboard.start_sync(Account(id="ada"), DAY_S)
-    while o.limit_of.call_sync("ada") is None:
-        pause_thread()
+    until_sync(lambda: o.limit_of.call_sync("ada") is not None)
     o.withdraw.call_sync(run.id)
     assert code_of(run.result_sync) == "cancelled"
     assert o.limit_of.call_sync("ada") is None

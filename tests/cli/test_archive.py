@@ -16,6 +16,7 @@ from tests.access.secured import access_folder
 from tests.cli.archived_app import add, app, numbers
 from tests.cli.running import asked, running
 from tests.object_store import object_store
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -28,16 +29,9 @@ def run(*words, code=0):
     return " ".join(done.output.split())
 
 
-def until(condition):
-    ends_s = time.monotonic() + 120
-    while not condition():
-        assert time.monotonic() < ends_s
-        time.sleep(0.1)
-
-
 def wait_archived(url):
     began_s = time.monotonic()
-    until(lambda: time.monotonic() - began_s > httpx.get(f"{url}/health").json()["archive_lag_s"] + 0.01)
+    until_sync(lambda: time.monotonic() - began_s > httpx.get(f"{url}/health").json()["archive_lag_s"] + 0.01)
 
 
 def numbers_in(folder, **options):
@@ -80,7 +74,7 @@ def test_a_restore_names_jobs_and_webhooks_and_can_pause_them(tmp_path):
     with running(*SERVE, *options) as node, app.connect(node.url):
         httpx.post(f"{node.url}/webhooks", json={"url": f"{node.url}/nothing"}).raise_for_status()
         add.call_sync(1)
-        until(lambda: any(each["waiting"] for each in asked(node, "job", "queues")))
+        until_sync(lambda: any(each["waiting"] for each in asked(node, "job", "queues")))
         assert node.stop() == 0
     report = run("restore", archive, "--engine", f"sqlite:{tmp_path}/unpaused")
     assert "jobs of mail: 0 running, 1 waiting" in report
@@ -90,7 +84,7 @@ def test_a_restore_names_jobs_and_webhooks_and_can_pause_them(tmp_path):
         assert [(each["is_paused"], each["waiting"]) for each in asked(node, "job", "queues")] == [(True, 1)]
         assert "restored with --paused" in httpx.get(f"{node.url}/webhooks").text
         asked(node, "job", "resume", "mail")
-        until(lambda: not asked(node, "job", "queues")[0]["waiting"])
+        until_sync(lambda: not asked(node, "job", "queues")[0]["waiting"])
 
 
 def test_an_embedded_app_with_access_control_has_an_encrypted_archive(tmp_path):
@@ -118,10 +112,10 @@ def test_a_checkpoint_file_is_stored_once_and_outlives_its_first_base(tmp_path):
             add.call_sync(next(counter), os.urandom(25_000).hex())
     options = {"work": False, "archive": tmp_path / "archive", "archive_keep": timedelta(seconds=1)}
     with app.open(f"sqlite:{tmp_path}/old", **options):
-        until(lambda: any(timeline.glob("bases/*")))
+        until_sync(lambda: any(timeline.glob("bases/*")))
     first, files = min(timeline.glob("bases/*")), large_files()
     with app.open(f"sqlite:{tmp_path}/old", **options):
-        until(lambda: add.call_sync(next(counter)) or not first.exists())
+        until_sync(lambda: add.call_sync(next(counter)) or not first.exists())
     assert large_files() == files != set()
     run("restore", tmp_path / "archive", "--engine", f"sqlite:{tmp_path}/new")
     assert numbers_in(tmp_path / "new") == [*range(next(counter))]

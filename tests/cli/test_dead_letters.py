@@ -6,6 +6,7 @@ import pytest
 
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -14,8 +15,7 @@ def test_an_operator_sees_what_raised_and_tries_it_again() -> None:
     with running("serve", "tests.coordination.rooms:ROOMS") as server:
         with httpx.Client(base_url=server.url) as client:
             client.post("/commands/Tell", json={"room": "a", "people": 0}).raise_for_status()
-            while not client.get("/aside").json()["items"]:
-                pass
+            until_sync(lambda: client.get("/aside").json()["items"])
         listed = ropewalk("dead-letters", "list", "--url", server.url)
         assert "ZeroDivisionError" in listed.stdout
         retried = ropewalk("dead-letters", "retry", "--url", server.url)

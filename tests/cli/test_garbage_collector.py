@@ -13,7 +13,7 @@ from ropewalk.runtime.cluster import Placement
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS, added
-from tests.runtime.test_replicas import passed
+from tests.waiting import until
 
 
 def test_the_state_of_a_dropped_replica_is_freed(
@@ -35,11 +35,9 @@ def test_the_state_of_a_dropped_replica_is_freed(
                 background_tasks(collector.free_dropped(lambda: cluster.partitions)),
                 open_node(COUNTERS, shared.engine(), placement=placement) as other,
             ):
-                while not other.cluster.partitions:
-                    await passed(1)
+                await until(lambda: other.cluster.partitions, every_s=1)
                 await cluster.drain(cluster.name, empty=True)
-                while any(state() is not None for state in states):
-                    await passed(1)
+                await until(lambda: not any(state() is not None for state in states), every_s=1)
 
     try:
         run_virtual(scenario())

@@ -4,6 +4,7 @@ import pytest
 
 from tests import patient_httpx as httpx
 from tests.cli.running import running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -15,8 +16,7 @@ def test_events_say_nothing_of_traces_that_are_only_kept() -> None:
     ):
         trip = {"id": "t1", "flight": "none", "hotel": ""}
         http.post("/sagas", json={"id": "t1", "saga": "trip", "input": trip}).raise_for_status()
-        while http.get("/sagas/t1").json()["summary"]["state"] != "compensated":
-            pass
+        until_sync(lambda: http.get("/sagas/t1").json()["summary"]["state"] == "compensated")
         events = http.get("/console/events?service=flights-sagas", headers={"accept": "application/json"}).json()
         assert events["events"][0]["trace"]
         paid = {"id": "p1", "saga": "paid_trip", "input": trip | {"id": "p1"}}

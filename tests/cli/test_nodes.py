@@ -25,7 +25,7 @@ from ropewalk.storage.memory import MemoryEngine
 from tests.cli.running import ROOT
 from tests.runtime.test_backup import back_up
 from tests.runtime.test_handles import COUNTERS, Add
-from tests.waiting import pause_thread
+from tests.waiting import Wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
@@ -98,8 +98,9 @@ def killed(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, list[int]]:
 
 def wait_ended(pids: list[int]) -> None:
     for pid in pids:
+        wait = Wait()
         while is_running(pid):
-            pause_thread()
+            wait.pause_sync()
 
 
 def test_nothing_goes_on_when_the_command_is_killed(killed: tuple[Path, list[int]]) -> None:

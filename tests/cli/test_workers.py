@@ -12,6 +12,7 @@ import pytest
 
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -34,8 +35,9 @@ def _add_to_all(service: Running, round_: str) -> None:
     """Add 1 to each counter, each over a connection of its own, and so through any worker."""
     for key in KEYS:
         body, headers = {"counter": key, "amount": 1}, {"Idempotency-Key": f"{round_}-{key}"}
+        wait = Wait()
         while (response := httpx.post(f"{service.url}/commands/Add", json=body, headers=headers)).is_server_error:
-            pass
+            wait.pause_sync()
         assert response.status_code == 200, response.text
 
 
@@ -86,8 +88,9 @@ def test_workers_share_the_partitions_of_a_split_also_after_kills(tmp_path: Path
     def visit_all(service: Running, count: int) -> None:
         for key in KEYS:
             url, headers = f"{service.url}/commands/visit", {"Idempotency-Key": f"{count}-{key}"}
+            wait = Wait()
             while (response := httpx.post(url, json={"id": key}, headers=headers)).is_server_error:
-                pass
+                wait.pause_sync()
             assert response.json()["reply"] == count
 
     def leads(service: Running) -> list[int]:

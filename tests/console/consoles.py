@@ -1,6 +1,5 @@
 """Consoles for tests: one node or several in this process, and a client for each user."""
 
-import asyncio
 import re
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -14,6 +13,7 @@ from ropewalk.runtime.node import Node, open_nodes
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
+from tests.waiting import Wait
 
 JSON = {"accept": "application/json"}
 
@@ -34,8 +34,9 @@ class Opened(NamedTuple):
 
     async def until(self, path: str, holds: Callable[[Any], bool], **query: str) -> Any:
         """Return what a page says once that holds: a page may be half a second old."""
+        polling = Wait()
         while not holds(data := await self.data(path, **query)):
-            await asyncio.sleep(0)
+            await polling.pause(0)
         return data
 
     async def invited(self, name: str, role: str) -> str:
@@ -81,8 +82,9 @@ async def stick(http: httpx.AsyncClient, id_: str = "t1") -> None:
         (await http.post(path, json=body)).raise_for_status()
 
     async def wait(state: str) -> None:
+        polling = Wait()
         while (await http.get(f"/sagas/{id_}")).json()["summary"]["state"] != state:
-            pass
+            await polling.pause()
 
     await say("/commands/Stock", house="F1", free=1)
     await say("/sagas", id=id_, saga="trip", input={"id": id_, "flight": "F1", "hotel": ""})

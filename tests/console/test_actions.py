@@ -18,6 +18,7 @@ from tests import patient_httpx as httpx
 from tests.console.consoles import Opened, form_of, stick
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
+from tests.waiting import Wait
 
 
 async def act(browser: httpx.AsyncClient, address: str, why: str = "because") -> str:
@@ -58,8 +59,9 @@ def test_who_comes_second_is_told_who_was_faster() -> None:
         async with console.signed_in("ada") as ada, console.signed_in("bob") as bob:
             late = form_of((await bob.get("/console/act/retry?service=flights&saga=t1")).text) | {"why": "stuck"}
             await act(ada, "/console/act/retry?service=flights&saga=t1", "the airline is back")
+            wait = Wait()
             while (await console.http.get("/sagas/t1")).json()["summary"]["state"] != "compensated":
-                pass
+                await wait.pause()
             sent = await bob.post("/console/act/retry", data=late)
             page = (await bob.get(sent.headers["location"])).text
             assert "Nothing was changed." in page
@@ -123,8 +125,9 @@ def test_all_steps_of_a_saga_are_undone() -> None:
         await console.http.post("/sagas", json={"id": "t1", "saga": "trip", "input": trip})
         async with console.signed_in("ada") as ada:
             assert "is being undone" in await act(ada, "/console/act/compensate?service=flights&saga=t1")
+        wait = Wait()
         while (await console.http.get("/sagas/t1")).json()["summary"]["state"] != "compensated":
-            pass
+            await wait.pause()
 
 
 def test_a_stuck_workflow_needs_somebody_and_is_retried() -> None:

@@ -16,6 +16,7 @@ from tests.cli.running import Running, ropewalk, running
 from tests.console.consoles import JSON
 from tests.requirements import script
 from tests.systems.logistics.map.browser import Page, opened
+from tests.waiting import until_sync
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
@@ -59,8 +60,7 @@ def page(node: Running) -> Iterator[Page]:
 
 
 def wait_for(http: httpx.Client, state: str) -> None:
-    while http.get("/sagas/t1").json()["summary"]["state"] != state:
-        pass
+    until_sync(lambda: http.get("/sagas/t1").json()["summary"]["state"] == state)
 
 
 def press(page: Page, key: str) -> None:

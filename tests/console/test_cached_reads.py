@@ -6,6 +6,7 @@ from ropewalk import open_node
 from ropewalk.console.cached_reads import Reads
 from ropewalk.storage.memory import MemoryEngine
 from tests.runtime.served import Add, Top, counters
+from tests.waiting import Wait
 
 
 def test_an_answer_is_kept_until_the_partition_changes() -> None:
@@ -20,8 +21,9 @@ def test_an_answer_is_kept_until_the_partition_changes() -> None:
             assert [await reads.ask(node, 0, Top(5), list[str]) for _ in range(3)] == [["a"]] * 3
             assert len(asked) == 1
             await node.call(Add("b", 1))
+            wait = Wait()
             while await reads.ask(node, 0, Top(5), list[str]) == ["a"]:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             assert len(asked) == 2
             reads.forget()
             assert await reads.ask(node, 0, Top(5), list[str]) == ["a", "b"]

@@ -13,6 +13,7 @@ from tests import patient_httpx as httpx
 from tests.console.consoles import Opened, stick
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
+from tests.waiting import Wait
 
 
 async def events(stream: httpx.Response) -> AsyncIterator[tuple[str, Any]]:
@@ -86,8 +87,9 @@ def test_only_so_many_pages_are_live_and_each_that_closes_makes_room() -> None:
                     await opened.acquire()
                 close.set()
             assert sorted(each.result()[0] for each in streams) == ["end", *["part"] * STREAMS_MAX]
+            wait = Wait()
             while (await anext_of(http))[0] == "end":
-                pass
+                await wait.pause()
 
 
 async def anext_of(http: httpx.AsyncClient) -> tuple[str, Any]:

@@ -24,7 +24,7 @@ from tests.coordination.jobs.test_operating import await_definitions, command, m
 from tests.coordination.sagas.test_task_jobs import flights
 from tests.coordination.sagas.test_tasks import begin
 from tests.runtime.served import counters
-from tests.waiting import pause
+from tests.waiting import Wait
 
 
 class Target:
@@ -112,8 +112,9 @@ def test_an_activation_is_hidden_and_cannot_be_cancelled_and_its_run_says_that_n
     async def _(console: Opened) -> None:
         node = console.nodes["counters"]
         await start(node, "pack", "cup", id_="p1")
+        wait = Wait()
         while not (activations := (await read(node, ListJobs(), JobPage)).items):
-            await pause()
+            await wait.pause()
         assert (await console.http.get("/jobs")).json()["items"] == []
         assert (await console.data("/jobs"))["jobs"] == []
         assert "Nobody can run workflow/pack" in (await console.http.get("/console/jobs?run=p1")).text

@@ -28,6 +28,7 @@ from ropewalk.testing.workloads.transactions import Deposit, Move, bank
 from ropewalk.testing.workloads.travel_services import TRIP, Stock, Trip, houses, travel
 from tests.coordination.joined import Joined
 from tests.runtime.test_backup import restored
+from tests.waiting import until
 
 HOUR_NS = 3_600 * 10**9
 BOOKED, REFUSED = Trip("t1", "F1", "H1"), Trip("t2", "F2", "H1")
@@ -161,8 +162,10 @@ def test_tombstones_are_in_files_and_outlast_a_backup_and_a_split(tmp_path, monk
             await check(node, first)
         async with at_hour(4, bank(1), SqliteEngine(tmp_path / "one")) as node:
             # A split needs all messages acknowledged.
-            while any(each.partition.mailbox.waiting for each in node.cluster.partitions.values()):
-                await asyncio.sleep(0)
+            await until(
+                lambda: not any(each.partition.mailbox.waiting for each in node.cluster.partitions.values()),
+                every_s=0,
+            )
         together = list(bank(1).together())
         async with open_folder(tmp_path / "one") as one, open_folder(tmp_path / "two") as two:
             await split_together(together, one, two, partitions=2, on_part=lambda _: None, after=bank(2))

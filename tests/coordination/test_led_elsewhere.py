@@ -38,6 +38,7 @@ from tests.events.test_views_rebuilt import sales as sold
 from tests.runtime.elsewhere import as_elsewhere
 from tests.runtime.test_handles import Add
 from tests.runtime.test_replicas import two_nodes
+from tests.waiting import until
 
 
 def followed_from_afar(service: Service) -> Service:
@@ -84,8 +85,7 @@ def test_webhooks_send_every_event() -> None:
         async with open_node(service, MemoryEngine()) as node, asyncio.timeout(60):
             await node.companions["sales-webhooks"].call(AddEndpoint(ENDPOINT, begin=Begin.OLDEST))
             await sell_all(node, range(30))
-            while len(Sent.ids) < 30:
-                await asyncio.sleep(0)
+            await until(lambda: len(Sent.ids) >= 30, every_s=0)
             assert len({*Sent.ids}) == 30
 
     Sent.ids.clear()

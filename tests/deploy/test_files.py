@@ -23,7 +23,7 @@ from ropewalk.storage.nats.reports import Monitors
 from ropewalk.storage.nats.security import Security
 from tests import patient_httpx as httpx
 from tests.access.test_certificates import redate
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -189,8 +189,9 @@ async def log_in(port: str, options: Mapping[str, str], *, timeout_s: float) -> 
 async def certificate_warnings(port: str, options: Mapping[str, str]) -> list[str]:
     monitors = Monitors([f"https://127.0.0.1:{port}"], Security(options))
     async with asyncio.timeout(60):
+        wait = Wait()
         while not await monitors.read_all():
-            await pause()
+            await wait.pause()
     await monitors.close()
     return monitors.certificate_warnings()
 

@@ -37,6 +37,7 @@ from ropewalk.runtime.node import Node
 from ropewalk.runtime.repartition import renumber, split
 from ropewalk.storage.memory import MemoryEngine
 from tests.spans import collected
+from tests.waiting import Wait, until
 
 LARGE = EVENTS_BYTES_KEPT // 4
 """Four events of this size are more than is kept."""
@@ -103,8 +104,9 @@ async def sell_all(node: Node, amounts: range, *, note_bytes: int = 0) -> None:
 
 async def wait_for(node: Node, total: int, *, key: str = "all") -> None:
     async with asyncio.timeout(WAIT_S):
+        wait = Wait()
         while (await node.get(key)).value != total:
-            await asyncio.sleep(0)
+            await wait.pause(0)
 
 
 async def counted(node: ServiceHandle) -> int:
@@ -115,22 +117,23 @@ async def counted(node: ServiceHandle) -> int:
 
 async def wait_until_counted(node: ServiceHandle, total: int) -> None:
     async with asyncio.timeout(WAIT_S):
+        wait = Wait()
         while await counted(node) != total:
-            await asyncio.sleep(0)
+            await wait.pause(0)
 
 
 async def wait_until_past(hearing: Subscription, log: str, number: int) -> None:
     """Return when every partition is done with an event, also those that it was not for."""
     async with asyncio.timeout(60):
         for by in range(len(hearing.own.partitions)):
+            wait = Wait()
             while await hearing.heard(log, by=by) < number:
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
 
 async def wait_until_said(caplog: pytest.LogCaptureFixture, words: str) -> None:
     async with asyncio.timeout(WAIT_S):
-        while words not in caplog.text:
-            await asyncio.sleep(0)
+        await until(lambda: words in caplog.text, every_s=0)
 
 
 def test_every_event_of_every_partition_takes_effect_once_across_restarts() -> None:
@@ -188,8 +191,7 @@ def test_how_far_behind_it_is_and_when_it_last_heard_is_shown(monkeypatch: pytes
             monkeypatch.setattr(own.replicas[0], "deliver", note_and_deliver)
             async with following(own, "sales", at=source), asyncio.timeout(WAIT_S):
                 await wait_for(own, 6)
-                while shown("events_behind") != 0:
-                    await asyncio.sleep(0)
+                await until(lambda: shown("events_behind") == 0, every_s=0)
             assert set(seen) == {3}
             heard = shown("heard_timestamp_seconds")
             assert heard is not None
@@ -303,8 +305,9 @@ def test_a_partition_that_hears_nothing_for_long_is_told_how_far_the_log_is(monk
             await wait_for(own, 820, key="a")
             other = own.partitions[1 - own.partition_of("a")]
             async with asyncio.timeout(WAIT_S):
+                wait = Wait()
                 while await other.last_accepted("events:sales/0@0") < 30:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
 
     asyncio.run(main())
 
@@ -412,8 +415,7 @@ def test_what_was_set_aside_is_tried_again_before_a_split() -> None:
         ):
             await source.call(Sell("a", 1))
             async with asyncio.timeout(WAIT_S):
-                while not own.replicas[0].dead_letters():
-                    await asyncio.sleep(0)
+                await until(lambda: own.replicas[0].dead_letters(), every_s=0)
         with pytest.raises(Rejected, match="totals/0 has 1 messages or timers that failed"):
             await split(counting(), engine, MemoryEngine(), partitions=2, on_part=lambda _: None)
 

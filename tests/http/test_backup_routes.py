@@ -17,6 +17,7 @@ from ropewalk.storage.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.runtime.test_backup import restored
 from tests.runtime.town import Fill, town
+from tests.waiting import until
 
 
 def run(body: Callable[[Node, str, httpx.AsyncClient], Awaitable[None]]) -> None:
@@ -121,7 +122,6 @@ def test_who_goes_away_keeps_nothing_from_being_forgotten() -> None:
         checkpoints = [leader.replica.checkpoints for leader in node.replicas]
         async with http.stream("POST", f"{url}/backup"):
             assert [each.is_read for each in checkpoints] == [True, True]
-        while any(each.is_read for each in checkpoints):
-            await asyncio.sleep(0)
+        await until(lambda: not any(each.is_read for each in checkpoints), every_s=0)
 
     run(body)

@@ -17,6 +17,7 @@ from ropewalk.http.server import serving, serving_application
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import Operation
 from tests.runtime.served import counters, with_operations
+from tests.waiting import until
 
 GET = b"GET /health HTTP/1.1\r\nHost: here\r\n\r\n"
 ADD = b'{"counter": "a", "amount": 1}'
@@ -77,8 +78,7 @@ class Served(NamedTuple):
         return await self.clients.enter_async_context(connected(self.port))
 
     async def holds(self, count: int) -> None:
-        while len(self.held) < count:
-            await asyncio.sleep(0)
+        await until(lambda: len(self.held) >= count, every_s=0)
 
 
 @asynccontextmanager

@@ -28,7 +28,7 @@ from tests.access.secured import problem, secured
 from tests.http.test_connections import GET, Answer, Client, connected
 from tests.runtime.test_placement import cluster
 from tests.runtime.test_replicas import passed
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
 
@@ -215,8 +215,7 @@ async def test_the_guard_can_abort_a_direct_command_that_waits(tmp_path: Path) -
         async with asyncio.TaskGroup() as tasks:
             headers = {**at.admin, "ropewalk-deadline": "50"}
             waiting = tasks.create_task(http.post("/commands/Add", json=ONE, headers=headers))
-            while not at.node.replicas[0].waiting:
-                await pause()
+            await until(lambda: at.node.replicas[0].waiting)
             [(_, abort)] = requests.values()
             abort(Rejected("The key was revoked."))
         await paused.end()
@@ -246,8 +245,7 @@ async def test_a_bad_request_in_a_batch_costs_only_its_caller(make) -> None:
         callers = {amount: Responses() for amount in (1, 0, 2, "many", -1, 3)}
         for amount, caller in callers.items():
             commands.add(DirectRequest(route, caller, {}, msgspec.json.encode({"counter": "a", "amount": amount})))
-        while not all(callers.values()):
-            await pause()
+        await until(lambda: all(callers.values()))
         assert [response.status_code // 100 for [response] in callers.values()] == [2, 5, 2, 4, 4, 2]
         assert len({msgspec.json.decode(callers[amount][0].body)["token"] for amount in (1, 2, 3)}) == 1
 
@@ -262,8 +260,7 @@ async def test_a_batch_that_does_not_fit_is_refused_only_in_part_and_at_once() -
         await asyncio.sleep(0)
         assert [each.status_code for each in responses] == [503, 503]
         await paused.end()
-        while len(responses) < 5:
-            await pause()
+        await until(lambda: len(responses) >= 5)
         assert (await node.get("a")).value == 3
 
 
@@ -286,13 +283,14 @@ def test_each_direct_command_takes_effect_once_while_its_node_loses_the_partitio
                 else leader.cluster.drain(leader.cluster.name, empty=True)
             )
             moving, commands = tasks.create_task(move), DirectCommands(asyncio.create_task)
+            wait = Wait()
             while not moving.done() or leader.partitions[0].leads or len(leader.local_replicas) == replicas:
                 # One in each turn of the event loop, so that some wait at every step.
                 for _ in range(5):
                     commands.add(DirectRequest(route, responses, {}, msgspec.json.encode(ONE)))
                     sent += 1
                     await asyncio.sleep(0)
-                await passed(0.02)
+                await wait.pause(0.02)
             await moving
             await passed(30)
             assert Counter(each.status_code for each in responses) == {200: sent}
@@ -311,8 +309,7 @@ async def test_a_shutdown_answers_the_direct_command_that_waits() -> None:
         async with connected(port) as client, connected(port) as idle, asyncio.TaskGroup() as tasks:
             await idle.ask(GET)
             client.writer.write(post(1, "Ropewalk-Deadline: 50\r\n"))
-            while not node.replicas[0].waiting:
-                await pause()
+            await until(lambda: node.replicas[0].waiting)
 
             async def resume() -> None:
                 assert await idle.ends()

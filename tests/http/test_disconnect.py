@@ -12,6 +12,7 @@ from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from tests.http.test_connections import ADD, Answer, connected
 from tests.runtime.served import counters
+from tests.waiting import Wait, until
 
 REQUEST = b"POST /commands/Add HTTP/1.1\r\nHost: here\r\nContent-Length: %d\r\n\r\n%b" % (len(ADD), ADD)
 
@@ -48,10 +49,10 @@ class Stopped:
             for number in range(callers):
                 client = await clients.enter_async_context(connected(self._port))
                 client.writer.write(REQUEST)
+                wait = Wait()
                 while self._calls.requests <= number:
-                    await asyncio.sleep(0)
-        while len(self._calls._gone) < callers:
-            await asyncio.sleep(0)
+                    await wait.pause(0)
+        await until(lambda: len(self._calls._gone) >= callers, every_s=0)
 
     async def answers(self, *, callers: int) -> list[Answer]:
         """Return the answers to new callers, for whom the gate opens."""
@@ -60,8 +61,7 @@ class Stopped:
             for client in present:
                 client.writer.write(REQUEST)
             answers = [tasks.create_task(client.answer()) for client in present]
-            while self._present < callers and not any(each.done() for each in answers):
-                await asyncio.sleep(0)
+            await until(lambda: self._present >= callers or any(each.done() for each in answers), every_s=0)
             self.gate.set()
         return [each.result() for each in answers]
 

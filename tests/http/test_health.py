@@ -25,6 +25,7 @@ from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.testing.workloads.transactions import Move, bank
 from tests import patient_httpx as httpx
 from tests.runtime.served import Add, Break, client_of, counters
+from tests.waiting import until
 
 
 class FullDisk(MemoryLog):
@@ -60,8 +61,7 @@ def test_a_partition_that_can_not_be_written_to_does_not_serve_until_it_can_and_
             disk.is_full = False
             # Nobody sends a command: who balances load keeps away from a node that does not serve.
             async with asyncio.timeout(60):
-                while not health_of(node).serves:
-                    await asyncio.sleep(0)
+                await until(lambda: health_of(node).serves, every_s=0)
 
     asyncio.run(main())
     told = [record.getMessage().partition(":")[0] for record in caplog.records]
@@ -134,8 +134,7 @@ def test_a_partition_whose_append_is_repeated_without_an_answer_does_not_serve_u
         async with open_node(counters(), Engine()) as node, asyncio.TaskGroup() as tasks, asyncio.timeout(60):
             disk.is_silent = True
             call = tasks.create_task(node.call(Add("a", 1)))
-            while health_of(node).serves:
-                await asyncio.sleep(0)
+            await until(lambda: not health_of(node).serves, every_s=0)
             assert health_of(node).partitions[0].write_failure == "the disk gives no answer"
             disk.is_silent = False
             assert (await call).value == 1

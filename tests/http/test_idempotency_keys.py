@@ -24,6 +24,7 @@ from tests import patient_httpx as httpx
 from tests.events.webhooks.shop import orders
 from tests.runtime.gated import GatedLog
 from tests.runtime.served import client_of, counters, problem
+from tests.waiting import until
 
 
 def ask(story: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:
@@ -32,12 +33,6 @@ def ask(story: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:
             await story(client)
 
     asyncio.run(main())
-
-
-async def until(holds: Callable[[], bool]) -> None:
-    async with asyncio.timeout(20):
-        while not holds():
-            await asyncio.sleep(0)
 
 
 class Gated(MemoryEngine):

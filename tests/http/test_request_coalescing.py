@@ -8,6 +8,7 @@ import pytest
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
 from ropewalk.testing.virtual_time import run_virtual
+from tests.waiting import until
 
 Words = tuple[str, ...]
 
@@ -54,8 +55,7 @@ class Service:
     async def begin(self, *asked: str) -> Sequence["asyncio.Task[Words | Exception]"]:
         """Have a first caller's request under way, and then others ask."""
         first = self._tasks.create_task(self.ask("a"))
-        while not self.sent:
-            await asyncio.sleep(0)
+        await until(lambda: self.sent, every_s=0)
         rest = [self._tasks.create_task(self.ask(*words.split())) for words in asked]
         await asyncio.sleep(0)
         return [first, *rest]

@@ -16,6 +16,7 @@ from ropewalk.http.server import serving
 from ropewalk.net.listener import open_listener
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, counters
+from tests.waiting import Wait, until
 
 
 def test_a_port_that_is_taken_is_told_with_its_number() -> None:
@@ -41,8 +42,7 @@ def test_a_stop_answers_what_was_accepted() -> None:
                 body = {"counter": "a", "amount": 1}
                 sent = [tasks.create_task(client.post(f"{url}/commands/Add", json=body)) for _ in range(20)]
                 await sent[0]
-                while not node.replicas[0].waiting and not all(each.done() for each in sent):
-                    await asyncio.sleep(0)
+                await until(lambda: node.replicas[0].waiting or all(each.done() for each in sent), every_s=0)
             return [await each for each in sent if each.done() and not each.exception()]
 
     answers = asyncio.run(main())
@@ -106,8 +106,9 @@ def test_a_stop_does_not_wait_for_those_who_wait_for_events() -> None:
         async with asyncio.TaskGroup() as tasks, httpx.AsyncClient(timeout=20.0) as client, asyncio.timeout(60):
             async with open_node(counters(), open_engine("memory:")) as node, serving(node, port=0) as url:
                 waiting = tasks.create_task(client.get(f"{url}/events/0?wait_s=300"))
+                wait = Wait()
                 while not node.replicas[0].replica.listeners._news._waiters:  # type: ignore[attr-defined]
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
             return await waiting
 
     answer = asyncio.run(main())
@@ -138,8 +139,9 @@ def test_who_is_cancelled_by_others_while_it_waits_is_cancelled() -> None:
                 sent.append(message)
 
             waiting = tasks.create_task(edge(scope, receive, send))
+            wait = Wait()
             while not node.replicas[0].replica.listeners._news._waiters:  # type: ignore[attr-defined]
-                await asyncio.sleep(0)
+                await wait.pause(0)
             edge.close()
             waiting.cancel()
             with pytest.raises(asyncio.CancelledError):

@@ -21,7 +21,7 @@ from ropewalk.host.system import end_with_parent, free_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
 from tests.rolling_upgrade import tallies
-from tests.waiting import pause, pause_up_to
+from tests.waiting import pause, pause_up_to, until
 
 NODES = range(3)
 CALLERS = 8
@@ -93,8 +93,7 @@ class Cluster:
 
     async def until_called(self, count):
         last = self.calls + count
-        while self.calls < last:
-            await pause()
+        await until(lambda: self.calls >= last)
 
     async def counts(self, node):
         """Return the number of calls that each kind of work has counted once, or None for a refusal."""

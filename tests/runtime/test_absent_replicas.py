@@ -33,7 +33,7 @@ from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_placement import KEYS, Nodes, add_to_all, cluster, virtual
 from tests.runtime.test_replicas import passed
 from tests.storage.nats.conftest import one_server  # noqa: F401
-from tests.waiting import pause
+from tests.waiting import until
 
 LOGS = ["counters/0", "counters/1", "counters/2"]
 
@@ -262,8 +262,7 @@ def test_a_node_on_nats_streams_a_backup_that_is_larger_than_a_message(one_serve
                 opening = open_node(notes(on_disk=True), open_engine(url), placement=Placement(replicas=1))
                 nodes.append(await stack.enter_async_context(opening))
             await nodes[0].cluster.drain("other", empty=True)
-            while nodes[1].local_replicas or not nodes[0].local_replicas:
-                await pause()
+            await until(lambda: not nodes[1].local_replicas and nodes[0].local_replicas)
             for number in range(12):
                 await nodes[1].call(Put(f"key {number}", FILLER))
             engine = MemoryEngine()

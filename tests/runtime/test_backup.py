@@ -27,6 +27,7 @@ from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.runtime.town import Fill, Pay, town
+from tests.waiting import Wait, until
 
 PURSES = [f"purse-{number}" for number in range(20)]
 FULL = 1_000
@@ -70,16 +71,14 @@ async def paying(*nodes: Node) -> AsyncIterator[list[int]]:
     async with asyncio.TaskGroup() as tasks:
         for number in range(len(PURSES)):
             tasks.create_task(pay(number))
-        while not all(paid):
-            await asyncio.sleep(0)
+        await until(lambda: all(paid), every_s=0)
         yield paid
         is_over = True
 
 
 async def at_rest(node: Node) -> int:
     """All the money, once none is on its way."""
-    while any(leader.partition.mailbox.waiting for leader in node.replicas):
-        await asyncio.sleep(0)
+    await until(lambda: not any(leader.partition.mailbox.waiting for leader in node.replicas), every_s=0)
     return sum([(await node.get(purse)).value for purse in PURSES])
 
 
@@ -264,8 +263,9 @@ def test_a_backup_of_the_first_release_that_had_them_can_be_restored() -> None:
     async def body() -> None:
         engine = await restored(file.read_bytes(), MemoryEngine())
         async with open_node(town(2), engine, check=False, clock_ns=lambda: 50) as node:
+            wait = Wait()
             while [(await node.get(name)).value for name in ("ada", "ben")] != [8, 12]:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             assert (await node.call(Fill("ada", 10), request_id=b"1" * 16)).value == "filled"
             assert (await node.get("ada")).value == 8
 

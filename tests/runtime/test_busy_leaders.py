@@ -14,7 +14,7 @@ from tests.relay import relaying
 from tests.runtime.test_handles import COUNTERS, added
 from tests.storage.nats.conftest import configured
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.slow
 
@@ -56,8 +56,7 @@ async def blocked_leader(server):
         try:
             async with open_node(COUNTER_SERVICE, engine("follower", port)) as node:
                 leader.submit(block)
-                while not is_blocked.is_set():
-                    await pause()
+                await until(lambda: is_blocked.is_set())
                 try:
                     yield node.at("visits"), link, unblocked
                 finally:
@@ -69,11 +68,12 @@ async def blocked_leader(server):
 
 async def wait_for_failed_pings(follower, seconds):
     """Return when the follower's pings have failed for this long. It must not take over."""
+    wait = Wait()
     while (
         state := follower._election
     ).leaderless_ns is None or state.pinged_ns - state.leaderless_ns < seconds * 1e9:
         assert not follower.leads
-        await pause()
+        await wait.pause()
 
 
 def test_neither_a_follower_nor_a_starting_node_deposes_a_blocked_leader(server):
@@ -97,8 +97,7 @@ def test_a_blocked_leader_that_is_cut_off_from_its_log_is_replaced_as_a_dead_one
         async with blocked_leader(server) as (follower, link, _):
             await wait_for_failed_pings(follower, 1)
             await link.be_away()
-            while not follower.leads:
-                await pause()
+            await until(lambda: follower.leads)
             await follower.submit(added(2))
             await link.come_back()
 

@@ -22,6 +22,7 @@ from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory, Sha
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS, Add, apply
 from tests.runtime.test_replicas import add, passed
+from tests.waiting import Wait, until
 
 LOGS = ["counters/0", "counters/1", "counters/2"]
 
@@ -42,8 +43,9 @@ async def leading(node: Node) -> dict[str, list[str]]:
 
 async def settled(node: Node, expected: Callable[[dict[str, list[str]]], bool]) -> dict[str, list[str]]:
     """Who leads what, when every process has noticed."""
+    wait = Wait()
     while not expected(found := await leading(node)):
-        await asyncio.sleep(0)
+        await wait.pause(0)
     return found
 
 
@@ -188,8 +190,9 @@ def test_a_log_that_takes_long_to_read_is_not_called_equal_until_it_was_read(
         # Each node reads one log at a time, however often it is asked.
         assert len(begun) == 3
         may_end.set()
+        wait = Wait()
         while not all(each.is_equal for each in await first.cluster.verify()):
-            pass
+            await wait.pause(0)
         assert len(begun) == len(set(map(id, begun))) == 9
 
     run(body)
@@ -372,8 +375,7 @@ def test_nodes_with_one_name_that_start_at_the_same_moment_say_so(caplog: pytest
             await asyncio.sleep(0)
             assert "Another node" not in caplog.text
             async with open_node(COUNTERS, second):
-                while "Another node named member-1 runs" not in caplog.text:
-                    await asyncio.sleep(0)
+                await until(lambda: "Another node named member-1 runs" in caplog.text, every_s=0)
 
     asyncio.run(scenario())
 

@@ -22,7 +22,7 @@ from ropewalk.storage.shared_memory import CommonLog, SharedMemory
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_backup import back_up, restored
-from tests.runtime.test_replicas import passed
+from tests.waiting import until
 
 COUNT = 300
 SNAPSHOTS = Bounds(snapshot_log_bytes=1_024)
@@ -187,8 +187,7 @@ def test_a_replica_begins_again_if_the_disk_refuses_events_while_it_takes_the_le
                     full.setattr(taker.replica, "catch_up", at_once)
                 with pytest.raises(NotAccepted, match="The disk is full"):
                     await taker.take_lead()
-            while taker.has_ended:
-                await passed(0.1)
+            await until(lambda: not taker.has_ended, every_s=0.1)
             assert await told(second) == [*range(COUNT)]
 
     # A follower reads the log only when it is to lead.

@@ -33,6 +33,7 @@ from tests.runtime.counter import Add, Break, counter, request
 from tests.runtime.counter import apply as add
 from tests.runtime.gated import GatedLog
 from tests.runtime.partition.test_leader import IDENTITY, memory, seconds_pass
+from tests.waiting import Wait, until
 
 
 class Crash(Exception):
@@ -159,8 +160,7 @@ def test_nobody_is_told_of_a_failure_before_the_log_says_it() -> None:
         async with lead(counter(), await memory(log), IDENTITY, now_ns=time.time_ns) as leader:
             async with asyncio.TaskGroup() as tasks:
                 failed = tasks.create_task(refusal(leader.submit([request(Break())])))
-                while not leader.partition.results.has_unnoted_failures:
-                    await asyncio.sleep(0)
+                await until(lambda: leader.partition.results.has_unnoted_failures, every_s=0)
                 read = tasks.create_task(leader.read(encode_value("a")))
                 await asyncio.wait([failed, read], timeout=0.05)
                 assert not failed.done()
@@ -185,8 +185,7 @@ def test_no_snapshot_hides_a_failure_that_the_log_does_not_say() -> None:
         storage = await memory(FullBehindTheSecond())
         async with lead(counter(), storage, IDENTITY, now_ns=time.time_ns) as leader:
             answers = asyncio.gather(leader.submit([request(Break())]), return_exceptions=True)
-            while not leader.partition.results.has_unnoted_failures:
-                await asyncio.sleep(0)
+            await until(lambda: leader.partition.results.has_unnoted_failures, every_s=0)
         assert [type(each) for each in await answers] == [OutcomeUnknown]
         assert await storage.snapshots.positions() == []
 
@@ -225,16 +224,16 @@ def test_a_message_that_raises_is_set_aside_and_answered_when_it_is_tried_again(
         async with open_node(rooms(partitions=3), open_engine(f"sqlite:{tmp_path}")) as node:
             assert (await node.call(Tell("a", 0))).value == "told"
             leader = node.replicas[node.service.partition_of("a")]
-            while not leader.dead_letters():
-                await asyncio.sleep(0)
+            await until(lambda: leader.dead_letters(), every_s=0)
             await leader.retry_dead_letters([1])
             (kept,) = leader.dead_letters()
             assert (kept.number, kept.attempts, kept.error.partition(":")[0]) == (1, 2, "ZeroDivisionError")
             assert "rooms.py, line" in kept.error
             # Those behind it do not wait.
             await node.call(Tell("a", 5))
+            wait = Wait()
             while (await node.get("reply a")).value is None:
-                await asyncio.sleep(0)
+                await wait.pause(0)
         async with open_node(rooms(is_mended=True, partitions=3), open_engine(f"sqlite:{tmp_path}")) as node:
             leader = node.replicas[node.service.partition_of("a")]
             assert health_of(node).partitions[leader.identity.partition].aside == 1
@@ -249,8 +248,7 @@ def test_a_timer_that_raises_is_set_aside_and_survives_a_crash(tmp_path: Path) -
         with suppress(Crash):
             async with open_node(rooms(), open_engine(f"sqlite:{tmp_path}")) as node:
                 await node.call(Remind("a", 0, time.time_ns()))
-                while not node.replicas[0].dead_letters():
-                    await asyncio.sleep(0)
+                await until(lambda: node.replicas[0].dead_letters(), every_s=0)
                 await node.call(Book("b", 5))
                 await crash(node)
         async with open_node(rooms(is_mended=True), open_engine(f"sqlite:{tmp_path}")) as node:
@@ -371,8 +369,7 @@ def test_a_partition_is_not_led_again_while_a_snapshot_of_it_is_being_written(
             FullTable.is_full = False
             # Later than it is tried again.
             asyncio.get_running_loop().call_later(0.3, may_write.set)
-            while not health_of(node).serves:
-                await asyncio.sleep(0)
+            await until(lambda: health_of(node).serves, every_s=0)
             assert (await node.call(Add("a", 8))).value == 12
 
     monkeypatch.setattr("ropewalk.core.value_store.StoredTable", FullTable)
@@ -388,8 +385,7 @@ def test_what_waits_is_listed_and_tried_again_over_http() -> None:
                 assert (failed.status_code, failed.json()["type"]) == (500, "urn:ropewalk:problem:internal_error")
                 for room in "ab":
                     await node.call(Tell(room, 0))
-                while len(node.replicas[0].dead_letters()) < 2:
-                    await asyncio.sleep(0)
+                await until(lambda: len(node.replicas[0].dead_letters()) >= 2, every_s=0)
                 first = (await client.get("/aside", params={"limit": 1})).json()
                 second = (await client.get("/aside", params={"after": first["next"]})).json()
                 assert [each["command"]["room"] for each in (*first["items"], *second["items"])] == ["a", "b"]
@@ -411,8 +407,9 @@ def test_a_node_that_follows_passes_a_retry_on_to_the_one_that_leads() -> None:
             await first.call(Tell("a", 0))
             transport = httpx.ASGITransport(Edge(second))
             async with httpx.AsyncClient(transport=transport, base_url="http://rooms") as client:
+                wait = Wait()
                 while not (await client.get("/aside")).json()["items"]:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
                 retried = await client.post("/aside/retry", json={})
                 assert retried.json() == {"tried": 1, "left": 1}
                 [item] = (await client.get("/aside")).json()["items"]

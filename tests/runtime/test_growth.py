@@ -29,7 +29,7 @@ from tests.splitting import begin_split, split, wait_for_split
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
-from tests.waiting import pause
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -274,8 +274,7 @@ def test_nodes_of_a_real_engine_open_the_new_logs(cluster):  # noqa: F811
                 await visit_all(a)
                 await split(b, partitions=3)
                 assert await visit_all(a) == {2}
-                while len(a.local_replicas) + len(b.local_replicas) < 6:
-                    await pause()
+                await until(lambda: len(a.local_replicas) + len(b.local_replicas) >= 6)
             async with opened("b"), opened("c", 3) as c:
                 assert (len(c.local_replicas), await visit_all(c)) == (3, {3})
 

@@ -17,6 +17,7 @@ from ropewalk.storage.shared_memory import CommonLog, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_replicas import passed
+from tests.waiting import Wait, until
 
 SERVICE = replace(COUNTERS, partitions=12)
 KEYS = [f"key-{n}" for n in range(40)]
@@ -64,8 +65,7 @@ class Nodes:
         """Wait until each partition is on the nodes that its placement names."""
         async with asyncio.timeout(3_000):
             await passed(0.5)
-            while not self._is_settled(copies):
-                await passed(0.5)
+            await until(lambda: self._is_settled(copies), every_s=0.5)
 
     def _is_settled(self, copies):
         placements = [node.cluster.mover.placement for node in self.running.values()]
@@ -242,8 +242,9 @@ async def test_leadership_is_even_half_a_minute_after_nodes_have_joined():
     async with cluster(1, replace(SERVICE, partitions=20)) as nodes:
         await nodes.start(1, 2, 3, 4)
         async with asyncio.timeout(30):
+            wait = Wait()
             while {len(member.leading) for member in await nodes[0].cluster.members()} - {3, 4, 5}:
-                await passed(1)
+                await wait.pause(1)
 
 
 @virtual
@@ -260,8 +261,7 @@ async def test_a_drained_node_opens_no_term_for_a_replica_that_it_adds():
         [log] = nodes[1].cluster.partitions
         await nodes.stop(1)
         await nodes[0].cluster.drain("node-0")
-        while log not in nodes[0].cluster.partitions:
-            await passed(0.5)
+        await until(lambda: log in nodes[0].cluster.partitions, every_s=0.5)
         assert not nodes[0].cluster.partitions[log].leads
 
 
@@ -276,8 +276,7 @@ async def test_a_machine_that_raises_while_its_replica_is_added_stops_nothing_el
     async with cluster(2, replace(SERVICE, machine=machine), placement=Placement(replicas=1)) as nodes:
         is_broken = True
         await nodes[0].cluster.drain("node-1", empty=True)
-        while not nodes[0].cluster.warnings:
-            await passed(0.5)
+        await until(lambda: nodes[0].cluster.warnings, every_s=0.5)
         assert "tariffs" in nodes[0].cluster.warnings[0]
         assert set(await add_to_all(nodes[0])) == {1}
         is_broken = False

@@ -29,6 +29,7 @@ from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.runtime.test_handles import COUNTERS, Add, added
 from tests.spans import collected
+from tests.waiting import Wait
 
 
 def run(body: Callable[[PartitionHandle, PartitionHandle], Awaitable[None]]) -> None:
@@ -330,9 +331,10 @@ def test_who_waits_for_a_leader_that_is_silent_asks_the_next_one(monkeypatch: py
                 assert not answering.done(), "while nobody else leads, it may still answer"
                 await cast(LocalPartition, second.at("visits")).take_lead()
                 is_replaced.set()
+                wait = Wait()
                 while not answering.done():
                     await caller.ping()
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
                 assert (await answering).replies == [encode_value(1)]
 
     asyncio.run(scenario())

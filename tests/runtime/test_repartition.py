@@ -16,6 +16,7 @@ from ropewalk.runtime.repartition import Part, count_partitions, split
 from ropewalk.runtime.service import Service
 from ropewalk.storage.memory import MemoryEngine
 from tests.runtime.town import Fill, Pay, PayLater, town
+from tests.waiting import Wait, until
 
 PURSES = [f"purse-{number}" for number in range(20)]
 LATER_NS = 50
@@ -25,8 +26,7 @@ def run(service: Service, engine: MemoryEngine, step: Callable[[Node], Coroutine
     async def main() -> object:
         async with open_node(service, engine, clock_ns=lambda: 1) as node:
             done = await step(node)
-            while any(leader.partition.mailbox.waiting for leader in node.replicas):
-                await asyncio.sleep(0)
+            await until(lambda: not any(leader.partition.mailbox.waiting for leader in node.replicas), every_s=0)
             return done
 
     return asyncio.run(main())
@@ -69,8 +69,9 @@ def test_timers_and_positions_go_on() -> None:
 
     async def later() -> None:
         async with open_node(town(4), target, clock_ns=lambda: LATER_NS) as node, asyncio.timeout(60):
+            wait = Wait()
             while (await node.get(PURSES[1])).value != 2 + 4:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             assert (await node.get(PURSES[18])).value == 19 - 4
             for leader, part in zip(node.replicas, parts, strict=True):
                 assert leader.partition.applied.position > part.position > 2

@@ -26,6 +26,7 @@ from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
 from ropewalk.storage.shared_memory import CommonLog, MemoryRpcTransport, SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.test_handles import COUNTERS, Add, apply
+from tests.waiting import Wait, until
 
 ANY = Stale(float("inf"))
 BOUNDS = Bounds(snapshot_log_bytes=2_000)
@@ -186,8 +187,9 @@ def test_the_lead_is_taken_over_and_handed_back_while_both_answer_reads() -> Non
                     total += 1
                     assert await added(node) == total
                 assert not leads(other)
+                wait = Wait()
                 while not all(answered[node] > before[node] for node in answered):
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
             done.set()
         assert [reader.exception() for reader in readers] == [None, None]
         assert (await first.get("visits")).value == (await second.get("visits")).value == total
@@ -371,8 +373,7 @@ def test_a_follower_takes_over_when_the_leader_stops_and_no_call_fails() -> None
                         seen.append(await add(second))
 
                     calling = tasks.create_task(call())
-                    while len(seen) < 20:
-                        await asyncio.sleep(0)
+                    await until(lambda: len(seen) >= 20, every_s=0)
                     await leader.aclose()
                     await calling
                 assert seen == list(range(1, len(seen) + 1))
@@ -486,8 +487,7 @@ def test_who_was_told_to_lead_while_its_log_could_not_be_read_can_follow_later()
         with pytest.raises(NotAccepted):
             await asked
         term = leader.partition.term
-        while follower.has_ended:
-            await asyncio.sleep(0)
+        await until(lambda: not follower.has_ended, every_s=0)
         # It has started again, and leaves the lead where it is.
         assert [await add(second), await add(first)] == [1, 2]
         assert (leads(first), leads(second), leader.partition.term) == (True, False, term)
@@ -561,8 +561,7 @@ def test_a_leader_too_busy_to_answer_keeps_the_lead_while_its_records_arrive() -
                 assert leads(first)
                 assert not leads(second)
             # One that is silent altogether is taken for lost.
-            while not leads(second):
-                await passed(0.1)
+            await until(lambda: leads(second), every_s=0.1)
             assert loop.time() < until_s + 5
 
     run_virtual(main())
@@ -578,8 +577,7 @@ def test_a_silent_leader_is_replaced_after_a_fixed_time(monkeypatch: pytest.Monk
         async with open_node(COUNTERS, shared.engine()) as first, open_node(COUNTERS, shared.engine()) as second:
             await add(first)
             silent.is_silent, silent_s = True, loop.time()
-            while not leads(second):
-                await passed(0.005)
+            await until(lambda: leads(second), every_s=0.005)
             # A tenth of a second until it is asked, 0.4 for its answer, and 0.2 more. The clock is virtual.
             assert 0.69 < loop.time() - silent_s < 0.8
 
@@ -770,8 +768,7 @@ def test_a_leader_that_dies_before_it_tells_of_its_last_record_is_followed_at_on
                 assert await add(leader) == 1
                 await first.aclose()
                 left_s = loop.time()
-                while not any(each.leads for each in followers):
-                    await passed(0.001)
+                await until(lambda: any(each.leads for each in followers), every_s=0.001)
                 # One look for the leader, and some while it is missed. No second time of that.
                 assert loop.time() - left_s < 0.2
                 assert await add(second) == 2

@@ -21,6 +21,7 @@ from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.runtime.test_backup import FULL, PURSES, at_rest, back_up, fill, frames_of, paying, run
 from tests.runtime.town import Fill, PayLater, town
+from tests.waiting import Wait, until
 
 NAMES = [f"name-{number}" for number in range(12)]
 
@@ -56,8 +57,9 @@ def test_no_timer_fires_before_the_service_is_started() -> None:
         async with open_node(town(4), engine, check=False, clock_ns=lambda: 2) as node:
             assert (await node.get("ada")).value == 5
         async with open_node(town(4), engine, check=False, clock_ns=lambda: 50) as node:
+            wait = Wait()
             while (await node.get("ben")).value != 3:
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     run(body)
 
@@ -85,8 +87,7 @@ def test_transactions_that_were_open_end_and_new_ones_begin() -> None:
             async with asyncio.TaskGroup() as tasks:
                 for begin in (0, 100, 200):
                     tasks.create_task(move_all(node, moved, begin=begin))
-                while len(moved) < 10:
-                    await asyncio.sleep(0)
+                await until(lambda: len(moved) >= 10, every_s=0)
                 backup = await back_up(node)
         after = bank(4, coordinators=2)
         async with open_node(after, await divided(backup, bank(2), 4), check=False) as node:

@@ -9,7 +9,7 @@ import pytest
 from ropewalk import Applied, Service, open_engine, open_node, open_shared_node
 from ropewalk.errors import Rejected
 from tests.runtime.counter import Add
-from tests.waiting import pause
+from tests.waiting import until
 
 
 def counters(name="counters", factor=1):
@@ -49,8 +49,7 @@ def test_a_follower_forwards_and_takes_over_with_calls_in_flight_in_a_folder_of_
             release.set()
             assert sorted(total for totals in await calls for total in totals) == list(range(1, 101))
             await leading
-            while not node.leads:
-                await pause()
+            await until(lambda: node.leads)
             assert (await node.keys()).keys == ["a", "b"]
         assert not any(path.is_socket() for path in folder.rglob("*"))
 
@@ -95,8 +94,7 @@ def test_opening_waits_a_limited_time_for_a_process_that_does_not_share(tmp_path
             with pytest.raises(Rejected, match="in use by process"):
                 await get(0)
             waiting = tasks.create_task(get(60))
-            while "waits for its folder" not in caplog.text:
-                await pause()
+            await until(lambda: "waits for its folder" in caplog.text)
         assert await waiting == 3
 
     asyncio.run(main())

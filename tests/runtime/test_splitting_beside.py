@@ -14,6 +14,7 @@ from ropewalk.runtime.repartition import renumber, split
 from ropewalk.runtime.service import Service
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -26,10 +27,16 @@ async def move_money(service: Service, folder: Path, *, begin: int) -> None:
             source, target = NAMES[number % 4], NAMES[(number + 1) % 4]
             moved = await transact(node, Move(f"m{number}", source, target, 1), caller=Caller(deadline_s=5))
             assert (moved.decision, moved.has_ended) == (Decision.COMMITTED, True)
-        while any(
-            leader.partition.mailbox.waiting for each in (node, *node.companions.values()) for leader in each.replicas
-        ):
-            await asyncio.sleep(0)
+        await until(
+            lambda: (
+                not any(
+                    leader.partition.mailbox.waiting
+                    for each in (node, *node.companions.values())
+                    for leader in each.replicas
+                )
+            ),
+            every_s=0,
+        )
 
 
 async def fill(service: Service, folder: Path) -> None:

@@ -16,6 +16,7 @@ from ropewalk.runtime.node import Node, open_node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.spans import collected
+from tests.waiting import Wait, until
 
 
 class Pass(msgspec.Struct, frozen=True, tag=True):
@@ -52,11 +53,12 @@ STREET = Service.keyed(
 
 async def arrived(node: Node) -> bytes:
     """Wait for the parcel, and return the context of the event that announces it."""
+    wait = Wait()
     while True:
         for partition in node.partitions:
             if (page := await partition.read_events(0)).events:
                 return page.traces[1]
-        await asyncio.sleep(0)
+        await wait.pause(0)
 
 
 def trace_id_of(context: bytes) -> int:
@@ -76,8 +78,7 @@ def test_each_effect_is_a_child_of_its_cause() -> None:
             with TRACER.start_as_current_span("caller"):
                 await node.call(Pass(["a", "b", "d"]))
             context = await arrived(node)
-            while any(leader.partition.mailbox.waiting for leader in node.replicas):
-                await asyncio.sleep(0)
+            await until(lambda: not any(leader.partition.mailbox.waiting for leader in node.replicas), every_s=0)
             return trace_id_of(context)
 
     collected().clear()

@@ -21,7 +21,7 @@ from ropewalk.runtime.partition.outbox_sender import OutboxSender
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.workloads.transactions import Abort, Commit, Deposit, Hold, Move, bank
 from tests.runtime.tally import Count, CountLater, Undeclared, apply, engine_with, tally
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 
 @pytest.mark.parametrize("by_message", [False, True])
@@ -84,8 +84,7 @@ def test_a_message_that_another_service_can_not_read_becomes_its_dead_letter() -
     async def main() -> None:
         async with asyncio.timeout(30), open_nodes([tally(), sender], MemoryEngine(), check=False) as nodes:
             await nodes["sender"].call(Count("a"))
-            while not nodes["tally"].replicas[0].dead_letters():
-                await pause()
+            await until(lambda: nodes["tally"].replicas[0].dead_letters())
             assert (await nodes["tally"].call(Count("a"))).value == 1
 
     asyncio.run(main())
@@ -99,8 +98,9 @@ def test_only_the_receiving_service_decides_on_the_types_of_a_message() -> None:
     async def main() -> None:
         async with asyncio.timeout(30), open_nodes([tally(), sender], MemoryEngine(), check=False) as nodes:
             await nodes["sender"].call(Count("a"))
+            wait = Wait()
             while (await nodes["tally"].get("a")).value != 1:
-                await pause()
+                await wait.pause()
 
     asyncio.run(main())
 

@@ -33,6 +33,7 @@ from tests.runtime.empty_nodes import emptied_engine, empty_node
 from tests.runtime.test_handles import COUNTERS, added
 from tests.runtime.test_placement import virtual
 from tests.runtime.test_replicas import passed
+from tests.waiting import Wait
 
 
 async def _last_event(replica, _):
@@ -100,8 +101,9 @@ async def test_a_pending_task_can_be_taken_at_once():
         await passed(5)
         for id_ in "t1", "t2", "t3":
             await begin(node, id_)
+            polling = Wait()
             while id_ not in [each.id for each in await pending_tasks(node)]:
-                await passed(0.0001)
+                await polling.pause(0.0001)
             assert [each.id for each in await take(node, ["charge"], wait_s=0)] == [id_]
 
 

@@ -18,6 +18,7 @@ from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_replicas import passed
+from tests.waiting import Wait
 
 SERVICE = replace(COUNTERS, partitions=4)
 KEYS = [f"key-{n}" for n in range(16)]
@@ -85,8 +86,9 @@ def test_a_cluster_lists_places_and_empties_a_node_with_workers_as_one():
 
             async def replicas_become(counts):
                 async with asyncio.timeout(600):
+                    wait = Wait()
                     while {each.name: len(each.partitions) for each in await cluster.nodes()} != counts:
-                        await passed(0.5)
+                        await wait.pause(0.5)
 
             a, b, [c] = await start("a", 2), await start("b", 3), await start("c", 1)
             cluster = c.cluster

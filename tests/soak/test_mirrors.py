@@ -1,6 +1,5 @@
 """Mirrors of two partitions, while the node and the mirrors are killed, a disk is full, and a migration runs."""
 
-import time
 from contextlib import ExitStack
 from random import Random
 
@@ -13,7 +12,7 @@ from tests.cli.running import ROOT
 from tests.preloaded import Forked
 from tests.soak.mirrors import Mirror
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import pause_thread
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -21,12 +20,6 @@ pytestmark = pytest.mark.slow
 def test_mirrors_show_whole_commands_through_faults_and_then_equal_an_export(tmp_path, database):  # noqa: F811
     [port], random = free_ports(1), Random(1)
     url = f"http://127.0.0.1:{port}"
-
-    def until(condition, *arguments):
-        ends_s = time.monotonic() + 180
-        while not condition(*arguments):
-            assert time.monotonic() < ends_s, [each.output for each in mirrors]
-            pause_thread()
 
     def deploy(code):
         words = "serve", f"tests.app.sql.billing:{code}", "--engine", f"sqlite:{tmp_path}/data", "--port", str(port)
@@ -46,7 +39,7 @@ def test_mirrors_show_whole_commands_through_faults_and_then_equal_an_export(tmp
 
     def load():
         for _ in range(3):
-            until(write)
+            until_sync(write)
             for each in mirrors:
                 assert each.target("SELECT sum(number), sum(round(100 * amount)) FROM Entry") == [(0, 0)]
 
@@ -57,17 +50,17 @@ def test_mirrors_show_whole_commands_through_faults_and_then_equal_an_export(tmp
         for target in Target(tmp_path / "mirror.db"), Target.in_new_schema(database):
             mirrors.append(Mirror(tmp_path, url, target))
             stack.callback(mirrors[-1].end)
-        until(lambda: all(each.has_said("Following") for each in mirrors))
+        until_sync(lambda: all(each.has_said("Following") for each in mirrors))
         mirrors[0].fill_disk()
         database.run("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name ~ 'mirror'")
         load()
-        until(lambda: all(each.has_said("keeps trying") for each in mirrors))
+        until_sync(lambda: all(each.has_said("keeps trying") for each in mirrors))
         mirrors[0].fill_disk(is_full=False)
         deploy("MIGRATED")
         load()
         for each in mirrors:
-            until(each.has_said, "copied again")
+            until_sync(each.has_said, "copied again")
             each.crash()
             load()
         for each in mirrors:
-            until(each.equals_export)
+            until_sync(each.equals_export)

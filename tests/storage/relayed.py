@@ -7,6 +7,7 @@ from ropewalk.core.chain import Position
 from ropewalk.errors import NotAccepted
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.failover_log import FailoverLog
+from tests.waiting import Wait
 
 
 class RelayedEngine:
@@ -31,10 +32,12 @@ def insisting(storage: Storage) -> Storage:
     append = log.append
 
     async def again(payload: bytes) -> Position:
+        wait = Wait()
         while True:
             with suppress(NotAccepted):
                 position: Position = await append(payload)
                 return position
+            await wait.pause()
 
     log.append = again
     return storage

@@ -28,7 +28,7 @@ from tests.runtime.test_backup import back_up, restored
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
-from tests.waiting import pause
+from tests.waiting import Wait, pause
 
 pytestmark = pytest.mark.slow
 
@@ -284,8 +284,9 @@ def test_the_log_is_trimmed_only_when_another_node_has_taken_over_the_uploads(cl
             assert await has_records_after(b.log, START)
             uploader = CheckpointUploader(checkpoints, b, archive_of(b), log_name="books/0", take_over_s=0.01)
             running = tasks.create_task(uploader.run())
+            wait = Wait()
             while await has_records_after(b.log, START):
-                await pause()
+                await wait.pause()
             running.cancel()
             assert await archive_of(b).positions() == [2, 5]
             assert await has_records_after(b.log, Position(2))
@@ -335,8 +336,9 @@ def test_data_that_was_trimmed_without_checkpoints_gets_one_at_the_next_start(cl
             async with cluster.node("b"):
                 pass
         async with cluster.node("a") as a:
+            wait = Wait()
             while not await archive_of(a.replicas[0].replica.storage).positions():
-                await pause()
+                await wait.pause()
         async with cluster.node("b") as b:
             assert await noted(b) == numbers
 
@@ -429,19 +431,22 @@ def test_verify_finds_damaged_checkpoints_and_they_are_uploaded_again(cluster: C
             # No later snapshot replaces the damage by chance.
             await replica.checkpoints.wait_saved()
             replica.checkpoints.save = lambda _: asyncio.sleep(0)
+            wait = Wait()
             while replica.checkpoints.is_saving or (await archive.catalog()).newest < replica.checkpoints.newest:
-                await pause()
+                await wait.pause()
             for name in await archive.store.chunk_counts() if fault != "catalog" else ():
                 await (archive.store.remove(name) if fault == "missing" else archive.store.put(name, 0, b"rot"))
             if fault == "catalog":
                 await archive.store.swap_catalog((await archive.store.read_catalog())[0], b"rot")
+            wait = Wait()
             while (verified := (await a.cluster.verify())[0]).unread:
-                await pause()
+                await wait.pause()
             # The uploader's own last look at the catalog may have come after the fault.
             assert "checkpoint" in verified.damaged.get("a", "") or (await archive.store.read_catalog())[1] != b"rot"
             assert fault == "catalog" or not verified.is_equal
+            wait = Wait()
             while not (await a.cluster.verify())[0].is_equal or not await archive.positions():
-                await pause()
+                await wait.pause()
         shutil.rmtree(cluster.folder / "a")
         async with cluster.node("b") as b:
             assert await noted(b) == numbers
@@ -464,8 +469,9 @@ def test_a_repair_restores_both_checkpoints_also_by_another_node(cluster: Cluste
             assert f"the blob {content.decode()!r}" in await archive.find_damage()
             uploader = CheckpointUploader(Checkpoints(a), a, archive, log_name="books/0", take_over_s=0.01)
             running = tasks.create_task(uploader.run())
+            wait = Wait()
             while archive.has_damage(catalog := await archive.catalog()) or catalog.positions != [3, 4]:
-                await pause()
+                await wait.pause()
             running.cancel()
             assert await blobs_at(a, 3) == {"old": b"old", "shared": b"shared"}
             assert await blobs_at(a, 4) == {"new": b"new", "shared": b"shared"}

@@ -15,7 +15,7 @@ from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.postgresql.test_engine import opened
-from tests.waiting import pause
+from tests.waiting import until
 
 LONG_OPENING = bytes.fromhex(
     "525752454c415905040000000000000007000000000000000c0000000000000001dee4396969696969696969696969696969696992c401"
@@ -73,8 +73,9 @@ def test_postgresql_shows_a_record_that_was_sent_ahead_only_once_the_gap_is_fill
             log, turn = storage.log, asyncio.Event()
             await log.append(b"1")
             orphan = tasks.create_task(log.append_ahead(b"orphan", after=2, turn=turn))
-            while not database.run(f"SELECT 1 FROM ropewalk.records WHERE log = {log._number} AND position = 3"):
-                await pause()
+            await until(
+                lambda: database.run(f"SELECT 1 FROM ropewalk.records WHERE log = {log._number} AND position = 3")
+            )
             orphan.cancel()
             assert (await log.last(), await payloads(log)) == (1, [b"1"])
             assert (await log.append(b"2"), await log.last(), await log.append(b"4")) == (2, 3, 4)

@@ -15,7 +15,7 @@ from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
-from tests.waiting import pause
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -69,11 +69,9 @@ def test_a_node_takes_over_all_state_of_one_that_is_emptied(cluster, options):  
             for number in range(60):
                 await a.call(Add(f"key-{number % 6}", 1))
             async with node("b") as b:
-                while "b" not in a.cluster.mover.roster:
-                    await pause()
+                await until(lambda: "b" in a.cluster.mover.roster)
                 await b.cluster.drain("a", empty=True)
-                while any((cluster.folder / "a").glob("counters/*")):
-                    await pause()
+                await until(lambda: not any((cluster.folder / "a").glob("counters/*")))
                 assert [(await a.call(Add(f"key-{number}", 1))).value for number in range(6)] == [11] * 6
                 assert (len(a.local_replicas), len(b.local_replicas)) == (0, 2)
 

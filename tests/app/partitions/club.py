@@ -13,7 +13,7 @@ from ropewalk.app.deploys.migrations import reconciled
 from ropewalk.app.partitions.agreement import needed_schema
 from ropewalk.app.store.schema import Schema
 from ropewalk.runtime.partition import outbox_sender
-from tests.waiting import pause, pause_up_to
+from tests.waiting import pause_up_to, until
 
 NAMES = [f"user-{number}" for number in range(8)]
 TOTAL = 100 * len(NAMES)
@@ -126,12 +126,6 @@ async def with_different_prefixes(url, **options):
         async with app.open(url, partitions=2, **options) as node:
             yield node
             assert len({each.partition.machine.schema.tables["Member"].number for each in node.replicas}) == 2
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await pause()
 
 
 def delay_mail(monkeypatch, delay_s=0.004, unreachable=()):

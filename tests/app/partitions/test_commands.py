@@ -17,7 +17,7 @@ from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.machine import AppMachine
 from ropewalk.core.machine import Request
 from ropewalk.testing.virtual_time import run_virtual
-from tests.runtime.partition.test_leader import seconds_pass
+from tests.waiting import until
 
 NAMES = [f"customer-{number}" for number in range(12)]
 
@@ -158,8 +158,10 @@ def test_a_scan_of_large_rows_is_granted_in_parts():
 
 async def until_unlocked(node):
     async with asyncio.timeout(60):
-        while any(list(stored_locks(each.partition.machine.store)) for each in node.replicas):
-            await seconds_pass(0.01)
+        await until(
+            lambda: not any(list(stored_locks(each.partition.machine.store)) for each in node.replicas),
+            every_s=0.01,
+        )
 
 
 @pytest.mark.parametrize("payees", [1, len(NAMES)])

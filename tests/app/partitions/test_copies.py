@@ -18,10 +18,10 @@ from ropewalk.core.consistent_cut import reached
 from ropewalk.runtime.archive.layout import format_time
 from ropewalk.runtime.backup import CannotResume, open_backup, open_step
 from tests.app.partitions import club
-from tests.app.partitions.club import NAMES, TOTAL, until
+from tests.app.partitions.club import NAMES, TOTAL
 from tests.app.partitions.test_split import CLUB, at_rest, succeed
 from tests.app.test_export import run
-from tests.waiting import pause_up_to
+from tests.waiting import pause_up_to, until
 
 pytestmark = pytest.mark.slow
 

@@ -32,6 +32,7 @@ from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_replicas import passed
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -137,8 +138,9 @@ async def running(app, layout, engine=None):
             for replica in nodes[-1].local_replicas if layout == "workers" else ():
                 await stack.enter_async_context(RpcServer(replica).reachable(rpc))
         async with asyncio.timeout(600):
-            while layout == "cluster" and not all(0 < len(each.local_replicas) < 4 for each in nodes):
-                await passed(1)
+            await until(
+                lambda: layout != "cluster" or all(0 < len(each.local_replicas) < 4 for each in nodes), every_s=1
+            )
             with app.using_backend(EmbeddedBackend(nodes[-1])):
                 yield [replica for each in nodes for replica in each.local_replicas]
 

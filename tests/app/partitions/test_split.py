@@ -12,8 +12,9 @@ from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.repartition import split
 from ropewalk.storage.backup_format import read_frames
 from tests.app.partitions import club
-from tests.app.partitions.club import NAMES, TOTAL, until
+from tests.app.partitions.club import NAMES, TOTAL
 from tests.app.test_export import run
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -27,11 +27,12 @@ from ropewalk.runtime.restore import restore
 from ropewalk.storage.buckets import FolderBucket
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.partitions import club
-from tests.app.partitions.club import NAMES, TOTAL, until
+from tests.app.partitions.club import NAMES, TOTAL
 from tests.app.partitions.test_copies import advance
 from tests.app.partitions.test_split import CLUB, at_rest, succeed
 from tests.app.test_export import run
 from tests.splitting import begin_split, split, wait_for_split
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 

@@ -15,11 +15,10 @@ from ropewalk.replication.caches.changes import Cached, GetChanges, changes_offe
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.views.port import View
 from tests import patient_httpx as httpx
-from tests.app.partitions.club import until
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.test_handles import Add
 from tests.splitting import split
-from tests.waiting import pause, pause_up_to
+from tests.waiting import Wait, pause_up_to, until
 
 pytestmark = pytest.mark.slow
 
@@ -88,11 +87,12 @@ async def count_around_two_splits(node):
 
 async def complete(reader):
     async with asyncio.timeout(60):
+        wait = Wait()
         while True:
             counts = {key: (await reader.get(key)).value or [] for key in KEYS}
             if all(len(each) >= 4 for each in counts.values()):
                 return counts
-            await pause()
+            await wait.pause()
 
 
 @asynccontextmanager

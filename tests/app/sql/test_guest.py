@@ -15,7 +15,7 @@ from ropewalk.app.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.sql.target import OtherMirror
 from ropewalk.host.system import free_ports
 from tests.app.sql.conftest import Target
-from tests.waiting import pause_thread
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -37,9 +37,10 @@ def pooler(database, tmp_path):
     with subprocess.Popen(["pgbouncer", "--quiet", tmp_path / "pooler.ini"]) as process:
         try:
             ends_s = time.monotonic() + 60
+            wait = Wait()
             while not _listens(port):
                 assert time.monotonic() < ends_s
-                pause_thread()
+                wait.pause_sync()
             yield port
         finally:
             process.kill()

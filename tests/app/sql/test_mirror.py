@@ -19,7 +19,7 @@ from ropewalk.errors import NotAccepted
 from tests.app.sql.billing import ODD_NAME
 from tests.app.sql.conftest import Target
 from tests.app.test_export import run
-from tests.waiting import pause_thread
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -180,8 +180,7 @@ def test_changes_during_a_copy_are_saved_before_the_log_is_trimmed(billing, file
         mirror.advance()
         billing.book("a")
         ends_s = time.monotonic() + 60
-        while not billing.reader._saved and time.monotonic() < ends_s:
-            pause_thread()
+        until_sync(lambda: billing.reader._saved or time.monotonic() >= ends_s)
         billing.close()
         assert not mirror.advance()
     assert amounts(file) == {"a": "0.10"}

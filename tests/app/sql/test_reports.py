@@ -1,7 +1,5 @@
 """A node's `/health` names the mirrors that have stopped."""
 
-import time
-
 import pytest
 
 from ropewalk.app.sql.reports import mirror_warnings
@@ -9,7 +7,7 @@ from tests import patient_httpx as httpx
 from tests.app.test_export import run
 from tests.cli.running import running
 from tests.soak.mirrors import Mirror
-from tests.waiting import pause_thread
+from tests.waiting import until_sync
 
 
 def warnings_of(billing):
@@ -25,20 +23,15 @@ def test_a_mirror_whose_stored_report_is_old_has_stopped(silent_s, count):
 
 @pytest.mark.slow
 def test_a_stopped_mirror_is_reported_across_a_deploy_until_it_is_forgotten(billing, file, tmp_path):
-    def until(condition):
-        ends_s = time.monotonic() + 120
-        while not condition():
-            assert time.monotonic() < ends_s, mirror.output
-            pause_thread()
 
     mirror = Mirror(tmp_path, billing.url, file)
     billing.callback(mirror.end)
-    until(lambda: mirror.has_said("Following"))
+    until_sync(lambda: mirror.has_said("Following"))
     mirror.fill_disk()
     billing.book("a")
-    until(lambda: "keeps trying" in warnings_of(billing))
+    until_sync(lambda: "keeps trying" in warnings_of(billing))
     mirror.fill_disk(is_full=False)
-    until(lambda: not warnings_of(billing))
+    until_sync(lambda: not warnings_of(billing))
     mirror.process.terminate()
     assert mirror.process.wait(60) == 0
     billing.deploy("VISITS")

@@ -30,7 +30,7 @@ from ropewalk.storage.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
 from tests.runtime.served import Add, counters
 from tests.spans import collected
-from tests.waiting import pause
+from tests.waiting import Wait
 
 ODD_ID = "../a b/%2F?#&\n<é>"
 
@@ -49,8 +49,9 @@ MAILER = with_jobs(counters(), JobKind(QueueSettings("mail", tries=1), mail), sc
 
 
 async def await_definitions(node) -> None:
+    wait = Wait()
     while not await read(node, ListSchedules(), list[ScheduleView]):
-        await pause()
+        await wait.pause()
 
 
 async def run(node, id_: str, arguments: bytes = b'{"to":"fail"}') -> JobView:

@@ -16,7 +16,7 @@ from ropewalk.runtime.extensions import extend
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual, virtual_loop
 from tests.runtime.served import counters
-from tests.waiting import pause
+from tests.waiting import pause, until
 
 
 def kind(handler, *, timeout_s: float | None = None, **rules: int) -> JobKind:
@@ -90,8 +90,7 @@ def test_at_once_holds_over_two_nodes_and_a_remote_worker() -> None:
         running.add(job.id)
         calls.append(job.id)
         most[0] = max(most[0], len(running))
-        while most[0] < 3:
-            await pause()
+        await until(lambda: most[0] >= 3)
         await pause()
         running.remove(job.id)
         return job.arguments

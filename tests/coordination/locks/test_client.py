@@ -19,14 +19,16 @@ from ropewalk.http.endpoints import CallOptions, Endpoint
 from ropewalk.http.problems import Problem
 from ropewalk.runtime.node import Node
 from tests.coordination.locks.served import both_ways, in_virtual_time, over_http
+from tests.waiting import Wait
 
 A = TypeVar("A")
 B = TypeVar("B", bound=msgspec.Struct)
 
 
 async def wait_until_queued(coordination: Coordination, name: str, count: int, kind: Kind = "lock") -> None:
+    polling = Wait()
     while len((await coordination.claims(name, kind)).queue) < count:
-        await asyncio.sleep(0)
+        await polling.pause(0)
 
 
 def test_a_lock_is_held_by_one_and_handed_on_in_order() -> None:

@@ -14,6 +14,7 @@ from ropewalk.coordination.locks.service import coordination as service
 from ropewalk.errors import NotAccepted
 from ropewalk.http.server import serving
 from tests.relay import Relay, relaying
+from tests.waiting import Wait
 
 
 @asynccontextmanager
@@ -31,8 +32,9 @@ async def together() -> AsyncIterator[tuple[Coordination, Coordination, Relay]]:
 
 async def queued(coordination: Coordination, name: str, count: int) -> None:
     """Return when so many wait."""
+    wait = Wait()
     while len((await coordination.claims(name)).queue) != count:
-        await asyncio.sleep(0)
+        await wait.pause(0)
 
 
 @pytest.mark.slow

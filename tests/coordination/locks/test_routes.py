@@ -13,6 +13,7 @@ from ropewalk.http.application import document_of
 from ropewalk.http.server import serving
 from tests import patient_httpx as httpx
 from tests.coordination.locks.served import over_http
+from tests.waiting import Wait
 
 
 async def posted(http: httpx.AsyncClient, path: str, **body: object) -> dict[str, Any]:
@@ -32,8 +33,9 @@ def test_a_lock_is_one_request_and_a_wait_is_one_more() -> None:
             assert first["type"] == "Held"
             assert await posted(http, "/claims/acquire", session="ben", **wanted) == {"type": "Busy", "waiting": 0}
             waiting = tasks.create_task(posted(http, "/claims/acquire", session="ben", wait_s=20, **wanted))
+            wait = Wait()
             while not (claims := await found(http, "/claims", name="orders/42"))["queue"]:
-                await asyncio.sleep(0)
+                await wait.pause()
             assert [each["session"] for each in claims["queue"]] == ["ben"]
             assert await posted(http, "/claims/release", name="orders/42", session="ada") == {"type": "Done"}
             second = await waiting
@@ -49,8 +51,9 @@ def test_who_waits_and_loses_the_session_is_told() -> None:
             wanted = {"name": "orders/42", "ttl_ms": 10_000, "wait_s": 20}
             await posted(http, "/claims/acquire", session="ada", **wanted)
             waiting = tasks.create_task(http.post("/claims/acquire", json={"session": "ben", **wanted}))
+            wait = Wait()
             while not (await found(http, "/claims", name="orders/42"))["queue"]:
-                await asyncio.sleep(0)
+                await wait.pause()
             await posted(http, "/sessions/end", space="orders", session="ben")
             response = await waiting
             assert response.status_code == 410
@@ -110,8 +113,9 @@ def test_who_waits_in_a_queue_of_a_service_that_stops_is_not_told_that_nothing_h
                 await posted(http, f"{url}/claims/acquire", session="ada", **wanted)
                 body = {"session": "ben", **wanted}
                 waiting = tasks.create_task(http.post(f"{url}/claims/acquire", json=body))
+                wait = Wait()
                 while not (await found(http, f"{url}/claims", name="orders/42"))["queue"]:
-                    await asyncio.sleep(0)
+                    await wait.pause()
             assert waiting.result().json()["type"] == "urn:ropewalk:problem:outcome_unknown"
 
     asyncio.run(main())

@@ -21,6 +21,7 @@ from ropewalk.http.server import serving
 from ropewalk.storage import event_history
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.coordination.locks.served import both_ways
+from tests.waiting import until
 
 A = TypeVar("A")
 B = TypeVar("B")
@@ -242,8 +243,7 @@ def test_who_watches_is_not_woken_by_what_happens_to_others(monkeypatch: pytest.
         ):
             async with aclosing(coordination.watch("app/")) as changes, asyncio.TaskGroup() as tasks:
                 waiting = tasks.create_task(told(changes, 1))
-                while len(looked) < 2:
-                    await asyncio.sleep(0)
+                await until(lambda: len(looked) >= 2, every_s=0)
                 for _ in range(50):
                     await coordination.counters.add("app/hits")
                 assert len(looked) == 2

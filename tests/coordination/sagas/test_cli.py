@@ -8,6 +8,7 @@ import pytest
 
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -30,13 +31,11 @@ def test_an_operator_finds_a_stuck_saga_and_sees_to_it(url: str, monkeypatch: py
     with httpx.Client(base_url=url) as client:
         client.post("/commands/Stock", json={"house": "F1", "free": 1}).raise_for_status()
         client.post("/sagas", json={"id": "t1", "saga": "trip", "input": TRIP}).raise_for_status()
-        while client.get("/sagas/t1").json()["summary"]["state"] != "completed":
-            pass
+        until_sync(lambda: client.get("/sagas/t1").json()["summary"]["state"] == "completed")
         assert "completed" in say(url, "list")
         client.post("/commands/Close", json={"house": "F1"}).raise_for_status()
         assert "compensating" in say(url, "compensate", "t1", "--why", "the customer called")
-        while client.get("/sagas/t1").json()["summary"]["state"] != "stuck":
-            pass
+        until_sync(lambda: client.get("/sagas/t1").json()["summary"]["state"] == "stuck")
     assert "flight is not undone: closed" in say(url, "list", "--state", "stuck")
     assert "compensating" in say(url, "retry", "t1", "--who", "ada")
     shown = say(url, "show", "t1")

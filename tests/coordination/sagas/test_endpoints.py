@@ -16,6 +16,7 @@ from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests.coordination.sagas.test_tasks import passed
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -81,8 +82,9 @@ def test_each_task_is_given_to_one_at_a_time_until_it_is_answered(seed: int, mon
                 if number % 5 == 0:
                     await compensate(node, f"t{number}", who="ada", why="the customer called")
             async with asyncio.timeout(3_600):
+                wait = Wait()
                 while await tasks(node):
-                    await passed(1)
+                    await wait.pause(1)
             for worker in workers:
                 worker.cancel()
 

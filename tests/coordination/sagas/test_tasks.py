@@ -29,6 +29,7 @@ from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests import patient_httpx as httpx
+from tests.waiting import Wait
 
 
 async def begin(node: Node, *ids: str) -> None:
@@ -268,8 +269,9 @@ def test_what_is_answered_means_the_same_over_a_node_and_over_http(value: object
         async with travelling() as node, serving(node, port=0) as url:
             await begin(node, "t1")
             async with working(url if over_http else node, {"charge": charge}):
+                wait = Wait()
                 while not [each for each in (await saga(node, "t1")).history if each.what == "do_answered"]:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
             return next(each.detail for each in (await saga(node, "t1")).history if each.what == "do_answered")
 
     async def main() -> None:
@@ -319,8 +321,9 @@ def test_no_kind_is_passed_over_for_another_that_has_much_to_do() -> None:
     async def story(node: Node) -> None:
         await begin(node, "t0")
         await answer(node, "t0", "card", reply="charged")
+        wait = Wait()
         while (await saga(node, "t0")).summary.state is not State.COMPLETED:
-            await passed(0.1)
+            await wait.pause(0.1)
         assert await take(node, ["charge"]) == []
         await begin(node, "t1", "t2")
         await compensate(node, "t0", who="ada", why="the customer called")

@@ -25,6 +25,7 @@ from ropewalk.runtime.partition import checkpoints
 from ropewalk.storage.shared_memory import SharedMemory, SharedMemoryLog
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
+from tests.waiting import until
 
 
 class Want(msgspec.Struct, frozen=True, tag=True):
@@ -89,12 +90,6 @@ def run(folder: Path, *definitions: Saga, body: Callable[[Node], Awaitable[None]
             pass
 
     asyncio.run(main())
-
-
-async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(60):
-        while not await holds():
-            await passed(0.001)
 
 
 async def ends(node: Node, *ids: str) -> None:

@@ -26,6 +26,7 @@ from ropewalk.testing.workloads.travel_services import travel
 from tests.cli.running import ROOT
 from tests.coordination.sagas.test_tasks import begin, charged, in_virtual_time, passed, travelling
 from tests.relay import relaying
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -152,8 +153,7 @@ def test_a_worker_that_ends_answers_what_it_has_done(
             await begin(node, "t1")
             async with working(relay.url, {"charge": charge}, at_once=1):
                 # With one task at a time nothing else is asked but to take its answer.
-                while "trying every" not in caplog.text:
-                    await asyncio.sleep(0)
+                await until(lambda: "trying every" in caplog.text, every_s=0)
                 await relay.come_back()
             assert (await wait_saga(node, "t1")).state is State.COMPLETED
 

@@ -15,6 +15,7 @@ from ropewalk.errors import Rejected
 from ropewalk.http.companions import Caller
 from ropewalk.runtime.node import Node
 from ropewalk.testing.workloads.transactions import Abort, Account, Commit, Deposit, Hold, Move, apply, parts
+from tests.waiting import until
 
 Apply = Callable[[Mapping[str, Account], Entry], Applied[Account]]
 
@@ -130,8 +131,7 @@ def test_a_part_that_raises_when_it_is_decided_stops_its_partition_until_it_is_m
     async def body(node: Node) -> None:
         await node.call(Deposit("ada", 10))
         await transact(node, Move("m1", "ada", "bob", 3), caller=Caller(deadline_s=1.0))
-        while node.replicas[0].stopped_because is None:
-            await asyncio.sleep(0)
+        await until(lambda: node.replicas[0].stopped_because is not None, every_s=0)
         told = str(node.replicas[0].stopped_because)
         assert "Commit of transaction 'm1' raised KeyError: 'branch'" in told
         assert "Fix `apply` and start again" in told

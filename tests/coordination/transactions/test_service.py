@@ -39,6 +39,7 @@ from ropewalk.testing.workloads.transactions import (
     parts,
 )
 from tests import patient_httpx as httpx
+from tests.waiting import Wait
 
 ADA, BOB = "ada", "bob"
 
@@ -223,8 +224,9 @@ async def half_way(monkeypatch: pytest.MonkeyPatch, *, at: str = "bank") -> Asyn
     async with open_node(service, MemoryEngine()) as node, asyncio.TaskGroup() as tasks:
         await node.call(Deposit(ADA, 10))
         moving = tasks.create_task(transact(node, Move("m1", ADA, BOB, 4)))
+        wait = Wait()
         while (await node.get(ADA)).value != Account(6):
-            await asyncio.sleep(0)
+            await wait.pause(0)
         yield node, may_arrive
         may_arrive.set()
         assert (await moving).decision is Decision.COMMITTED

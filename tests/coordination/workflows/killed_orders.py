@@ -20,6 +20,7 @@ from ropewalk.host.system import now_ns
 from ropewalk.runtime.node import Node
 from tests.coordination.workflows.moments import DAY_S, SHOP
 from tests.killed import Story, die_at_each_record
+from tests.waiting import Wait
 
 SKIPPED_S = [0]
 
@@ -66,8 +67,9 @@ async def nothing(_: Node) -> None:
 async def work(node: Node) -> None:
     """Bring the order to its end, wherever it is."""
     await start(node, "order", ["cup", "vase", "rug"], id_="o1")
+    wait = Wait()
     while What.SLEEPING not in await said(node):
-        await asyncio.sleep(0)
+        await wait.pause(0)
     SKIPPED_S[0] += DAY_S
     if What.ANSWERED not in await said(node):
         await answer(node, "o1", "approve", True, who="ada")

@@ -23,6 +23,7 @@ from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import Log, LogRecord
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
+from tests.waiting import Wait
 
 DAY_S = 86_400
 
@@ -58,8 +59,9 @@ class Outside:
 
 async def noted(node: Node, id_: str, what: What, step: str = "") -> None:
     """The journal of a run says this."""
+    wait = Wait()
     while not any((each.what, each.step) == (what, step) for each in (await workflow(node, id_)).journal):
-        await passed(0.01)
+        await wait.pause(0.01)
 
 
 async def day_over(node: Node, id_: str) -> None:

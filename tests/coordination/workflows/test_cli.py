@@ -11,6 +11,7 @@ from ropewalk.cli.workflows import unended
 from ropewalk.cli_toolkit.client import CommandClient
 from tests import patient_httpx as httpx
 from tests.cli.running import running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -38,14 +39,12 @@ def begin(url: str, id_: str) -> None:
     with httpx.Client(base_url=url) as client:
         run = {"id": id_, "workflow": "order", "input": "card"}
         client.post("/workflows", json=run).raise_for_status()
-        while not client.get(f"/workflows/{id_}").json()["waits_for"]:
-            pass
+        until_sync(lambda: client.get(f"/workflows/{id_}").json()["waits_for"])
 
 
 def until(url: str, id_: str, state: str) -> None:
     with httpx.Client(base_url=url) as client:
-        while client.get(f"/workflows/{id_}").json()["summary"]["state"] != state:
-            pass
+        until_sync(lambda: client.get(f"/workflows/{id_}").json()["summary"]["state"] == state)
 
 
 def test_a_run_is_shown_answered_and_listed(url: str) -> None:

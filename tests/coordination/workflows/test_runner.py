@@ -22,6 +22,7 @@ from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import SHOP, Outside, noted, passed, shop
 from tests.runtime.test_replicas import two_nodes
+from tests.waiting import Wait
 
 OUTSIDE = Outside()
 
@@ -160,10 +161,11 @@ def test_runs_of_several_partitions_go_on_after_a_restart(tmp_path: Path) -> Non
 
 async def result(node: Node, id_: str) -> object:
     """What a run returns. While the lead moves, a node may say that it can't tell now."""
+    wait = Wait()
     while True:
         with suppress(NotAccepted):
             return (await wait_workflow(node, id_, deadline_s=600)).result
-        await passed(0.1)
+        await wait.pause(0.1)
 
 
 def test_runs_of_a_cluster_go_on_wherever_their_partitions_are_led() -> None:

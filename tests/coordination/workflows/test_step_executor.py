@@ -9,6 +9,7 @@ from ropewalk.coordination.workflows.step_executor import StepExecutor
 from ropewalk.host.tasks import open_tasks
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.workflows.moments import passed
+from tests.waiting import until
 
 NAME: ContextVar[str] = ContextVar("name", default="nobody")
 
@@ -29,12 +30,10 @@ def test_steps_that_do_not_wait_share_a_task_and_those_that_wait_hold_up_nobody(
             workers = StepExecutor(tasks)
             for number in range(9):
                 workers.add(lambda number=number: step(number, waits=number % 3 == 2))  # type: ignore[misc]
-            while len(began) < 9:
-                await asyncio.sleep(0)
+            await until(lambda: len(began) >= 9, every_s=0)
             assert ended == [0, 1, 3, 4, 6, 7]
             gate.set()
-            while len(ended) < 9:
-                await asyncio.sleep(0)
+            await until(lambda: len(ended) >= 9, every_s=0)
             workers.close()
         assert [number for number, _ in began] == list(range(9))
         assert len({task for _, task in began}) == 3
@@ -69,8 +68,7 @@ def test_a_step_has_its_own_context_its_own_timeout_and_gets_what_its_task_is_to
             workers = StepExecutor(tasks)
             for each in ("ada", "ben"):
                 workers.add(lambda each=each: name(each))  # type: ignore[misc]
-            while len(seen) < 4:
-                await asyncio.sleep(0)
+            await until(lambda: len(seen) >= 4, every_s=0)
             await tasks.wait_ended()
             workers.add(last)
             await waits.wait()
@@ -98,8 +96,7 @@ def test_a_step_that_cancels_its_own_task_takes_no_other_with_it() -> None:
             workers = StepExecutor(tasks)
             workers.add(cancels)
             workers.add(ends)
-            while not ended:
-                await asyncio.sleep(0)
+            await until(lambda: ended, every_s=0)
 
     asyncio.run(main())
 

@@ -13,6 +13,7 @@ import pytest
 from ropewalk.events.webhooks.signatures import verify
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -81,8 +82,7 @@ def test_endpoints_are_added_listed_and_looked_after(service: Running, receiver:
     assert asked(service, "webhooks", "dead", "shop") == []
     assert asked(service, "webhooks", "retry", "shop", "--all") == [{"count": 0}]
     assert asked(service, "webhooks", "drop", "shop", "event-1", "event-2") == [{"count": 0}]
-    while asked(service, "webhooks", "list")[0]["behind"]:
-        pass
+    until_sync(lambda: not asked(service, "webhooks", "list")[0]["behind"])
     again = ropewalk("webhooks", "replay", "shop", "--after", "1", "--url", service.url).stdout
     assert again == "1 will be sent again\n"
     assert json.loads(Receiver.got.get(timeout=20)[1])["subject"] == "eu/1"

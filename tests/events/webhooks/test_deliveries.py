@@ -27,6 +27,7 @@ from ropewalk.runtime.service import Service
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import SECRET, Clock, Pay, Shop, numbered, orders, shop
 from tests.spans import collected
+from tests.waiting import Wait
 
 Story = Callable[[Shop, Receiver], Awaitable[None]]
 
@@ -324,8 +325,9 @@ def test_an_endpoint_that_takes_nothing_is_disabled_when_it_says_that_it_is_gone
         await receiver.wait_for(WAITING_MAX + 1)
         receiver.answers = lambda _: answer(410)
         async with asyncio.timeout(60):
+            wait = Wait()
             while not (state := await shop.state()).endpoint.disabled_because:
-                await asyncio.sleep(0)
+                await wait.pause(0)
         assert len(state.progress.waiting) == WAITING_MAX
 
     play(story)

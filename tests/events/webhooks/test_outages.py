@@ -11,6 +11,7 @@ from ropewalk.events.webhooks.messages import ChangeEndpoint
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Clock, Shop, orders, shop
+from tests.waiting import Wait
 
 HOUR_S = 3_600
 
@@ -53,8 +54,9 @@ def test_the_waiting_messages_follow_when_the_receiver_takes_one_again() -> None
             # One more wakes the sender, which looks at the clock only now and then.
             await away.pay("order-3")
             await receiver.wait_until(lambda: receiver.subjects["order-1"] == receiver.subjects["order-2"] == 2)
+            wait = Wait()
             while {each.attempts for each in (await away.state()).progress.waiting} != {1, 2}:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             clock.added_s += 2 * EARLY_PAUSE_S
             receiver.answers = lambda _: TAKEN
             await away.pay("order-4")

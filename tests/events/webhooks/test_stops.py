@@ -12,6 +12,7 @@ from ropewalk.storage.memory import MemoryEngine
 from tests.events.webhooks.receiver import TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import Clock, numbered, shop
 from tests.runtime.gated import GatedLog
+from tests.waiting import Wait
 
 
 def test_after_a_stop_it_goes_on_where_it_was_and_repeats_nothing() -> None:
@@ -122,8 +123,9 @@ def test_an_endpoint_that_is_removed_while_a_message_is_sent_again_is_nothing_wr
             receiver.answers = lambda _: answer(500)
             await open_shop.add(receiver)
             await open_shop.pay("order-1")
+            wait = Wait()
             while not (await open_shop.state()).progress.waiting:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             clock.added_s += RETRY_DELAYS_S[0]
             # A change has it look at what is due.
             await open_shop.tell(ChangeEndpoint("a", in_flight=2))

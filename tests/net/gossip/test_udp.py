@@ -16,6 +16,7 @@ from ropewalk.errors import Rejected
 from ropewalk.net.gossip.messages import Datagram, Member, write
 from ropewalk.net.gossip.udp import Members, gossiping, seal
 from ropewalk.observability.metrics import REGISTRY
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -158,8 +159,9 @@ def test_another_member_of_the_same_name_is_warned_of_though_the_two_never_meet(
             gossiping("a", port=0, period_s=PERIOD_S, join=[place(hub)]),
             gossiping("a", port=0, period_s=PERIOD_S, join=[place(hub)]),
         ):
+            wait = Wait()
             while "has the same name" not in caplog.text:
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     run(body)
 

@@ -13,6 +13,7 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.net.mqtt.packets import Publish
 from ropewalk.net.mqtt.subscriber import PACKET_BYTES_MAX, UNACKNOWLEDGED_MAX, MqttServer
 from tests.net.mqtt.mqtt_server import Device
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -110,8 +111,7 @@ def test_a_server_s_limit_or_refusal_is_logged(
 ) -> None:
     async def main(url: str) -> None:
         async with background_tasks(MqttServer.at(url).follow("a/#", Kept())), asyncio.timeout(30):
-            while not caplog.records:
-                await asyncio.sleep(0)
+            await until(lambda: caplog.records, every_s=0)
 
     with mosquitto(tmp_path, setting) as server:
         asyncio.run(main(server.url))

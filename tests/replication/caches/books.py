@@ -1,7 +1,6 @@
 """A shop of books whose prices change: a service with edge nodes, for tests."""
 
-import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 
 import msgspec
@@ -99,10 +98,3 @@ async def open_shop(
         httpx.AsyncClient(timeout=30.0) as http,
     ):
         yield Shop(url, http)
-
-
-async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Return when something has come true."""
-    async with asyncio.timeout(30.0):
-        while not await holds():
-            await asyncio.sleep(0)

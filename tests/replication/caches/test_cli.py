@@ -11,6 +11,7 @@ import pytest
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
 from tests.cli.test_nodes import three_nodes
+from tests.waiting import Wait, until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -22,8 +23,7 @@ def edges(at: Running) -> list[str]:
 
 
 def wait_for_edges(at: Running, *expected: Running) -> None:
-    while edges(at) != sorted(each.url for each in expected):
-        pass
+    until_sync(lambda: edges(at) == sorted(each.url for each in expected))
 
 
 def test_no_request_with_a_key_is_lost_or_done_twice_when_an_edge_is_killed_and_another_stopped() -> None:
@@ -72,11 +72,13 @@ def test_edges_of_a_cluster_go_on_when_the_node_that_they_joined_is_killed(tmp_p
             wait_for_edges(other, one, other)
             for price in range(1, 6):
                 key = {"Idempotency-Key": f'"{price}"'}
+                wait = Wait()
                 while http.post(f"{one.url}/books/emma", json={"price": price}, headers=key).status_code != 200:
-                    pass
+                    wait.pause_sync()
                 for edge in (one, other):
+                    wait = Wait()
                     while http.get(f"{edge.url}/books/emma").json().get("price") != price:
-                        pass
+                        wait.pause_sync()
                 if price == 3:
                     os.kill(started["nodes"][0]["pid"], signal.SIGKILL)
 

@@ -18,8 +18,9 @@ from ropewalk.runtime.operations import Operation
 from ropewalk.storage.caches.urls import open_cache
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
-from tests.replication.caches.books import CACHED, Shop, books, open_shop, until
+from tests.replication.caches.books import CACHED, Shop, books, open_shop
 from tests.storage.caches.cache_servers import Server, cache_server
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.slow
 
@@ -50,8 +51,9 @@ def with_page(path: str, answer: Callable[[Request], Response]) -> Service:
 async def cached(shop: Shop, url: str) -> httpx.Response:
     """Return an answer when it comes from the cache: the edge may have yet to hear of the last change."""
     async with asyncio.timeout(30.0):
+        wait = Wait()
         while (found := await shop.http.get(url)).headers["cache-status"] != "ropewalk; hit":
-            pass
+            await wait.pause()
     return found
 
 
@@ -70,8 +72,9 @@ def test_a_read_comes_from_the_cache_says_so_and_is_made_old_by_a_change(partiti
             assert hit.headers["age"] in ("0", "1")
             await shop.price("emma", 7)
             async with asyncio.timeout(5.0):
+                wait = Wait()
                 while await cost(shop, edge, "emma") != 7:
-                    pass
+                    await wait.pause(0)
 
     asyncio.run(main())
 

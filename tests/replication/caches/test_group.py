@@ -15,7 +15,8 @@ from ropewalk.replication.caches.group import EdgeState, Group, Role
 from ropewalk.replication.caches.limits import PERIOD_S
 from ropewalk.testing.gossip.group import Group as Simulated
 from ropewalk.testing.gossip.statistics import acquainted
-from tests.replication.caches.books import books, until
+from tests.replication.caches.books import books
+from tests.waiting import until
 
 
 def free_url() -> str:

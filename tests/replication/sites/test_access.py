@@ -9,7 +9,7 @@ from ropewalk.net.security.certificates import create_certificates
 from ropewalk.replication.sites.service import at_site
 from ropewalk.systems.clinical.service import clinical_with
 from tests.access.secured import access_folder, problem, secured
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 
@@ -36,5 +36,6 @@ async def test_sites_with_their_own_access_folders_exchange_changes_over_tls(tmp
             path, patient = f"/fhir/Patient/{id_}", {"resourceType": "Patient", "id": id_}
             (await here.http.put(path, json=patient, headers=keys[here])).raise_for_status()
             async with asyncio.timeout(60):
+                wait = Wait()
                 while (await there.http.get(path, headers=keys[there])).status_code != 200:
-                    await pause()
+                    await wait.pause()

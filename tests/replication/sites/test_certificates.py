@@ -25,6 +25,7 @@ from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import KEYED, NOTES, Site, open_site, value_at, written
+from tests.waiting import Wait
 
 
 @pytest.fixture(scope="module")
@@ -67,8 +68,9 @@ def test_a_site_signs_its_first_change_for_a_peer_that_waits_for_it(keys: Path) 
         ):
             asked = packed(Asked("south", "", {}, wait_s=60.0))
             answer = tasks.create_task(line.ask(ASK, asked, wait_s=60.0))
+            wait = Wait()
             while not (await north.get("/exchange")).json()["peers"]:
-                await asyncio.sleep(0)
+                await wait.pause()
             await written(north, "drink", "tea")
             page = unpacked(await answer, Page)
             assert proven_seals(south, "notes", page.changes, page.seals, must=True) == page.seals

@@ -17,6 +17,7 @@ from ropewalk.replication.sites.service import at_site, with_sites
 from ropewalk.storage.memory import MemoryEngine
 from tests.events.webhooks.receiver import receiving
 from tests.replication.sites.notes import Put, Site, open_site
+from tests.waiting import Wait
 
 
 def apply(_: Mapping[str, str], entry: Entry[Put]) -> Applied[str]:
@@ -82,8 +83,9 @@ def test_a_subscriber_hears_what_happened_at_its_site() -> None:
         async with open_node(at_site(with_subscriber(NOTES, HEARD), "north"), MemoryEngine()) as north:
             await north.call(Put("drink", "tea"))
             async with asyncio.timeout(60.0):
+                wait = Wait()
                 while (await north.companions["heard"].get("drink")).value != "tea":
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
 
     asyncio.run(main())
 
@@ -98,8 +100,9 @@ def test_a_saga_works_at_the_site_where_it_is_started() -> None:
             asyncio.timeout(120.0),
         ):
             await north.post("/sagas", {"id": "first", "saga": "twice", "input": {"text": "tea"}})
+            wait = Wait()
             while (await south.get("/state/meal")).json()["value"] != "tea":
-                await asyncio.sleep(0)
+                await wait.pause()
             assert (await south.get("/state/drink")).json()["value"] == "tea"
             assert (await north.get("/sagas/first")).json()["summary"]["id"] == "first"
 

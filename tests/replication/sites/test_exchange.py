@@ -29,6 +29,7 @@ from ropewalk.storage.read_levels import AtLeast
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import KEYED, NOTES, Put, Site, apply, open_site
 from tests.runtime.served import counters
+from tests.waiting import Wait
 
 
 async def token_of(site: Site, key: str, text: str) -> str:
@@ -189,8 +190,9 @@ def test_each_partition_is_exchanged_by_itself() -> None:
             assert (await north.get("/state/drink-7", token=decided.json()["token"])).json()["value"] == "milk"
 
             async with open_site("west", peers=[north.url]) as west, asyncio.timeout(60.0):
+                wait = Wait()
                 while "All sites need the same number" not in (await west.get("/exchange")).text:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
 
     asyncio.run(main())
 

@@ -20,6 +20,7 @@ from ropewalk.runtime.node import open_node
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import AtLeast
 from tests.replication.sites.notes import KEYED, open_site
+from tests.waiting import until
 
 PAGE = Page("west", "west~1", {"west~1": 1}, 1)
 
@@ -115,8 +116,7 @@ def test_an_invalid_url_that_a_peer_tells_is_shown_and_stops_no_other_link() -> 
         service = exchanging(KEYED, exchange, merge=None, urls=[Faulty.url], open_line=lines.open)
         async with open_node(service, MemoryEngine()), asyncio.timeout(60.0):
             await lines.faulty.asked_again.wait()
-            while not exchange.unnamed["nonsense"].error:
-                await asyncio.sleep(0)
+            await until(lambda: exchange.unnamed["nonsense"].error, every_s=0)
             assert "Invalid URL 'nonsense'" in exchange.unnamed["nonsense"].error
             assert lines.opened == [Faulty.url, "nonsense"]
 

@@ -18,6 +18,7 @@ from ropewalk.runtime.node import open_node
 from ropewalk.runtime.service import Service
 from ropewalk.storage.memory import MemoryEngine
 from tests.replication.sites.notes import KEYED, Put, open_site
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -156,8 +157,7 @@ def test_large_merged_values_from_two_peers_at_once_both_arrive(later: int, monk
             return await exchange.take(node, Page(site, f"{site}~1", {f"{site}~1": 1}, 1, (change,)))
 
         async with open_node(service, MemoryEngine()) as node:
-            while not exchange.acts:
-                await asyncio.sleep(0)
+            await until(lambda: exchange.acts, every_s=0)
             for key in ("drink", "meal"):
                 await node.call(Put(key, "north"))
             arriving = take("south", "drink", steps=0), take("west", "meal", steps=later)

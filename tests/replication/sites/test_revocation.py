@@ -21,6 +21,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.replication.blobs.nodes import passed
 from tests.replication.sites.notes import Site, open_site, value_at, written
+from tests.waiting import Wait, until
 
 
 @pytest.fixture
@@ -36,11 +37,12 @@ async def send_revoked(site: Site, listed: bytes) -> httpx.Response:
 
 async def is_refused(site: Site, *, by: str, because: str) -> None:
     """Return when a site says that it exchanges nothing with another one, and why."""
+    wait = Wait()
     while True:
         peers = (await site.get("/exchange")).json()["peers"]
         if any(because in each["error"] for each in peers if each["site"] == by):
             return
-        await asyncio.sleep(0)
+        await wait.pause(0)
 
 
 @pytest.mark.slow
@@ -110,8 +112,7 @@ def test_a_site_exchanges_nothing_before_it_knows_what_was_revoked(
 
     async def main() -> None:
         async with open_site("north", certificate=keys / "north.pem"):
-            while not acted:
-                await asyncio.sleep(0)
+            await until(lambda: acted, every_s=0)
 
     asyncio.run(main())
     assert acted == [False]

@@ -14,6 +14,7 @@ from ropewalk.storage.log import LogRecord
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.sites.notes import NOTES, Put, Site, open_site, value_at, written
+from tests.waiting import Wait
 
 
 async def is_open(site: Site, to: str) -> bool:
@@ -37,8 +38,9 @@ def test_any_node_of_a_site_shows_and_cuts_its_links_and_another_goes_on_with_th
 
                 for node in (first, second):
                     assert not (await node.switch("south", is_open=False))["open"]
+                    wait = Wait()
                     while await is_open(first, "south") or await is_open(second, "south"):
-                        await asyncio.sleep(0)
+                        await wait.pause(0)
                     token = await written(second, "drink", f"milk from {node.url}")
                     await node.switch("south", is_open=True)
                     assert await value_at(south, "drink", token) == f"milk from {node.url}"

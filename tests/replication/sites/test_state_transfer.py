@@ -20,6 +20,7 @@ from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.coordination.sagas.test_tasks import passed
 from tests.replication.sites.notes import KEYED
+from tests.waiting import Wait, until
 
 PART_BYTES = 100
 
@@ -54,8 +55,7 @@ def test_parts_of_a_transfer_that_broke_off_are_forgotten() -> None:
             await answer(exchange, node, SEND_STATE, packed(part))
 
         async with open_node(service, engine) as node:
-            while not exchange.acts:
-                await asyncio.sleep(0)
+            await until(lambda: exchange.acts, every_s=0)
             await send(tea[0])
             await send(tea[1])
             assert await kept(node) == [tea[0].checksum]
@@ -70,8 +70,9 @@ def test_parts_of_a_transfer_that_broke_off_are_forgotten() -> None:
             await send(tea[0])
             assert await kept(node) == [tea[0].checksum]
         async with open_node(service, engine) as node, asyncio.timeout(60.0):
+            wait = Wait()
             while await kept(node):
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     asyncio.run(main())
 
@@ -83,8 +84,7 @@ def test_one_state_is_taken_over_at_a_time_and_who_is_silent_is_not_waited_for()
         exchange = Exchange("notes", "north")
         service = exchanging(KEYED, exchange, merge=None, urls=[], open_line=open_line)
         async with open_node(service, MemoryEngine()) as node:
-            while not exchange.acts:
-                await passed(0.1)
+            await until(lambda: exchange.acts, every_s=0.1)
             await answer(exchange, node, SEND_STATE, packed(east[0]))
             with pytest.raises(NotAccepted, match="The state of east is being taken over"):
                 await answer(exchange, node, SEND_STATE, packed(west[0]))
@@ -103,8 +103,7 @@ def test_a_cut_link_ends_the_transfer_of_a_state() -> None:
         exchange = Exchange("notes", "north")
         service = exchanging(KEYED, exchange, merge=None, urls=[], open_line=open_line)
         async with open_node(service, MemoryEngine()) as node:
-            while not exchange.acts:
-                await asyncio.sleep(0)
+            await until(lambda: exchange.acts, every_s=0)
             await exchange.take_state(node, tea[0])
             exchange.switch("south", is_open=False)
             with pytest.raises(NotAccepted, match="is cut at north"):

@@ -16,7 +16,7 @@ from ropewalk.storage.buckets import open_bucket
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.object_store import object_store
 from tests.runtime.town import Fill, town
-from tests.waiting import pause
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -85,12 +85,6 @@ async def started(where, folder):
     ):
         await node.call(Fill("a", 1))
         yield archiving
-
-
-async def until(condition):
-    async with asyncio.timeout(60):
-        while not condition():
-            await pause()
 
 
 @pytest.mark.parametrize(

@@ -28,6 +28,7 @@ from ropewalk.storage.read_levels import AtLeast
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET, Bring, Fill, Pay, PayLater, town
+from tests.waiting import Wait, until
 
 ENGINES: dict[str, Callable[[Path], Engine]] = {"memory": lambda _: MemoryEngine(), "sqlite": SqliteEngine}
 PARTITIONS = 5
@@ -108,8 +109,9 @@ def test_a_reply_comes_back_with_its_tag(engine: Callable[[], Engine]) -> None:
             leader = node.replicas[node.service.partition_of(SOURCE)]
             async with asyncio.timeout(60):
                 noted = encode_value(f"reply to {SOURCE}")
+                wait = Wait()
                 while msgspec.msgpack.decode((await leader.read(noted)).answer) != 5:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
 
     asyncio.run(main())
 
@@ -158,8 +160,7 @@ def test_what_waits_is_delivered_after_a_restart_and_once(tmp_path: Path) -> Non
             await wait_for(node, TARGET, 6)
             mailbox = node.replicas[place.partition].partition.mailbox
             async with asyncio.timeout(60):
-                while mailbox.waiting:
-                    await asyncio.sleep(0)
+                await until(lambda: not mailbox.waiting, every_s=0)
 
     asyncio.run(begun())
     asyncio.run(without_a_way_out())
@@ -373,8 +374,7 @@ def test_a_leader_whose_successor_has_sent_more_is_deposed_and_nothing_is_damage
         await leader.submit([Request(bytes(16), encode_value(Pay(SOURCE, TARGET, 1)))])
 
     async def stopped(leader: Leader) -> None:
-        while leader.stopped_because is None:
-            await asyncio.sleep(0)
+        await until(lambda: leader.stopped_because is not None, every_s=0)
 
     async def main() -> None:
         async with await leading() as old:

@@ -29,6 +29,7 @@ from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.runtime.counter import Add, AddAt, counter, request
 from tests.runtime.gated import GatedLog
+from tests.waiting import Wait
 
 IDENTITY = Identity("counter", 0, b"w" * 16)
 
@@ -458,8 +459,9 @@ def test_a_timer_fires_though_nobody_asks_anything() -> None:
     async def body(leader: Leader, _: Storage) -> None:
         await leader.submit([request(AddAt("a", 7, time.time_ns() + 20_000_000))])
         async with asyncio.timeout(60):
+            wait = Wait()
             while await value(leader, "a") != 7:
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     run(memory, body)
 

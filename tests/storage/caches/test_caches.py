@@ -13,6 +13,7 @@ from ropewalk.storage.caches.memory import MemoryCache
 from ropewalk.storage.caches.port import ENTRY_BYTES_MAX, Cache
 from ropewalk.storage.caches.urls import MEMORY, open_cache
 from tests.storage.caches.cache_servers import Server, cache_server
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -35,16 +36,18 @@ def url_of(kind: str) -> Iterator[str]:
 async def found(cache: Cache, key: str, value: bytes | None) -> None:
     """Return when a cache answers with a value."""
     async with asyncio.timeout(30.0):
+        wait = Wait()
         while await cache.get(key) != value:
-            await asyncio.sleep(0)
+            await wait.pause(0)
 
 
 async def put_until_found(cache: Cache, key: str, value: bytes) -> None:
     """Return when a cache keeps what it is given."""
     async with asyncio.timeout(30.0):
+        wait = Wait()
         while await cache.get(key) != value:
             cache.put(key, value)
-            await asyncio.sleep(0)
+            await wait.pause(0)
 
 
 @pytest.mark.parametrize("kind", ["memory", *SERVERS])
@@ -137,9 +140,10 @@ def test_a_server_that_accepts_connections_and_hangs_is_not_said_to_be_back(capl
 
         server = await asyncio.start_server(hang, "127.0.0.1", 0)
         async with server, open_cache(f"redis://127.0.0.1:{server.sockets[0].getsockname()[1]}") as cache:
+            wait = Wait()
             while not third.is_set():
                 assert await cache.get("a") is None
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     asyncio.run(main())
     assert [record.message.partition(":")[0] for record in caplog.records] == ["The cache server 127.0.0.1"]

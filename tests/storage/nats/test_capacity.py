@@ -32,7 +32,7 @@ from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.storage.nats.reports import Peer, RaftGroup, ServerReport, server_warnings
 from tests.runtime.served import Add, counters
 from tests.storage.journals import BOUNDS, Note, journals, noted
-from tests.waiting import pause, pause_thread
+from tests.waiting import Wait, pause, until
 
 pytestmark = pytest.mark.slow
 
@@ -144,8 +144,7 @@ def test_a_node_starts_while_storage_is_full_and_leads_when_there_is_room(tmp_pa
             async with open_node(counters(), servers.engine("a"), check=False) as node, asyncio.timeout(60):
                 assert "max_file_store" in health_of(node).warnings[0]
                 await log.trim(through=last)
-                while not node.replicas[0].leads:
-                    await pause()
+                await until(lambda: node.replicas[0].leads)
                 assert (await node.call(Add("visits", 1))).value == 2
 
     with running(tmp_path, LIMITED) as servers:
@@ -196,10 +195,11 @@ def test_a_full_log_is_trimmed_although_its_checkpoint_does_not_fit_beside_it(tm
                 except NotAccepted:
                     await pause()
             # The engine is enough once the log continues its checkpoint. A newer one may not fit beside that.
+            wait = Wait()
             while not await has_records_after(
                 storage.log, max((await storage.archive.catalog()).positions or [START])
             ):
-                await pause()
+                await wait.pause()
         shutil.rmtree(tmp_path / "a")
         async with open_node(journals(), servers.engine("a"), check=False) as node:
             # A strong read appends a record, which is refused while an upload fills the account.
@@ -224,16 +224,16 @@ def test_a_log_is_not_trimmed_while_nats_refuses_its_checkpoints(
             for number in range(4):
                 await node.call(Note(number, bytes(1_100_000)))
                 await partition.replica.checkpoints.wait_saved()
-            while partition.snapshot_failure is None:
-                await pause()
+            await until(lambda: partition.snapshot_failure is not None)
             assert advice in str(partition.snapshot_failure)
             assert await has_records_after(partition.replica.storage.log, START)
         if options:
             engine = servers.engine("a", "&checkpoint_bytes=20MB")
             async with asyncio.timeout(60), open_node(journals(), engine, check=False) as node:
                 archive = node.replicas[0].replica.storage.archive
+                wait = Wait()
                 while archive is None or not await archive.positions():
-                    await pause()
+                    await wait.pause()
 
     with running(tmp_path, account(limits)) as servers:
         asyncio.run(main(servers))
@@ -270,10 +270,11 @@ def test_three_servers_stay_below_their_limit_and_an_absent_node_returns_with_a_
             async with open_node(counters(), servers.engine("a", monitor), check=False) as node:
                 total, log = 0, node.replicas[0].replica.storage.log
                 with suppress(Trimmed):
+                    wait = Wait()
                     while await log.read(after=START, limit=1):
                         await node.call(Add(key, 1))
                         total += 1
-                        await pause()
+                        await wait.pause()
                 async with open_node(counters(), servers.engine("away", monitor), check=False) as returned:
                     assert (await returned.call(Add(key, 1))).value == total + 1
                     assert returned.replicas[0].replica.checkpoints.newest > START
@@ -282,9 +283,10 @@ def test_three_servers_stay_below_their_limit_and_an_absent_node_returns_with_a_
                 await filler.inspect_servers()
             await filled.append(bytes(200_000))
             servers.signal(2, signal.SIGTERM)
+            wait = Wait()
             while not filler.warnings:
                 await filler.inspect_servers()
-                await pause()
+                await wait.pause()
             assert "server-2. If one more fails, no node can start: NATS needs 2 of 3." in filler.warnings[0]
 
     with running(tmp_path, LIMITED, 3) as servers:
@@ -313,9 +315,10 @@ def test_only_a_stopped_server_is_removed_and_only_while_three_are_left(tmp_path
 
     def wait_for(servers: EditedServers, name: str, expected: str) -> None:
         ends_s = monotonic() + 60
+        wait = Wait()
         while expected not in (said := remove(servers, name)):
             assert monotonic() < ends_s, said
-            pause_thread()
+            wait.pause_sync()
 
     with running(tmp_path, {"ping_max: 2": system}, 4) as servers:
         wait_for(servers, "other", "Its servers are server-0, server-1, server-2, server-3.")

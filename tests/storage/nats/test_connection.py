@@ -18,6 +18,7 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.urls import open_engine
 from tests.storage.nats.conftest import configured
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.slow
 
@@ -59,8 +60,7 @@ def test_a_task_that_is_cancelled_while_its_answer_comes_ends() -> None:
         client: Any = Asked()
         async with asyncio.TaskGroup() as tasks:
             asking = tasks.create_task(Connection(client, timeout_s=60).request("anything", b""))
-            while not client.answered._callbacks:
-                await asyncio.sleep(0)
+            await until(lambda: client.answered._callbacks)
             client.answered.set_result(b"")
             asking.cancel()
         assert asking.cancelled()
@@ -190,8 +190,7 @@ def test_it_connects_again_after_an_error_of_the_server(tmp_path: Path, caplog: 
             client = (await engine._connected()).client
             # Headers count for the server, and not for the client.
             await client.publish("anywhere", b"x" * client.max_payload, headers={"One": "more"})
-            while not client.stats["reconnects"]:
-                await asyncio.sleep(0)
+            await until(lambda: client.stats["reconnects"])
             assert await engine.switchboard.ask("echo", b"hello", deadline_s=60) == b"hello"
             assert client.max_payload == 65_536
         await engine.close()
@@ -245,9 +244,10 @@ def test_no_reconnection_outlives_a_close_at_any_turn_of_the_event_loop() -> Non
             await asyncio.sleep(0)
         await connection.close()
         _, pending = await asyncio.wait([client._reconnection_task], timeout=10)
+        wait = Wait()
         while not client._reconnection_task.done():
             client._reconnection_task.cancel()
-            await asyncio.sleep(0)
+            await wait.pause()
         return bool(pending)
 
     for turns in range(30):

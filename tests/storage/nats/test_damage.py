@@ -18,7 +18,7 @@ from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.served import Add, counters
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -64,8 +64,9 @@ def test_a_damaged_copy_on_one_server_is_found_while_the_service_runs(
             await three_servers.wait_ready()
             async with asyncio.timeout(90):
                 # As long as another copy has answered each time.
+                wait = Wait()
                 while not (verified := (await node.cluster.verify())[0]).damaged:
-                    await pause()
+                    await wait.pause()
             assert f"the record at position {WRONG} is missing" in verified.damaged[node.cluster.name]
 
     asyncio.run(main())
@@ -90,9 +91,10 @@ def test_a_follower_reads_from_another_copy_what_its_own_server_lacks(
         following = (await follower.open(name, 0)).log
         assert isinstance(following, NatsLog)
         async with asyncio.timeout(90):
+            wait = Wait()
             while not following.lacking:
                 assert await payloads(following) == records
-                await pause()
+                await wait.pause()
         assert following.lacking == {WRONG}
         await writing.append(b"next")
         assert await payloads(following) == [*records, b"next"]

@@ -14,6 +14,7 @@ from ropewalk.storage.nats import direct_rpc
 from ropewalk.storage.nats.direct_rpc import Address, Answered, Listener, PeerConnections, open_line, own_host
 from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.slow
 
@@ -47,8 +48,9 @@ async def listening() -> AsyncIterator[tuple[Listener, Address]]:
 async def connected(lines: PeerConnections, name: str) -> None:
     """Return when there is a connection to whoever answers to a name."""
     async with asyncio.timeout(60):
+        wait = Wait()
         while await lines.ask(name, b"", deadline_s=60) is None:
-            await asyncio.sleep(0)
+            await wait.pause(0)
 
 
 def test_all_questions_to_a_node_use_one_connection() -> None:
@@ -169,8 +171,7 @@ def test_a_node_that_can_not_be_reached_is_left_alone_for_a_while() -> None:
 
             lines = PeerConnections(find)
             assert await lines.ask("echo", b"", deadline_s=60) is None
-            while lines._looking:
-                await asyncio.sleep(0)
+            await until(lambda: not lines._looking, every_s=0)
             assert await lines.ask("echo", b"", deadline_s=60) is None
             await lines.close()
         assert looked == ["echo"]

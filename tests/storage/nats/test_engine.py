@@ -28,6 +28,7 @@ from ropewalk.storage.nats.streams import TooFewServers
 from ropewalk.storage.urls import open_engine
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck
 from ropewalk.testing.virtual_time import run_virtual
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.slow
 
@@ -265,8 +266,7 @@ def test_a_server_whose_monitoring_port_is_silent_is_used_and_asked_again(
             unverified = engine.unverified  # type: ignore[attr-defined]
             assert unverified == [f"whether sync_interval is `always` at 127.0.0.1:{port}"]
             async with await asyncio.start_server(forward, "127.0.0.1", port), asyncio.timeout(60):
-                while unverified:
-                    await asyncio.sleep(0)
+                await until(lambda: not unverified, every_s=0)
         finally:
             await engine.close()
 
@@ -307,9 +307,11 @@ def test_a_log_is_led_on_another_machine_than_its_partition(three_servers: Local
                 await log.append(b"before")
                 own = log._connection.at  # type: ignore[attr-defined]
                 async with asyncio.timeout(60):
+                    wait = Wait()
                     while await leader_of(log) in (None, "", own):
                         with suppress(NotAccepted):
                             await log.place_apart()
+                        await wait.pause()
                 # It goes on where it was.
                 assert await log.append(b"after") == 2
         finally:

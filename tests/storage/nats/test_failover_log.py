@@ -27,7 +27,7 @@ from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, Eng
 from tests.storage.nats.conftest import running
 from tests.storage.nats.test_engine import NUMBERS, Renamed, leader_of
 from tests.storage.relayed import insisting
-from tests.waiting import pause
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.slow
 
@@ -77,19 +77,23 @@ def losable(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalServers]:
 
 async def appended(log: Log, payload: bytes) -> Position:
     """Append until the outcome is known."""
+    wait = Wait()
     while True:
         with suppress(NotAccepted, OutcomeUnknown):
             return await log.append(payload)
+        await wait.pause()
 
 
 async def lose_leader(log: NatsFailoverLog, servers: LocalServers, lost: signal.Signals) -> int:
     """Have the stream in use led by another machine than this process is on, and lose that server."""
+    wait = Wait()
     while True:
         with suppress(NotAccepted):
             await log.place_apart()
             leaders = [await leader_of(stream) for stream in log.streams]
             if all(leaders) and len({*leaders, log.streams[0].at}) == 3:
                 break
+        await wait.pause()
     number = int(str(leaders[log.in_use]).rpartition("-")[2])
     servers.signal(number, lost)
     return number
@@ -133,10 +137,11 @@ def test_a_server_that_was_just_lost_gets_no_lead(losable: LocalServers, tmp_pat
         engine = NatsEngine(losable.urls_from(0), tmp_path, streams=1)
         log = (await engine.open(f"spared{next(NUMBERS)}", 0)).log
         assert isinstance(log, NatsLog)
+        wait = Wait()
         while await leader_of(log) != "server-0":
             with suppress(NotAccepted):
                 await log.lead_elsewhere({"server-1", "server-2"})
-            await pause()
+            await wait.pause()
         await appended(log, b"all replicas are current")
         losable.signal(2, signal.SIGKILL)
         # What the lost server sent last has arrived when a later record is acknowledged.
@@ -162,8 +167,7 @@ def test_a_node_returns_to_its_own_server_when_that_is_back(losable: LocalServer
         assert log.streams[0].at != "server-0"
         losable.start(0)
         async with asyncio.timeout(120):
-            while engine.server != "server-0":
-                await pause()
+            await until(lambda: engine.server == "server-0")
         await appended(log, b"after")
         assert [*dict.fromkeys(await payloads(log))] == [b"before", b"meanwhile", b"after"]
         await engine.close()

@@ -17,7 +17,7 @@ from ropewalk.systems.payments.demo.cluster import Burst
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
 from tests.storage.nats import conftest
-from tests.waiting import pause, pause_up_to
+from tests.waiting import Wait, pause_up_to
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
@@ -61,8 +61,9 @@ class Nodes:
 async def is_whole(http: httpx.AsyncClient, servers: LocalServers) -> None:
     """Return when every server has all that the others have."""
     for monitor in servers.monitors:
+        wait = Wait()
         while not (await http.get(f"http://{monitor}/healthz")).is_success:
-            await pause()
+            await wait.pause()
 
 
 def in_turn() -> Iterator[int]:

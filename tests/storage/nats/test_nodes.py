@@ -17,7 +17,7 @@ from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import names_of, second_of
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
-from tests.waiting import pause, pause_up_to
+from tests.waiting import pause_up_to, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
@@ -93,8 +93,7 @@ def test_every_node_is_killed_and_nothing_acknowledged_is_lost(three_servers: Lo
 
         async def acknowledged(count: int) -> None:
             more = len(told) + count
-            while len(told) < more:
-                await pause()
+            await until(lambda: len(told) >= more)
 
         async with client() as http, asyncio.timeout(300), asyncio.TaskGroup() as tasks:
             for _ in range(8):

@@ -13,7 +13,7 @@ from ropewalk.storage.log import LocatedLog
 from ropewalk.storage.nats.failover_log import NatsFailoverLog
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.storage.urls import open_engine
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -23,6 +23,7 @@ REGIONS = {"server-0": "eu", "server-1": "eu", "server-2": "us", "server-3": "ap
 async def place_on(log: NatsFailoverLog, server: str) -> None:
     """Write to a log and place it, until NATS reports that a server leads the stream in use but not the standby."""
     async with asyncio.timeout(90):
+        wait = Wait()
         while True:
             with suppress(NotAccepted, OutcomeUnknown):
                 await log.place_on({server})
@@ -30,7 +31,7 @@ async def place_on(log: NatsFailoverLog, server: str) -> None:
                 leaders = [await stream.lead_elsewhere(()) for stream in log.streams]
                 if log.leader == leaders[log.in_use] == server and leaders[1 - log.in_use] not in ("", server):
                     return
-            await pause()
+            await wait.pause()
 
 
 def test_each_region_has_one_copy_of_a_log_and_can_lead_the_stream_in_use(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.storage.nats.streams import warn_of_absent_replicas
-from tests.waiting import pause
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -64,8 +64,9 @@ def test_a_node_reports_a_replica_that_stays_behind(
             await patiently(partial(log.append, b"record"))
             await patiently(partial(engine.open, "lagging", 0))
             async with asyncio.timeout(90):
-                while not re.search(f"rw_lagging_0000 has . of 3 current replicas.*server-{stopped}", caplog.text):
-                    await pause()
+                await until(
+                    lambda: re.search(f"rw_lagging_0000 has . of 3 current replicas.*server-{stopped}", caplog.text)
+                )
         finally:
             for number in range(3):
                 three_servers.signal(number, signal.SIGCONT)

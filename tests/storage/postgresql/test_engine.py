@@ -38,6 +38,7 @@ from tests.relay import relaying
 from tests.runtime.test_backup import check_a_refused_restore_joins_nobody
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import Server
+from tests.waiting import Wait, until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -191,8 +192,7 @@ def configured(database: Server, setting: str, value: str) -> Iterator[None]:
 
     def change(statement: str, expected: object) -> None:
         database.run(statement, "SELECT pg_reload_conf()")
-        while database.run(f"SHOW {setting}") != [(expected,)]:
-            pass
+        until_sync(lambda: database.run(f"SHOW {setting}") == [(expected,)])
 
     [(usual,)] = database.run(f"SHOW {setting}")
     change(f"ALTER SYSTEM SET {setting} = '{value}'", value)
@@ -238,11 +238,12 @@ def test_a_record_that_may_be_on_one_server_alone_is_not_acknowledged(database: 
             with configured(database, "synchronous_standby_names", "absent"):
                 async with asyncio.TaskGroup() as tasks:
                     appending = tasks.create_task(append_until_unknown(storage))
+                    wait = Wait()
                     while not appending.done():
                         database.run(
                             "SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
                         )
-                        await asyncio.sleep(0)
+                        await wait.pause(0)
             assert len(await payloads(storage.log)) == appending.result()
 
     async def append_until_unknown(storage: Storage) -> int:
@@ -515,10 +516,11 @@ def test_nodes_reach_each_other_as_they_reach_the_server(
     async def ask(nodes: Any, over: Callable[[asyncio.Transport], bool]) -> None:
         """Ask until there is an answer over such a connection."""
         answered = b""
+        wait = Wait()
         while not (answered and any(over(line._transport) for line in nodes[1]._lines.values() if line.is_open)):
             with suppress(NotAccepted, OutcomeUnknown):
                 answered = await nodes[1].ask("greeting", b"hello", deadline_s=60)
-            await asyncio.sleep(0)
+            await wait.pause(0)
         assert answered == b"hello!"
 
     def end_sessions() -> None:

@@ -16,7 +16,7 @@ from ropewalk.systems.clinical.service import clinical_with
 from tests.access.secured import access_folder, secured
 from tests.systems.clinical.sites import WAIT, Json, Site, open_site, patient
 from tests.systems.clinical.test_sites import switched
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
@@ -39,16 +39,18 @@ def slot(id_: str = "9", status: str = "free", **more: str) -> Json:
 async def caught_up(*sites: Site) -> None:
     async with asyncio.timeout(120):
         for site in sites:
+            wait = Wait()
             while not (
                 await site.http.get(f"{site.url}/fhir/Slot", headers={"Ropewalk-Consistency": "strong"})
             ).is_success:
-                await pause()
+                await wait.pause()
 
 
 async def until_behind(site: Site, expected: str | None) -> None:
     async with asyncio.timeout(120):
+        wait = Wait()
         while (await site.ask("GET", "/fhir/Slot")).headers.get("ropewalk-behind") != expected:
-            await pause()
+            await wait.pause()
 
 
 @asynccontextmanager
@@ -203,8 +205,9 @@ async def test_the_home_enforces_the_limit_of_a_caller_at_another_site(tmp_path:
     async with secured(service("north"), folder) as north, secured(service("south", north.url), folder) as south:
         key = await south.key("portal", "client", only={"patient": "1"}, **{"as": "Patient/1"})
         async with asyncio.timeout(120):
+            wait = Wait()
             while (own := await south.http.put("/fhir/Patient/1", json=patient(), headers=key)).status_code == 503:
-                await pause()
+                await wait.pause()
         other = await south.http.put("/fhir/Patient/2", json=patient("2"), headers=key)
         assert (own.status_code, other.status_code) == (201, 403)
 

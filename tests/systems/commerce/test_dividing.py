@@ -18,7 +18,7 @@ from ropewalk.systems.commerce.service import commerce_with
 from tests import patient_httpx as httpx
 from tests.runtime.test_backup import back_up
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -54,8 +54,9 @@ async def until_each_has(client: httpx.AsyncClient, *, on_hand: int, reserved: i
     async with asyncio.timeout(60):
         for sku in SKUS:
             wanted = {"on_hand": on_hand, "reserved": reserved}
+            wait = Wait()
             while not wanted.items() <= (await client.get(f"/stock/{sku}")).json().items():
-                await pause()
+                await wait.pause()
 
 
 @pytest.mark.parametrize(("how", "before"), [("restore", 1), ("restore", 2), ("split", 1)])

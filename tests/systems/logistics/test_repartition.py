@@ -18,6 +18,7 @@ from ropewalk.systems.logistics.repartition import logistics_to_divide
 from ropewalk.systems.logistics.service import logistics_with
 from tests import patient_httpx as httpx
 from tests.runtime.test_backup import back_up
+from tests.waiting import Wait
 
 DEVICES = [f"van-{number}" for number in range(20)]
 DEPOT = {"type": "Point", "coordinates": [13.4, 52.5], "metres": 500}
@@ -37,8 +38,9 @@ async def visits(client: httpx.AsyncClient) -> list[tuple[str, str, str | None]]
 
 async def visits_until(client: httpx.AsyncClient, wanted: list[tuple[str, str, str | None]]) -> None:
     async with asyncio.timeout(60):
+        wait = Wait()
         while await visits(client) != wanted:
-            await asyncio.sleep(0)
+            await wait.pause()
 
 
 async def told(client: httpx.AsyncClient) -> dict[str, Any]:

@@ -20,6 +20,7 @@ from ropewalk.systems.logistics.tracks.messages import fixes_in
 from ropewalk.systems.logistics.tracks.service import tracks_with
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
+from tests.waiting import Wait
 
 
 def _echo(_: Mapping[str, int], entry: Entry[ReceivedEvent]) -> Applied[int]:
@@ -81,8 +82,9 @@ def test_a_stage_that_was_away_for_too_long_says_so_and_may_go_on(
                         assert {each["subject"] for each in told} == {"van"}
                         continue
                     async with asyncio.timeout(60):
+                        wait = Wait()
                         while "So echo has missed 4 events, and hears nothing more of tracks/0" not in caplog.text:
-                            await asyncio.sleep(0)
+                            await wait.pause(0)
 
     asyncio.run(main())
 

@@ -16,6 +16,7 @@ from ropewalk.systems.media.pending_uploads import Arriving
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
 from tests import patient_httpx as httpx
+from tests.waiting import Wait
 
 SEGMENT = bytes(range(256)) * 1_000
 """What takes several turns to send."""
@@ -39,8 +40,9 @@ async def publish(client: httpx.AsyncClient, title: str = "holiday") -> str:
     (await client.put(f"/{title}/0.ts", content=SEGMENT)).raise_for_status()
     (await client.put(f"/{title}/index.m3u8", content=LIST)).raise_for_status()
     # An edge node hears of it a moment later.
+    polling = Wait()
     while not (found := await client.get(f"/{title}/index.m3u8")).is_success:
-        await asyncio.sleep(0)
+        await polling.pause()
     lines = found.text.splitlines()
     return f"/{title}/{next(line for line in lines if not line.startswith('#'))}"
 

@@ -27,9 +27,9 @@ from tests.access.test_edge_nodes import answers, rewrite
 from tests.requirements import require
 from tests.systems.logistics.map.browser import opened
 from tests.systems.media.serving import LIST, SEGMENT, open_media
-from tests.systems.media.test_edges import until
 from tests.systems.media.test_fast_path import becomes_at_hand
 from tests.systems.media.test_players import encode, frames
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

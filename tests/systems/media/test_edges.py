@@ -1,7 +1,7 @@
 """Edge nodes: each plays all titles, and goes on when other nodes are gone."""
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from hashlib import sha256
@@ -21,6 +21,7 @@ from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
 from tests import patient_httpx as httpx
 from tests.systems.media.serving import LIST, SEGMENT, overtake, publish
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 
@@ -36,13 +37,6 @@ async def open_publisher(folder: Path) -> AsyncIterator[httpx.AsyncClient]:
         httpx.AsyncClient(base_url=url, timeout=60) as client,
     ):
         yield client
-
-
-async def until(holds: Callable[[], Awaitable[bool]]) -> None:
-    """Wait until something holds."""
-    async with asyncio.timeout(60):
-        while not await holds():
-            await asyncio.sleep(0)
 
 
 @asynccontextmanager

@@ -10,7 +10,8 @@ from ropewalk.errors import NotAccepted
 from ropewalk.systems.media.playback_routes import Playing
 from tests import patient_httpx as httpx
 from tests.systems.media.serving import SEGMENT, publish
-from tests.systems.media.test_edges import open_edges, open_publisher, until
+from tests.systems.media.test_edges import open_edges, open_publisher
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

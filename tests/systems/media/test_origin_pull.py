@@ -26,7 +26,7 @@ from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.replication.blobs.nodes import PUBLISHER, Nodes, passed
 from tests.systems.media.serving import LIST, SEGMENT
-from tests.systems.media.test_edges import until
+from tests.waiting import until
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 

@@ -15,6 +15,7 @@ from ropewalk.systems.media.messages import TOO_LONG
 from ropewalk.systems.media.pending_uploads import Arriving
 from tests import patient_httpx as httpx
 from tests.systems.media.serving import LIST, SEGMENT, open_media, overtake, publish
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.usefixtures("unpaced")
 
@@ -152,8 +153,9 @@ def test_a_multivariant_playlist_waits_for_a_list_that_is_sent_at_the_same_time(
         async with asyncio.TaskGroup() as tasks:
             text = "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nhd.m3u8\n"
             first = tasks.create_task(client.put("/match/index.m3u8", content=text))
+            wait = Wait()
             while await position() == before:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             await client.put("/match/hd.m3u8", content=LIST)
         assert first.result().status_code == 201
 
@@ -184,8 +186,9 @@ def test_a_multivariant_playlist_waits_for_a_list_whose_segment_is_slow(
             await has_list.wait()
             text = "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nhd.m3u8\n"
             first = tasks.create_task(client.put("/match/index.m3u8", content=text))
+            wait = Wait()
             while await position() == before:
-                await asyncio.sleep(0)
+                await wait.pause(0)
             was_missed.set()
         assert first.result().status_code == 201
 

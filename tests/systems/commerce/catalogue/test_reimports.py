@@ -8,6 +8,7 @@ import pytest
 from ropewalk.systems.commerce.catalogue.bulk_requests import BulkWriter
 from ropewalk.systems.commerce.catalogue.limits import BATCH_ROWS
 from tests.systems.commerce.catalogue.imports import Merchant, errors, run
+from tests.waiting import Wait
 
 POLICY = ",Variant Inventory Tracker,Variant Inventory Policy"
 
@@ -30,8 +31,9 @@ def test_a_corrected_sku_takes_its_units_along_and_can_be_changed_back() -> None
     async def check(shop: Merchant) -> None:
         async def reaches(sku: str, units: int) -> None:
             async with asyncio.timeout(20):
+                wait = Wait()
                 while await shop.available(sku) != units:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
 
         await shop.load("hat,Hat,Size,M,hat-0,10.00,5")
         held = await shop.reserve("hat-0", 2)

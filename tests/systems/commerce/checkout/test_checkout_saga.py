@@ -20,6 +20,7 @@ from ropewalk.systems.commerce.service import commerce, commerce_with
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import SHOP, begin, open_shop, paying, shop_client
+from tests.waiting import Wait
 
 
 @pytest.fixture(autouse=True)
@@ -139,8 +140,9 @@ def test_a_shop_that_has_too_many_sagas_says_so_and_the_checkout_is_open_again(
                 told = await client.post(f"{at}/complete", json=paying(), headers={"idempotency-key": "pays"})
                 assert told.status_code == HTTPStatus.SERVICE_UNAVAILABLE
                 assert "Too many sagas" in told.json()["detail"]
+            wait = Wait()
             while (await client.get(at)).json()["status"] != "ready_for_complete":
-                pass
+                await wait.pause()
             assert await books(client) == (2, 0, {})
 
     asyncio.run(main())
@@ -152,8 +154,9 @@ def test_who_pays_slowly_keeps_the_units_from_a_faster_rival() -> None:
             slow, fast = await begin(client, pot=2), await begin(client, pot=1)
             async with asyncio.TaskGroup() as tasks:
                 paid = tasks.create_task(client.post(f"{slow}/complete", json=paying("slow_token")))
+                wait = Wait()
                 while not (await client.get("/stock/pot")).json()["reserved"]:
-                    pass
+                    await wait.pause()
                 assert (await client.post(f"{fast}/complete", json=paying())).status_code == HTTPStatus.CONFLICT
             assert paid.result().status_code == HTTPStatus.OK
             assert await books(client) == (0, 0, {"captured": 1})

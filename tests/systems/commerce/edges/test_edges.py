@@ -8,7 +8,7 @@ from ropewalk.replication.caches.edge_node import open_edge
 from ropewalk.storage.caches.urls import open_cache
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
-from tests.replication.caches.books import until
+from tests.waiting import until
 
 HEADINGS = "Handle,Title,Status,Variant SKU,Variant Price\n"
 

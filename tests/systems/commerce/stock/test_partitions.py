@@ -36,6 +36,7 @@ from ropewalk.systems.commerce.stock.state import Value
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
 from tests.runtime.test_repartition import divided, run
+from tests.waiting import until
 
 PARTITIONS = 4
 STOCK = stock_of(PARTITIONS)
@@ -190,8 +191,7 @@ def test_a_reservation_can_be_claimed_after_its_stock_was_divided_among_more_par
     async def end(node: Node) -> list[object]:
         assert (await node.call(Claim("a"))).value.state == "claimed"
         assert (await node.call(Release("b"))).value.state == "released"
-        while any(leader.partition.mailbox.waiting for leader in node.replicas):
-            await asyncio.sleep(0)
+        await until(lambda: not any(leader.partition.mailbox.waiting for leader in node.replicas), every_s=0)
         return [(await node.ask(GetStock(sku))).value["on_hand"] for sku in (ROSES, VASE)]
 
     source = MemoryEngine()

@@ -14,7 +14,7 @@ from ropewalk.cli.main import main
 from ropewalk.systems.logistics.cli import import_positions
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
-from tests.waiting import pause_thread
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -144,10 +144,11 @@ def test_geofences_shipments_and_arrivals_are_deleted() -> None:
         shipment = {"epcs": [EPC], "device": "van", "to": {"lat": 52.5, "lon": 13.4, "metres": 200}}
         httpx.put(f"{service.url}/shipments/order-7", json=shipment).raise_for_status()
         deadline_s = time.monotonic() + 60
+        wait = Wait()
         while httpx.get(f"{service.url}/arrivals/order-7").json().get("status") != "arrived":
             assert time.monotonic() < deadline_s
             fix = {**FIXES[0], "time": datetime.now(UTC).isoformat()}
             CliRunner().invoke(main, ["logistics", "import", "-", "--url", service.url], input=json.dumps(fix))
-            pause_thread()
+            wait.pause_sync()
         assert deleted("arrival", "order-7") == "Deleted the arrival order-7.\n"
         assert deleted("shipment", "order-7") == "Deleted the shipment order-7.\n"

@@ -22,7 +22,7 @@ from ropewalk.systems.logistics.tracks.machine import TracksMachine
 from ropewalk.systems.logistics.tracks.messages import DeleteDevice, Fix
 from tests import patient_httpx as httpx
 from tests.systems.logistics.tracks.test_machine import NOW_MS, requests_of, track_of
-from tests.waiting import pause
+from tests.waiting import Wait
 
 DAY_MS = 86_400_000
 SECRET_LAT = 52.500123456
@@ -125,8 +125,9 @@ def test_visits_expire_and_a_purged_device_is_in_no_file(tmp_path: Path) -> None
         ):
 
             async def wait_for_visitors(*devices: str) -> None:
+                wait = Wait()
                 while sorted(each["device"] for each in (await client.get("/visits")).json()["items"]) != [*devices]:
-                    await pause()
+                    await wait.pause()
 
             await client.put("/geofences/depot", json={"type": "Point", "coordinates": [13.4, 52.5], "metres": 500})
             fixes = [Fix("secret-van", NOW_MS - each, SECRET_LAT, 13.4) for each in range(FIXES_IN_MEMORY + 9)]

@@ -25,6 +25,7 @@ from ropewalk.systems.payments.cards.server import Connection, Host, Terms, serv
 from ropewalk.systems.payments.cards.specification import Encoding, Framing, load_specification
 from tests.systems.payments.cards.bank import KEY
 from tests.systems.payments.cards.served import card_port, management, message, naming, service
+from tests.waiting import Wait, until
 
 ASCII = load_specification("1987-ascii")
 CODEC = Codec(ASCII)
@@ -250,8 +251,9 @@ def test_who_fetches_no_answers_for_too_long_is_cut_off() -> None:
                     await asyncio.wait_for(writer.drain(), 10)
             finally:
                 writer.transport.abort()
+            wait = Wait()
             while not await is_answered(address):
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     asyncio.run(main())
 
@@ -355,8 +357,7 @@ def test_more_messages_than_fit_one_record_are_answered_all_the_same() -> None:
             asked = encode_command(Reverse(Origin("17", "1125120000", "000001"), bytes(16), "", 1, "840"))
             for _ in range(BATCH_REQUESTS_MAX + 1):
                 desk.ask(asked, answers.append)
-            while len(answers) <= BATCH_REQUESTS_MAX:
-                await asyncio.sleep(0)
+            await until(lambda: len(answers) > BATCH_REQUESTS_MAX, every_s=0)
         assert answers == [Answer(Reason.NO_ISSUER)] * (BATCH_REQUESTS_MAX + 1)
 
     asyncio.run(main())
@@ -369,8 +370,9 @@ def test_a_connection_too_many_is_closed_and_there_is_room_again_when_one_goes()
                 assert (await first.ask(management("301")))["39"] == "00"
                 async with wire(address) as (reader, _):
                     assert await reader.read() == b""
+            wait = Wait()
             while not await is_answered(address):
-                await asyncio.sleep(0)
+                await wait.pause(0)
 
     asyncio.run(main())
 
@@ -381,8 +383,7 @@ def test_a_stop_answers_what_was_read() -> None:
             async with card_port() as (node, address):
                 client = await client_lives_on.enter_async_context(connected_cards(*address, ASCII))
                 asked = [tasks.create_task(client.ask(message("0100", 0, 1))) for _ in range(100)]
-                while not node.replicas[0].waiting and not asked[0].done():
-                    await asyncio.sleep(0)
+                await until(lambda: node.replicas[0].waiting or asked[0].done(), every_s=0)
             return [(await each)["39"] for each in asked]
 
     assert asyncio.run(main()) == ["00"] * 100

@@ -17,6 +17,7 @@ from ropewalk.coordination.locks.service import coordination as service
 from ropewalk.http.server import serving
 from tests.cli.running import ROOT
 from tests.relay import Relay, relaying
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.slow
 
@@ -158,8 +159,9 @@ def test_a_standby_leads_after_an_outage_that_was_longer_than_its_time_to_live()
             async with holding(relay, *words) as standby:
                 await relay.wait_asked_again()
                 await relay.be_away()
+                wait = Wait()
                 while (await here.claims("cluster/primary", "election")).queue:
-                    await asyncio.sleep(0)
+                    await wait.pause(0)
                 await relay.come_back()
                 await first.aclose()
                 assert await line_of(standby) == b"runs\n", await ended(standby)

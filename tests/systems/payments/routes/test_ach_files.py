@@ -13,6 +13,7 @@ from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
 from tests.systems.payments.routes.town import open_everything
+from tests.waiting import until
 
 
 @pytest.mark.slow
@@ -54,8 +55,7 @@ def test_more_files_at_once_than_processing_keeps_are_told_to_come_back() -> Non
 
         async with asyncio.TaskGroup() as tasks:
             sent = [tasks.create_task(client.post("/files", content=slow())) for _ in range(UPLOADS_MAX)]
-            while begun < UPLOADS_MAX:
-                await asyncio.sleep(0)
+            await until(lambda: begun >= UPLOADS_MAX, every_s=0)
             while (refused := await client.post("/files", content=b"1")).status_code != 503:
                 assert problem(refused)["status"] == 422
             assert problem(refused)["type"].endswith(":not_accepted")

@@ -18,6 +18,7 @@ from tests import patient_httpx as httpx
 from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of, problem
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
+from tests.waiting import Wait, until
 
 SHARDS = 4
 """In which each of the banks is in a shard of its own."""
@@ -224,8 +225,7 @@ def test_a_shard_that_is_away_stops_no_file_of_others_and_what_is_one_too_many_m
                 patched.setattr(node.replicas[node.service.partition_of(MEADOW)], "deliver", away)
                 files = [of_two(modifier=modifier) for modifier in "ABCDEFGHIJKLMNOPQRSTUVWXYZ"[:UPLOADS_MAX]]
                 waiting = [tasks.create_task(client.post("/files", content=file)) for file in files]
-                while len(home.processing.state.divided.asked) < UPLOADS_MAX:
-                    await asyncio.sleep(0)
+                await until(lambda: len(home.processing.state.divided.asked) >= UPLOADS_MAX, every_s=0)
                 assert await submit(client, payroll(CAPSTAN, to=[(HARBOR, "2", 1)])) >= 0
                 refused = await client.post("/files", content=one_more, headers=headers)
                 assert problem(refused)["type"].endswith(":undecided")
@@ -324,14 +324,14 @@ def test_who_asks_again_while_a_window_closes_is_told_of_it_unless_it_leaves_out
             assert (await client.get("/windows/1")).status_code == 404
             there = cast(PaymentsMachine, node.replicas[node.service.partition_of(CAPSTAN)].partition.machine)
             async with asyncio.timeout(20):
-                while there.processing.state.windows.current is None:
-                    await asyncio.sleep(0)
+                await until(lambda: there.processing.state.windows.current is not None, every_s=0)
             late = await submit(client, payroll(CAPSTAN, to=[(HARBOR, "2", 20)]))
             assert [(await told(client, "/windows", {}))["window"] for _ in range(2)] == [1, 1]
             assert (await got(client, "/reports/progress"))["next_window"] == 1
         async with asyncio.timeout(20):
+            wait = Wait()
             while len(await items(client, "/windows")) < 2:
-                await asyncio.sleep(0)
+                await wait.pause()
         windows = [await closed_window(client, node, number) for number in (0, 1)]
         assert [window["posted"] for window in windows] == [1, 1]
         assert [each["state"] for each in await items(client, f"/files/{late}/entries")] == ["posted"]
