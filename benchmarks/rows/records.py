@@ -48,7 +48,7 @@ def run_created(setting: Setting) -> Result:
         status, answer = await connection.post("/fhir/Observation", json.dumps(observation(next(numbers))).encode())
         assert status == httpx.codes.CREATED, answer
 
-    with _site(setting) as (url, pid):
+    with running_site(setting) as (url, pid):
         name = "records created over HTTP, 64 connections"
         return Result([_rate(setting, url, pid, name, create, must=1_000, aim=2_300)])
 
@@ -61,7 +61,7 @@ def run_read(setting: Setting) -> Result:
         status, answer = await connection.get(f"/fhir/Observation/{random.randrange(_PATIENTS)}")
         assert status == httpx.codes.OK, answer
 
-    with _site(setting) as (url, pid):
+    with running_site(setting) as (url, pid):
         asyncio.run(_load(url, range(_PATIENTS)))
         name = "records read by id over HTTP, 64 connections"
         measured = _rate(setting, url, pid, name, read, must=2_000, aim=5_000)
@@ -90,7 +90,7 @@ def run_calls(setting: Setting) -> Result:
 def run_loaded(setting: Setting) -> Result:
     """Measure resources that are loaded in transactions."""
     rates, first = [], 0
-    with _site(setting) as (url, pid):
+    with running_site(setting) as (url, pid):
         for _ in range(setting.scale.rounds):
             many = setting.scale.count(10_000)
             before_s, began = processor_s(pid), time.perf_counter()
@@ -112,7 +112,7 @@ def run_searched(setting: Setting) -> Result:
         status, answer = await connection.get(path)
         assert status == httpx.codes.OK, answer
 
-    with _site(setting) as (url, _):
+    with running_site(setting) as (url, _):
         asyncio.run(_load(url, range(many)))
         # The index is up to date with the first answer.
         httpx.get(f"{url}/fhir/Observation?_count=1", timeout=_WAIT_S).raise_for_status()
@@ -130,7 +130,7 @@ def run_chained(setting: Setting) -> Result:
     many, random, tail = setting.scale.count(_CHAINED), Random(1), "_sort=-date&_count=10"
     # With a caller, consents are checked.
     with (
-        _site(setting) as (url, _),
+        running_site(setting) as (url, _),
         httpx.Client(timeout=_WAIT_S, headers={"Ropewalk-Who": "Practitioner/1"}) as http,
     ):
         entries = [
@@ -169,7 +169,7 @@ def run_exported(setting: Setting, *, records: int) -> Result:
     """Measure a bulk export of all patients' records, from kick-off to the last line, and its memory."""
     many, lines = setting.scale.count(records), 0
     who = {"Ropewalk-Who": "Organization/1"}
-    with _site(setting) as (url, pid), httpx.Client(timeout=_WAIT_S, headers=who) as http:
+    with running_site(setting) as (url, pid), httpx.Client(timeout=_WAIT_S, headers=who) as http:
         asyncio.run(_load(url, range(many)))
         # The index is up to date with the first answer.
         http.get(f"{url}/fhir/Observation?_count=1").raise_for_status()
@@ -193,7 +193,7 @@ def run_exported(setting: Setting, *, records: int) -> Result:
 def run_file(setting: Setting, *, megabytes: int) -> Result:
     """Measure the upload and the download of a large file, and the memory that they take."""
     many, random, sent, received = setting.scale.count(megabytes), Random(1), sha256(), sha256()
-    with _site(setting) as (url, pid), httpx.Client(timeout=_WAIT_S) as http:
+    with running_site(setting) as (url, pid), httpx.Client(timeout=_WAIT_S) as http:
         memory = _Growth(pid)
 
         def pieces() -> Iterator[bytes]:
@@ -265,7 +265,7 @@ def observation(number: int) -> dict[str, object]:
 
 
 @contextmanager
-def _site(setting: Setting) -> Iterator[tuple[str, int]]:
+def running_site(setting: Setting) -> Iterator[tuple[str, int]]:
     """Run one site; yield its URL and its process."""
     command = [sys.executable, "-m", "ropewalk", "up", "clinical", "--port", "0", "--json"]
     with running([*command, "--engine", f"sqlite:{setting.folder / 'site'}"], stdout=subprocess.PIPE) as process:

@@ -86,6 +86,52 @@ several links, `_include:iterate`, and parameters for numbers and quantities. Wi
 `Prefer: handling=lenient` all of these are ignored and reported.
 """
 
+_EXCHANGE: Final = """## Linked patients
+
+- A merge has a direction, and either patient may state it, by a local reference. The replaced patient's records are
+  certainly the survivor's. The survivor's are only possibly the replaced patient's, as with `seealso` and `refer`.
+- The consents of all linked patients apply to each. A denied or limited caller can't remove a link, and deleting a
+  patient doesn't either. A conditional update or delete follows no link.
+- A subject may also have its identifier in a contained `Patient`. An identifier without a `system` matches every
+  system. One that you remove still counts for consents, until you erase the patient's previous versions.
+- Searches don't warn of a removed identifier, or of the same id under another base URL.
+- An erasure removes the patients and their denials in its last step, even if that exceeds its `limit`.
+
+## Patient matching
+
+`POST /fhir/Patient/$match` takes a `Patient`, or `Parameters` with `resource`, `count` and `onlyCertainMatches`.
+Candidates come best first, with `search.score` and the extension `match-grade`. A merged patient counts as its
+survivor. A candidate shares an identifier, or two of these: the birth date, a name, and an address or contact.
+
+| grade | rule |
+| --- | --- |
+| `certain` | whole name, birth date, and an identifier, address or contact are equal, for one patient only |
+| `probable` | 9 points, a similar first name and birth date, and no other birth year, gender or birth order |
+| `possible` | 6 points, or an equal identifier with a `system` |
+
+An identifier has 4 points, the birth date 3, the postal code 1, and first name, family name, street and contact 2
+each. A name, date or street with one typing error has 1. Case, accents and punctuation are ignored.
+
+A match is never certain with another gender or birth order, another identifier of the same system, or a name such as
+"Baby Girl". With `multipleBirth`, it needs an equal identifier.
+
+## Imported records
+
+`ropewalk clinical import` appends the extension `urn:ropewalk:origin` to `meta`, with the record's URL or id at its
+source, and its `versionId` and `lastUpdated` there, as far as the input has them.
+
+- A version is left out if a newer one was imported, or if it has been edited here since. A newer version replaces
+  local edits, except a patient's links to other sources. A record that you deleted is imported again.
+- Without a time or version number, the last import wins.
+- With `--source` or `--from`, unedited copies of your own records are left out, and links to them lead to the
+  originals. An edited copy becomes a separate record.
+- `--from` asks for `$everything`, or else searches each type that has the parameter `patient`. It then reads the
+  files, practitioners, medications and the like that the records refer to. It follows no redirect.
+- If a page fails, nothing is imported. A refused type or file is listed, with exit code 1.
+- A copy is deleted if its original answers 410. If it is missing otherwise, you get a warning.
+- Without `--source`, the name is derived from the base URL.
+"""
+
 _US: Final = """## US requirements
 
 Ropewalk is not certified, and claims no US Core profile, because it validates none. The tables compare it with the
@@ -171,6 +217,7 @@ def fhir_page() -> str:
             _CHECKED + table(("kind", "value", "modifiers"), _KINDS),
             "Every parameter has `:missing=true` and `:missing=false`.\n",
             table(("parameter", "effect"), _RESULTS) + _REFUSED,
+            _EXCHANGE,
             _US,
             table(("requirement", "level", "met", "note"), _US_CORE),
             _INFERNO_TITLE,

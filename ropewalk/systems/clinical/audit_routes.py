@@ -24,6 +24,7 @@ from ropewalk.http import (
 from ropewalk.runtime import JSON, LEVEL_PARAMETERS, Operation, Parameter, ServiceHandle
 from ropewalk.storage import Seal
 from ropewalk.systems.clinical.audit_trail import NDJSON, event_id, sealed
+from ropewalk.systems.clinical.consents import site_actor
 from ropewalk.systems.clinical.events import lines_of, records_in
 from ropewalk.systems.clinical.limits import PAGE_DEFAULT, PAGE_MAX
 from ropewalk.systems.clinical.messages import Asked
@@ -51,7 +52,7 @@ class ReviewView(msgspec.Struct, frozen=True, omit_defaults=True):
     """A request for a patient's record by a caller whom the patient's consent denies access.
 
     `exception` is the exception in 45 CFR Part 171 that a refusal relied on. `event` is the id of the request's
-    AuditEvent.
+    AuditEvent. If a search withheld more patients than it lists, the last `patient` counts them, as in `57 more`.
     """
 
     number: int
@@ -80,7 +81,9 @@ def audit_operations(site: str) -> Sequence[Operation]:
         read = await caller.service.partitions[0].read(query, level=level, deadline_s=deadline_s)
         reviews = decode_value(read.answer, list[Review])
         caller.ask_for(caller.http.scope["path"].removeprefix("/"))
-        await note(caller.service, caller.asked, dict.fromkeys(each.patient for each in reviews))
+        await note(
+            caller.service, caller.asked, dict.fromkeys(each.patient for each in reviews if "/" in each.patient)
+        )
         return json_response([_view(site, each) for each in reviews])
 
     async def seal(service: ServiceHandle, _: GetSeal, __: CallOptions) -> Seal:
@@ -129,7 +132,7 @@ async def note_given(service: ServiceHandle, site: str, changes: Sequence[bytes]
 
     A full state transfer lists no records.
     """
-    asked = Asked(f"Organization/{site.replace('_', '.')}", TREATMENT, "history-system", "changes")
+    asked = Asked(site_actor(site), TREATMENT, "history-system", "changes")
     await note(service, asked, dict.fromkeys(key for change in changes for key in records_in(change)))
 
 

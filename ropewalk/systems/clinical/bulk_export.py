@@ -20,6 +20,7 @@ import msgspec
 
 from ropewalk.host import now_ns
 from ropewalk.storage import STRONG
+from ropewalk.systems.clinical.attribution import Subjects
 from ropewalk.systems.clinical.binaries import BINARY, BINARY_KEY
 from ropewalk.systems.clinical.chunks import file_in
 from ropewalk.systems.clinical.disclosure import Disclosure, patients_in
@@ -30,7 +31,7 @@ from ropewalk.systems.clinical.fhir.index_entries import index
 from ropewalk.systems.clinical.fhir.outcomes import Problem
 from ropewalk.systems.clinical.fhir.search import Search
 from ropewalk.systems.clinical.groups import members_at
-from ropewalk.systems.clinical.identities import patient_names
+from ropewalk.systems.clinical.identities import patient_names, subject_names
 from ropewalk.systems.clinical.large_files import json_stream
 from ropewalk.systems.clinical.limits import EXPORT_FILE_RESOURCES_MAX
 from ropewalk.systems.clinical.machine import EMERGENCY
@@ -38,7 +39,14 @@ from ropewalk.systems.clinical.messages import Look
 from ropewalk.systems.clinical.outcomes import behind_warning
 from ropewalk.systems.clinical.requests import FhirRequest, note
 from ropewalk.systems.clinical.resources import json_of, resource_in
-from ropewalk.systems.clinical.versions import ResourceVersion, Versions, earlier_behind, in_order, unpacked
+from ropewalk.systems.clinical.versions import (
+    ResourceVersion,
+    Versions,
+    earlier_behind,
+    earlier_key,
+    in_order,
+    unpacked,
+)
 
 SUPPORTING: Final = frozenset((
     BINARY, "Device", "Endpoint", "HealthcareService", "Location", "Medication", "Organization", "Practitioner",
@@ -234,12 +242,18 @@ class Export:
         return any(search.holds(entries) for search in searches)
 
     async def _at_export_time(self, page: Sequence[Stored]) -> list[Stored]:
-        records: list[Stored] = []
+        """Return the versions as of the export's time, with all their certain patients."""
+        records, places = list[Stored](), dict[str, str]()
         for key, present in page:
             versions = tuple([each for each in present if each.time_ms <= self.time_ms])
             if versions := versions or await self._earlier(key, lambda each: each.time_ms <= self.time_ms):
                 records.append((key, versions))
-        return records
+                if subject_names(versions[0]) or not versions[0].content:
+                    places[key] = key if versions[0] in present else earlier_key(key, versions[0])
+        if not places or self.caller.only_patient:
+            return records
+        subjects = await self.caller.subjects([*places.values()])
+        return [(key, _about(some, subjects[places[key]]) if key in places else some) for key, some in records]
 
     async def _group_before(self, key: str) -> Resource:
         """Return a Group as this site had it at `_since`, or an empty one if that is unknown."""
@@ -283,6 +297,10 @@ def _belongs(key: str, versions: Versions, members: frozenset[str] | None, suppo
         return key.partition("/")[0] in SUPPORTING and key in supporting
     # A patient who is linked to a member is not a member.
     return members is None or not members.isdisjoint((key,) if key.startswith("Patient/") else patients)
+
+
+def _about(versions: Versions, subjects: Subjects) -> Versions:
+    return tuple([msgspec.structs.replace(each, patients=subjects.certain or each.patients) for each in versions])
 
 
 def _deletion(key: str) -> bytes:

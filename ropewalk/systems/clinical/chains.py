@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from ropewalk.storage import IndexHit, InvertedIndex
+from ropewalk.systems.clinical.charts import Charts
 from ropewalk.systems.clinical.consents import EMERGENCY
 from ropewalk.systems.clinical.fhir.outcomes import Problem
 from ropewalk.systems.clinical.fhir.search import Chain, Condition, Search, with_ids
@@ -60,7 +61,9 @@ class Links(NamedTuple):
         ]
 
 
-async def resolve_chains(caller: FhirRequest, store: InvertedIndex, search: Search) -> tuple[Search, list[Links]]:
+async def resolve_chains(
+    caller: FhirRequest, store: InvertedIndex, charts: Charts, search: Search
+) -> tuple[Search, list[Links]]:
     """Return the search with a condition in place of each chain, and the records that each chain has found.
 
     Raises Refused if a chain has too many matches.
@@ -69,20 +72,22 @@ async def resolve_chains(caller: FhirRequest, store: InvertedIndex, search: Sear
     # A chain that identifies a record has few matches, which narrow the other chains.
     for chain in sorted(search.chains, key=lambda each: not each.identifies):
         records: dict[str, list[IndexHit]] = {}
-        hits, denying = await _visible(caller, chain, await _matches(store, resolved, chain))
+        hits, denying = await _visible(caller, chain, await _matches(store, charts, resolved, chain))
+        targets = await _targets(charts, chain, hits) if chain.is_reverse else {}
         for hit in hits:
-            for key in chain.link.references(own_entries(hit.entries)) if chain.is_reverse else (hit.key,):
+            for key in targets.get(hit.key, (hit.key,)):
                 records.setdefault(key, []).append(hit)
         found.append(Links(chain, records, denying))
-        resolved = replace(resolved, conditions=(*resolved.conditions, found[-1].condition(search.type)))
+        condition = await charts.condition(search.type, found[-1].condition(search.type))
+        resolved = replace(resolved, conditions=(*resolved.conditions, condition))
     return resolved, found
 
 
-async def _matches(store: InvertedIndex, outer: Search, chain: Chain) -> list[IndexHit]:
+async def _matches(store: InvertedIndex, charts: Charts, outer: Search, chain: Chain) -> list[IndexHit]:
     """Return the matches of a chain's searches. Raises Refused if there are too many."""
     hits: list[IndexHit] = []
-    for inner in await _narrowed(store, outer, chain):
-        hits += await all_matches(store, inner, limit=CHAIN_MATCHES_MAX + 1 - len(hits))
+    for inner in await _narrowed(store, charts, outer, chain):
+        hits += await all_matches(store, await charts.widened(inner), limit=CHAIN_MATCHES_MAX + 1 - len(hits))
         if len(hits) > CHAIN_MATCHES_MAX:
             text = (
                 f"{chain.parameter} matches more than {CHAIN_MATCHES_MAX:,} resources. "
@@ -92,7 +97,7 @@ async def _matches(store: InvertedIndex, outer: Search, chain: Chain) -> list[In
     return hits
 
 
-async def _narrowed(store: InvertedIndex, outer: Search, chain: Chain) -> Sequence[Search]:
+async def _narrowed(store: InvertedIndex, charts: Charts, outer: Search, chain: Chain) -> Sequence[Search]:
     """Limit a chain's searches to the records linked to the matches of `outer`, if those are fewer.
 
     So `Observation?patient=17&encounter.class=AMB` examines one patient's encounters. A chain that identifies a
@@ -110,8 +115,8 @@ async def _narrowed(store: InvertedIndex, outer: Search, chain: Chain) -> Sequen
         linked = {each.type: chain.link.condition([hit.key for hit in candidates]) for each in chain.searches}
     else:
         ids: dict[str, list[str]] = {}
-        for hit in candidates:
-            for type_, _, id_ in (key.partition("/") for key in chain.link.references(own_entries(hit.entries))):
+        for targets in (await _targets(charts, chain, candidates)).values():
+            for type_, _, id_ in (key.partition("/") for key in targets):
                 ids.setdefault(type_, []).append(id_)
         linked = {type_: with_ids(type_, some) for type_, some in ids.items()}
     return [
@@ -119,6 +124,15 @@ async def _narrowed(store: InvertedIndex, outer: Search, chain: Chain) -> Sequen
         for each in chain.searches
         if each.type in linked
     ]
+
+
+async def _targets(charts: Charts, chain: Chain, hits: Sequence[IndexHit]) -> Mapping[str, list[str]]:
+    """Return the resources that each record refers to by the link of a chain."""
+    link = chain.link
+    references = {hit.key: link.references(own_entries(hit.entries)) for hit in hits}
+    if link.type == "Patient" or link.target not in ("", "Patient"):
+        return references
+    return await charts.targets(references, [place.name for place in link.parameter.places])
 
 
 async def _visible(

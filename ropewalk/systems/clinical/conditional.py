@@ -19,6 +19,7 @@ from ropewalk.http import header
 from ropewalk.runtime import Operation
 from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
 from ropewalk.systems.clinical.bodies import body_in, check_whole, value_in
+from ropewalk.systems.clinical.changes import change_for
 from ropewalk.systems.clinical.events import event_of, patients_in
 from ropewalk.systems.clinical.large_files import resource_sent
 from ropewalk.systems.clinical.limits import RESOURCE_BYTES_MAX
@@ -26,7 +27,6 @@ from ropewalk.systems.clinical.messages import ABSENT, Change, Look, Write
 from ropewalk.systems.clinical.outcomes import refused
 from ropewalk.systems.clinical.patches import patch_resource
 from ropewalk.systems.clinical.requests import FhirRequest, operation
-from ropewalk.systems.clinical.resources import change_of
 from ropewalk.systems.clinical.restricted_search import restricted
 from ropewalk.systems.clinical.routes import deleted, new_id, seen_by, shown, without_body, written
 from ropewalk.systems.clinical.search_index import Finder
@@ -78,17 +78,27 @@ def seen_if_new(caller: FhirRequest) -> str:
     return ABSENT if caller.request_id == NO_ID else ""
 
 
+def look_up_operation(finder: Finder) -> Operation:
+    """Return the operation, which has no route, by which a write on any node resolves a conditional reference."""
+
+    async def look_up(caller: FhirRequest) -> Response:
+        await caller.reach_token()
+        return Response(await only_match(caller, finder, caller.key, (await body_in(caller.http)).decode()))
+
+    return finder.relay.wrap(operation("POST", "/look-up/{type}", "Resolve a reference", "search-type", look_up))
+
+
 def conditional_operations(finder: Finder) -> tuple[Operation, ...]:
     """Return the operations that may depend on a search."""
 
     async def create(caller: FhirRequest) -> Response:
         resource, query = await resource_sent(caller), _condition(caller.http)
         if not query:
-            return await written(caller, change_of(resource, new_id(caller), base=caller.base))
+            return await written(caller, await change_for(caller, resource, new_id(caller)))
         async with finder.deciding:
             key = await only_match(caller, finder, resource["resourceType"], query.partition("?")[2] or query)
             if not key:
-                return await written(caller, change_of(resource, new_id(caller), base=caller.base))
+                return await written(caller, await change_for(caller, resource, new_id(caller)))
         found, token = await caller.tell(Look(caller.asked, (key,)))
         return shown(caller, found.found[0], token)
 
@@ -106,7 +116,7 @@ def conditional_operations(finder: Finder) -> tuple[Operation, ...]:
                 await check_unused(caller, f"{type_}/{resource['id']}", expression=f"{type_}.id")
                 seen = seen or seen_if_new(caller)
             id_ = id_ or resource.get("id") or new_id(caller)
-            return await written(caller, change_of(resource, id_, seen=seen, base=caller.base))
+            return await written(caller, await change_for(caller, resource, id_, seen=seen))
 
     async def delete(caller: FhirRequest) -> Response:
         async with finder.deciding:

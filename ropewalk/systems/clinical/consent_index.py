@@ -77,6 +77,11 @@ def files_in(version: ResourceVersion, link: re.Pattern[bytes] = _ANY_FILE_LINK)
     return [each.decode() for each in link.findall(content)] if b"Binary/" in content else []
 
 
+def attaches(key: str, version: ResourceVersion, file: str) -> bool:
+    """Return True if a record has a file as an attachment, which makes the file its patient's."""
+    return key.partition("/")[0] in _WITH_ATTACHMENTS and file in files_in(version, _FILE_LINK)
+
+
 def missing_entries(state: State, keys: Iterable[str]) -> dict[str, Versions]:
     """Return the consent index entries that the state lacks for the resources at `keys`."""
     missing: dict[str, Versions] = {}

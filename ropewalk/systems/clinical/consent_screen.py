@@ -16,6 +16,7 @@ from ropewalk.systems.clinical.consents import EMERGENCY
 from ropewalk.systems.clinical.disclosure import audit_denial
 from ropewalk.systems.clinical.fhir.index_entries import SEPARATOR
 from ropewalk.systems.clinical.limits import SEARCH_REVIEWS_MAX
+from ropewalk.systems.clinical.messages import Note, Status
 from ropewalk.systems.clinical.requests import FhirRequest
 from ropewalk.systems.clinical.search import ABOUT, ALL, EVENT, INDIRECT, patients_of
 
@@ -68,7 +69,8 @@ class ConsentScreen:
         if type_ in (BINARY, EVENT) or store.count(_CONSENTS, limit=limit) == limit:
             return None
         while numbers := store.numbers(_CONSENTS, after=after, limit=_AT_ONCE):
-            for patient in await self._denying(each for hit in store.read(numbers) for each in patients_of(hit)):
+            people = await self._caller.people([each for hit in store.read(numbers) for each in patients_of(hit)])
+            for patient in await self._denying(each for person in people.values() for each in person.linked):
                 records = store.numbers([IndexRange(ABOUT, patient, f"{patient}\0")], after=0, limit=ALL)
                 hidden.update(store.having(records, (type_, "")))
                 await asyncio.sleep(0)
@@ -89,6 +91,8 @@ class ConsentScreen:
         """List the patients whose records were withheld for review."""
         patients = islice(self._withheld, SEARCH_REVIEWS_MAX)
         await asyncio.gather(*(audit_denial(self._caller, each) for each in patients))
+        if (rest := len(self._withheld) - SEARCH_REVIEWS_MAX) > 0:
+            await self._caller.tell(Note(self._caller.asked, Status.FORBIDDEN, withheld=rest))
 
     async def _denying(self, patients: Iterable[str]) -> set[str]:
         wanted = {*patients}

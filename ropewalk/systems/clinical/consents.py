@@ -71,12 +71,13 @@ _Json = dict[str, Any]
 
 
 class Access(NamedTuple):
-    """A request as consents see it: the caller's reference, the purpose of use, the time and the action."""
+    """A request as consents see it: the caller's reference, the purpose of use, the time, action and site."""
 
     who: str
     why: str
     time_ms: int
     action: str = ACCESS
+    site: str = ""
 
 
 class _Period(NamedTuple):
@@ -100,6 +101,10 @@ class _Rule(NamedTuple):
 
     def all_actors(self) -> frozenset[str]:
         return self.actors.union(*(each.all_actors() for each in self.exceptions))
+
+    def denied_actors(self, inherited: frozenset[str] = frozenset(("",))) -> frozenset[str]:
+        actors = self.actors or inherited
+        return frozenset(actors if self.denies else ()).union(*(it.denied_actors(actors) for it in self.exceptions))
 
     def extended(self, who: str, affiliations: frozenset[str]) -> "_Rule":
         """Return this provision with `who` as an actor wherever one of its affiliations is."""
@@ -165,6 +170,17 @@ def denies(
         each.denies_in(access, patient, covers_action=is_read, covers_caller=access.who != patient)
         for each in ((rule, rule.extended(access.who, others)) if others else (rule,))
     )
+
+
+def denied_actors(consent: ResourceVersion) -> frozenset[str]:
+    """Return the actors whom a Consent denies anything. An empty string stands for everybody."""
+    rule = _stored_policy(consent.content).rule if consent.content else None
+    return frozenset([each.actor for each in consent.denials]).union(rule.denied_actors() if rule else ())
+
+
+def site_actor(site: str) -> str:
+    """Return the reference that stands for a site in consents and in the audit trail."""
+    return f"Organization/{site.replace('_', '.')}"
 
 
 def is_current(element: _Json, time_ms: int) -> bool:

@@ -4,13 +4,17 @@
     site2  adds an anaphylaxis after penicillin    from each other
     both versions side by side ──► a clinician decides ──► all three sites agree
 
-Then it shows who has seen the record, and that a single altered byte of the audit trail is found.
+Then it shows who has seen the record, and that a single altered byte of the audit trail is found. Last, a
+clinic with a separate server matches the patient and fetches her records, until her consent denies it.
 
 Checked by: tests/systems/clinical/test_demo.py
 """
 
 import asyncio
 import json
+import os
+import subprocess
+import sys
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -19,7 +23,7 @@ import msgspec
 from rich.console import Console
 from rich.table import Table
 
-from ropewalk.cli import DemoRun, demo_folder, print_json, start_process_with_info, stop_signal
+from ropewalk.cli import DemoRun, Denied, demo_folder, print_json, start_process_with_info, stop_signal
 from ropewalk.errors import invariant
 from ropewalk.http import async_http_client
 from ropewalk.systems.clinical.audit_trail import verified
@@ -35,6 +39,7 @@ _ROSA: Final = {
     "name": [{"family": "Almeida", "given": ["Rosa"]}],
     "gender": "female",
     "birthDate": "1961-04-12",
+    "address": [{"line": ["4 Mill Lane"], "postalCode": "18042"}],
 }
 _ADMISSION: Final = {
     "resourceType": "Encounter",
@@ -42,6 +47,16 @@ _ADMISSION: Final = {
     "status": "in-progress",
     "class": {"system": "http://terminology.hl7.org/CodeSystem/v3-ActCode", "code": "IMP"},
     "subject": {"reference": "Patient/rosa"},
+}
+_CLINIC: Final = "Organization/harbour-clinic"
+_DENIAL: Final = {
+    "resourceType": "Consent",
+    "id": "rosa-clinic",
+    "status": "active",
+    "scope": {"text": "privacy"},
+    "category": [{"text": "privacy"}],
+    "patient": {"reference": "Patient/rosa"},
+    "provision": {"type": "deny", "actor": [{"role": {"text": "recipient"}, "reference": {"reference": _CLINIC}}]},
 }
 
 Json = dict[str, Any]
@@ -55,6 +70,7 @@ class Told(msgspec.Struct, frozen=True):
     readers: Sequence[str]
     events: int
     altered_line: int
+    fetched: int = 0
 
 
 class _Hospital:
@@ -62,7 +78,7 @@ class _Hospital:
 
     def __init__(self, name: str, url: str, who: str, http: httpx.AsyncClient) -> None:
         self.name = name
-        self._url = url
+        self.url = url
         self._who = who
         self._http = http
         self.token = ""
@@ -71,7 +87,7 @@ class _Hospital:
         """Send a request, and remember the response's consistency token."""
         told = {"Ropewalk-Who": self._who, "Ropewalk-Deadline": str(_ANSWER_S)}
         told |= {name.replace("_", "-"): value for name, value in headers.items() if value}
-        answer = await self._http.request(method, f"{self._url}{path}", json=body, headers=told)
+        answer = await self._http.request(method, f"{self.url}{path}", json=body, headers=told)
         invariant(answer.is_success, "the site answers", site=self.name, path=path, answer=answer.text[:500])
         self.token = answer.headers.get("ropewalk-token", self.token)
         return answer
@@ -97,6 +113,10 @@ async def show_clinical(console: Console, *, port: int = 0, stays: bool = False)
         words = ("up", "clinical", "--sites", "3", "--engine", f"sqlite:{folder}/sites")
         async with (
             start_process_with_info(folder, "sites", *words, port=port) as (told, _),
+            start_process_with_info(folder, "clinic", "up", "clinical", "--engine", f"sqlite:{folder}/clinic") as (
+                separate,
+                _,
+            ),
             async_http_client(timeout=2 * _ANSWER_S) as http,
         ):
             people = ("Practitioner/1-ng", "Practitioner/2-okafor", "Practitioner/3-silva")
@@ -110,7 +130,8 @@ async def show_clinical(console: Console, *, port: int = 0, stays: bool = False)
             versions = await _fall_apart(console, sites)
             agreed = await _decide(console, sites)
             readers, events, altered_line = await _audit(console, sites)
-            result = Told(versions, agreed, readers, events, altered_line)
+            clinic = _Hospital("the clinic", separate["url"], "Practitioner/4-berg", http)
+            result = Told(versions, agreed, readers, events, altered_line, await _fetch(console, sites[0], clinic))
             if console.quiet:
                 print_json(result)
             if stays:
@@ -190,6 +211,43 @@ async def _audit(console: Console, sites: Sequence[_Hospital]) -> tuple[Sequence
     invariant(problem != "", "an altered byte is found", line=json.loads(lines[1])["id"])
     console.print(f"With one byte altered: [red]line {whole + 1}: {problem}[/]")
     return sorted({who for _, _, who, _ in rows}), count, whole + 1
+
+
+async def _fetch(console: Console, hospital: _Hospital, clinic: _Hospital) -> int:
+    """Match and import the patient at a separate server, and return the number of records."""
+    await hospital.write(_ROSA | {"id": "rita", "name": [{"family": "Almeida", "given": ["Rita"]}]})
+    await clinic.write(_ROSA | {"id": "1001"})
+    console.print(f"\nRosa visits a clinic, which has its own server. `clinical match` asks {hospital.name}:")
+    candidates = await _command(clinic, "match", "1001", "--from", f"{hospital.url}/fhir")
+    for each in candidates:
+        console.print(f"  {each['name']}, born {each['born']}: {each['grade']}")
+    invariant([each["grade"] for each in candidates] == ["certain", "possible"], "her twin is not certain")
+    fetch = ("import", "--from", candidates[0]["url"], "--source", "hospital", "--link", "1001")
+    [report] = await _command(clinic, *fetch)
+    [allergy] = (await clinic.read("AllergyIntolerance?patient=1001"))["entry"]
+    console.print(f"`clinical import --from` fetches {report['loaded']} records, and links them to her.")
+    console.print(f"The clinic now knows her allergy: [green]{allergy['resource']['note'][0]['text']}[/]")
+    await hospital.write(_DENIAL)
+    await _command(clinic, *fetch, exit_code=Denied.exit_code)
+    console.print("She denies the clinic further access: [red]the next fetch is refused.[/]")
+    given = await hospital.read(f"AuditEvent?patient=rosa&agent={_CLINIC}")
+    taken = await clinic.read(f"AuditEvent?patient=1001&agent={_CLINIC}&subtype=transaction")
+    invariant(given["total"] > 0 < taken["total"], "both sides audit the exchange")
+    console.print(
+        f"Both audit trails have the exchange: {given['total']} requests there, {taken['total']} writes here."
+    )
+    return int(report["loaded"])
+
+
+async def _command(clinic: _Hospital, *words: str, exit_code: int = 0) -> list[Json]:
+    """Run `ropewalk clinical` as the clinic, without the user's credentials, and return its JSON lines."""
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ROPEWALK_")}
+    command = [sys.executable, "-m", "ropewalk", "clinical", *words, "--url", clinic.url, "--who", _CLINIC, "--json"]
+    done = await asyncio.to_thread(
+        subprocess.run, command, env=environment, capture_output=True, timeout=2 * _ANSWER_S
+    )
+    invariant(done.returncode == exit_code, "the command ends as expected", words=words, errors=done.stderr[-500:])
+    return [json.loads(line) for line in done.stdout.splitlines()]
 
 
 async def _link(one: _Hospital, *others: _Hospital, is_open: bool) -> None:

@@ -9,6 +9,7 @@ Checked by: tests/systems/clinical/test_everything.py
 
 import asyncio
 import re
+from bisect import bisect_right
 from collections.abc import AsyncIterator, Iterable, Sequence
 from functools import partial
 from http import HTTPStatus
@@ -19,8 +20,9 @@ import msgspec
 from starlette.responses import Response
 
 from ropewalk.runtime import Operation, Parameter
-from ropewalk.storage import IndexHit
+from ropewalk.storage import IndexHit, InvertedIndex
 from ropewalk.systems.clinical.bundles import AFTER, searchset
+from ropewalk.systems.clinical.charts import Charts
 from ropewalk.systems.clinical.cursors import IndexCursor
 from ropewalk.systems.clinical.disclosure import patients_in
 from ropewalk.systems.clinical.feed import values_at
@@ -29,7 +31,7 @@ from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.index_entries import index, parameters_of
 from ropewalk.systems.clinical.fhir.outcomes import Problem as Issue
 from ropewalk.systems.clinical.fhir.search import Search, parse
-from ropewalk.systems.clinical.identities import patient_names
+from ropewalk.systems.clinical.identities import patient_names, subject_names
 from ropewalk.systems.clinical.limits import PAGE_MAX
 from ropewalk.systems.clinical.links import references_of, urls_of
 from ropewalk.systems.clinical.messages import Look
@@ -133,11 +135,14 @@ async def _everything(finder: Finder, caller: FhirRequest) -> Response:
         raise refused(HTTPStatus.NOT_FOUND, f"There is no {patient} at this site.")
     await caller.reach_token()
     await caller.check_consents([patient], patients=[patient])
-    if not (await finder.about(caller.service, patient, after="", count=1)).found:
+    store = await finder.caught_up(caller.service)
+    charts = Charts(caller, store)
+    certain, possible = await charts.of([patient])
+    if not (numbers := charts.numbers(certain)):
         await caller.tell(Look(msgspec.structs.replace(caller.asked, does="read"), (patient,)))
     count = count_in(given, default=PAGE_MAX)
-    cursor = IndexCursor(await finder.caught_up(caller.service), given.get(AFTER, ""))
-    matches = await _page(finder, caller, patient, wanted, after=cursor.after, count=count)
+    cursor = IndexCursor(store, given.get(AFTER, ""))
+    matches = await _page(store, caller, numbers, wanted, after=cursor.after, count=count)
     keys = tuple([each.key for each in matches.found])
     reply, token = await caller.tell(Look(caller.asked, keys, patients=(patient,)))
     found = {
@@ -149,14 +154,17 @@ async def _everything(finder: Finder, caller: FhirRequest) -> Response:
     links = {"self": f"{url}?{urlencode(used)}".rstrip("?")}
     if matches.next is not None:
         links["next"] = f"{url}?{urlencode([*used, (AFTER, cursor.next(matches.next))])}"
-    ignored = [Issue("", "not-supported", f"{name} was ignored.", "warning") for name in given if name not in _KNOWN]
+    warnings = [] if given.get(AFTER) else await charts.chart_warnings(certain, possible)
+    warnings += [
+        Issue("", "not-supported", f"{name} was ignored.", "warning") for name in given if name not in _KNOWN
+    ]
     return fhir_response(
-        caller.tagged(searchset(matches, found, base=caller.base, links=links, more=ignored)), token=token
+        caller.tagged(searchset(matches, found, base=caller.base, links=links, more=warnings)), token=token
     )
 
 
 async def _page(
-    finder: Finder, caller: FhirRequest, patient: str, wanted: _Filter, *, after: str, count: int
+    store: InvertedIndex, caller: FhirRequest, numbers: Sequence[int], wanted: _Filter, *, after: str, count: int
 ) -> Matches:
     """Return a page. Its cursor is the index number of a record, or the key of a supporting resource.
 
@@ -165,44 +173,43 @@ async def _page(
     is_past_records = "/" in after
     if after and not is_past_records:
         page: list[IndexHit] = []
-        async for hit, versions in _records(finder, caller, patient, wanted, after=after):
+        async for hit, versions in _records(store, caller, numbers, wanted, after=after):
             page += [hit] if wanted.admits(hit.key, versions) else []
             if len(page) > count:
                 return Matches(page[:count], (), None, str(page[count - 1].number))
     number = 0 if is_past_records else number_in(after)
-    page, total, linked = [], 0, set[str]()
-    async for hit, versions in _records(finder, caller, patient, wanted, after=""):
+    page, total, linked, own = [], 0, set[str](), set[str]()
+    async for hit, versions in _records(store, caller, numbers, wanted, after=""):
         linked.update(_links(versions, caller.base))
+        own.add(hit.key)
         if wanted.admits(hit.key, versions):
             total += 1
             page += [hit] if not is_past_records and hit.number > number and len(page) <= count else []
-    supporting = await _supporting(caller, linked, wanted)
+    supporting = await _supporting(caller, linked, own, wanted)
     page += [IndexHit(0, key, "", ()) for key in supporting if not is_past_records or key > after]
     last = page[count - 1] if len(page) > count else None
     return Matches(page[:count], (), total + len(supporting), last and str(last.number or last.key))
 
 
 async def _records(
-    finder: Finder, caller: FhirRequest, patient: str, wanted: _Filter, *, after: str
+    store: InvertedIndex, caller: FhirRequest, numbers: Sequence[int], wanted: _Filter, *, after: str
 ) -> AsyncIterator[tuple[IndexHit, Versions]]:
     """Yield the patient's records in the period of care, in index order."""
-    cursor: str | None = after
-    while cursor is not None:
-        matches = await finder.about(caller.service, patient, after=cursor, count=PAGE_MAX)
-        hits = {each.key: each for each in matches.found}
+    for start in range(bisect_right(numbers, number_in(after)), len(numbers), PAGE_MAX):
+        hits = {each.key: each for each in store.read(numbers[start : start + PAGE_MAX])}
         async for key, versions in _stored(caller, [*hits]):
             if wanted.is_in_period(key, versions):
                 yield hits[key], versions
-        cursor = matches.next
 
 
-async def _supporting(caller: FhirRequest, linked: set[str], wanted: _Filter) -> list[str]:
+async def _supporting(caller: FhirRequest, linked: set[str], own: set[str], wanted: _Filter) -> list[str]:
     """Return the sorted keys of the non-patient resources, such as practitioners, reachable from `linked`."""
-    keys, seen = list[str](), set[str]()
+    keys, seen = list[str](), {*own}
     while new := sorted(linked - seen):
         seen.update(new)
         async for key, versions in _stored(caller, new):
-            if not any(each.patients for each in versions):
+            is_named = any(map(subject_names, versions)) and (await caller.subjects([key]))[key].certain
+            if not is_named and not any(each.patients for each in versions):
                 linked.update(_links(versions, caller.base))
                 keys += [key] if wanted.admits(key, versions) else []
     return sorted(keys)

@@ -17,7 +17,7 @@ from ropewalk.replication.sites import ASK_KNOWN, CHANGED, Known
 from ropewalk.runtime import ServiceHandle
 from ropewalk.storage import ANY_STALENESS
 from ropewalk.systems.clinical.events import is_record
-from ropewalk.systems.clinical.versions import ResourceVersion, Versions
+from ropewalk.systems.clinical.versions import ResourceVersion, Versions, earlier_behind
 
 PAGE_KEYS: Final = 250
 """The most values in one page of a scan. Reading them delays other requests by a few milliseconds."""
@@ -137,6 +137,12 @@ async def values_at(service: ServiceHandle, keys: Sequence[str]) -> AsyncIterato
         answers = await service.partitions[0].read_snapshot(partial(_answers, keys[:PAGE_KEYS]))
         yield [(key, decode_value(each, Versions | None) or ()) for key, each in zip(keys, answers, strict=False)]
         keys = keys[len(answers) :]
+
+
+async def earlier_versions(service: ServiceHandle, key: str) -> Versions:
+    """Return the history of a record, newest first."""
+    pages = scan(service, *range_of(earlier_behind(key)), wanted=lambda _: True)
+    return tuple([each async for page in pages for _, versions in page for each in versions])
 
 
 def _answers(keys: Sequence[str], answer: Callable[[bytes], bytes], _: int) -> list[bytes]:

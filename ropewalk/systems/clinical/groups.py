@@ -47,6 +47,8 @@ async def members_at(
                 waiting += [match[1]] if match[1].startswith("Group/") else []
     text = f"Members of {key} were left out, because they are not references to patients of this server: {others}."
     patients = frozenset(each for each in found if each.startswith("Patient/"))
+    if not caller.only_patient:
+        patients = frozenset(each for one in (await caller.people(sorted(patients))).values() for each in one.merged)
     return patients, [Problem("", "not-supported", text, "warning")] if others else []
 
 

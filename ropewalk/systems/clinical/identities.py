@@ -1,12 +1,12 @@
 """The patients whom a record names without a local reference, and the organizations for which a caller acts.
 
-    "named/7f3a/Patient/17"             the patient has a consent, and an identifier whose value has this hash
+    "named/7f3a/Patient/17"             the patient has an identifier whose value has this hash
     "named/09c1/Organization/2"         the same for every organization and practitioner
     "named/b25e/PractitionerRole/5"     the role names its practitioner by a reference or identifier with this hash
     "linked/Binary/4/Observation/2"     the record links to the file, and `consent_index` has no entry for that
 
-These links only ever deny access. They make no record a patient's own, since another server's Patient/17 may be
-somebody else. An entry is a hint that is checked against its resource, so an outdated one has no effect.
+An entry is a hint that is checked against its resource, so an outdated one has no effect. `attribution` decides
+what a name says about a record.
 
 Pure:       the machine calls this when it replays its log, so a change of meaning needs a new machine version.
 Checked by: tests/systems/clinical/test_identities.py
@@ -25,6 +25,9 @@ from ropewalk.systems.clinical.ownership import record_key
 from ropewalk.systems.clinical.versions import ResourceVersion, Versions, earlier_key, unpacked
 
 LINKED: Final = "linked/"
+
+SUBJECT_ELEMENTS: Final = frozenset(("subject", "patient", "beneficiary", "individual", "for", "securityContext"))
+"""The elements that say whom a record is about. An identifier elsewhere may name a patient as a clinician."""
 
 _HASH_BYTES: Final = 2
 """Keys outlive an erasure, so a hash must be too short to reveal its identifier."""
@@ -78,8 +81,37 @@ def patient_names(version: ResourceVersion) -> list[Name]:
     return [each for each in dict.fromkeys(names) if each.system is not None or each.value not in version.patients]
 
 
+def subject_names(version: ResourceVersion) -> list[Name]:
+    """Return the identifiers of a record's subject, unless a local reference names it."""
+    content = unpacked(version.content)
+    if not _INDIRECT.search(content, version.start):
+        return []
+    resource, names = read_roughly(content), list[Name]()
+    contained = {f"#{it.get('id')}": it for it in resource.get("contained", ()) if it["resourceType"] == _PATIENT}
+    for element in [value for member, value in resource.items() if member in SUBJECT_ELEMENTS]:
+        for each in element if isinstance(element, list) else [element]:
+            if isinstance(each, dict) and key_in(url := str(each.get("reference", ""))) not in version.patients:
+                names += _identifiers(contained.get(url, {}).get("identifier", ()))
+                # A search with further conditions may exclude the patient who has the identifier.
+                names += [
+                    name._replace(system=name.system and "") if "&" in url else name
+                    for name in _names_in(each, _PATIENT)
+                ]
+    return [each for each in names if each.system is not None]
+
+
+def identifiers_of(patient: Versions) -> list[Name]:
+    """Return the identifiers in these versions of a Patient."""
+    return [name for each in _resources(patient) for name in _indexed_names(each)]
+
+
+def patients_with(state: State, name: Name) -> dict[str, list[Name]]:
+    """Return the patients that have an entry for an identifier's hash, with their identifiers then and now."""
+    return {key: identifiers_of(then_and_now(state, key, entry)) for key, entry in _candidates(state, name, _PATIENT)}
+
+
 def indirect_patients(state: State, key: str, versions: Versions) -> list[str]:
-    """Return the further patients whose consents protect these versions of a record or a file."""
+    """Return the further patients whose consents protect a record or a file: the rule of machine version 5."""
     patients: list[str] = []
     if key.startswith(FILE):
         file = record_key(key)
@@ -88,7 +120,7 @@ def indirect_patients(state: State, key: str, versions: Versions) -> list[str]:
         for prefix in [f"{LINKED}{each}/" for each, _ in records if each.startswith(FILE)]:
             for at in keys_with(state, prefix):
                 patients += [patient for each in state[at] for patient in each.patients]
-                versions += _then_and_now(state, at.removeprefix(prefix), state[at])
+                versions += then_and_now(state, at.removeprefix(prefix), state[at])
     names = dict.fromkeys(name for each in versions for name in patient_names(each))
     return [*patients, *(patient for name in names for patient in _resolved(state, name, _PATIENT))]
 
@@ -126,11 +158,11 @@ def entries_of(state: State, keys: Iterable[str], writes: State) -> dict[str, Ve
             if key.startswith(CONSENT):
                 for patient in version.patients:
                     for each in writes.get(patient) or state.get(patient, ()):
-                        entries.update(_name_entries(patient, each))
+                        entries.update(name_entries(patient, each))
             elif key.startswith(("Organization/", "Practitioner")) or (
                 key.startswith("Patient/") and any(keys_with(state, denials_prefix(key)))
             ):
-                entries.update(_name_entries(key, version))
+                entries.update(name_entries(key, version))
     return entries
 
 
@@ -146,16 +178,16 @@ def file_entries(key: str, version: ResourceVersion) -> list[tuple[str, Versions
     if not files or not (version.patients or patient_names(version)):
         return []
     attached = dict(consent_index.entries_of(key, version))
-    return [(f"{LINKED}{file}/{key}", _stamp(version)) for file in files if f"{ATTACHED}{file}/{key}" not in attached]
+    return [(f"{LINKED}{file}/{key}", stamp(version)) for file in files if f"{ATTACHED}{file}/{key}" not in attached]
 
 
-def _name_entries(key: str, version: ResourceVersion) -> list[tuple[str, Versions]]:
-    return [
-        (_prefix(name) + key, _stamp(version)) for each in _resources((version,)) for name in _indexed_names(each)
-    ]
+def name_entries(key: str, version: ResourceVersion) -> list[tuple[str, Versions]]:
+    """Return the entries by which a resource is found from its names."""
+    return [(_prefix(name) + key, stamp(version)) for each in _resources((version,)) for name in _indexed_names(each)]
 
 
-def _stamp(version: ResourceVersion) -> Versions:
+def stamp(version: ResourceVersion) -> Versions:
+    """Return the value of an entry that this version makes."""
     return (ResourceVersion(version.number, version.site, version.time_ms, patients=version.patients),)
 
 
@@ -165,7 +197,7 @@ def _resolved(state: State, name: Name, type_: str) -> list[str]:
     return [
         key
         for key, entry in _candidates(state, name, type_)
-        if any(name.is_among(_indexed_names(each)) for each in _resources(_then_and_now(state, key, entry)))
+        if any(name.is_among(_indexed_names(each)) for each in _resources(then_and_now(state, key, entry)))
     ]
 
 
@@ -174,7 +206,7 @@ def _candidates(state: State, name: Name, type_: str) -> list[tuple[str, Version
     return [(at.removeprefix(prefix), state[at]) for at in keys_with(state, f"{prefix}{type_}/")]
 
 
-def _then_and_now(state: State, key: str, entry: Versions) -> Versions:
+def then_and_now(state: State, key: str, entry: Versions) -> Versions:
     """Return a resource's current versions and the one that made an entry, so that an update ends no protection."""
     return tuple([each for at in (key, *(earlier_key(key, one) for one in entry)) for each in state.get(at, ())])
 

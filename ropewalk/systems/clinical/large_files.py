@@ -2,7 +2,7 @@
 
 Promise:    a request holds a few chunks in memory, whatever the file's size. The Binary is written after its last
             chunk, so an interrupted upload changes no record. A download sends no chunk that fails its checksum.
-Not given:  removal of the chunks of an interrupted upload. A retry uses them, and `$expunge` erases them.
+Not given:  removal of the chunks of an interrupted upload. A retry uses them, and `failed_uploads` erases them.
 Checked by: tests/systems/clinical/test_large_files.py
 """
 
@@ -18,6 +18,7 @@ from ropewalk.core import NO_ID, Request, VectorClock, encode_message
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown
 from ropewalk.host import now_ns
 from ropewalk.http import Download, check_size, deadline_s_of, requested_range, submit_requests
+from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.clinical.binaries import (
     BINARY,
     FILE_BYTES_MAX,
@@ -29,6 +30,7 @@ from ropewalk.systems.clinical.binaries import (
 from ropewalk.systems.clinical.binary_reader import decoded, string_start
 from ropewalk.systems.clinical.bodies import body_stream, parsed, raise_if_wrong, resource_in_body
 from ropewalk.systems.clinical.chunks import CHUNK_BYTES, CHUNK_KEY, ChunkedFile, with_file, without_file
+from ropewalk.systems.clinical.feed import values_at
 from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import BINARY_BYTES_MAX, RESOURCE_BYTES_MAX, UPLOAD_S_MAX
@@ -191,9 +193,10 @@ async def _content(caller: FhirRequest, file: ChunkedFile, start: int, stop: int
         yield chunk[max(start - offset, 0) : stop - offset]
 
 
-async def chunk_digests(caller: FhirRequest, manifest: str) -> list[str]:
+async def chunk_digests(service: ServiceHandle, manifest: str) -> list[str]:
     """Return the digests of the chunks that a manifest lists, or none if it is missing."""
-    listed = b"".join([each.content for each in await caller.versions_of(CHUNK_KEY + manifest)][:1])
+    [[(_, versions)]] = [page async for page in values_at(service, [CHUNK_KEY + manifest])]
+    listed = versions[0].content if versions else b""
     return [listed[start : start + _DIGEST_BYTES].hex() for start in range(0, len(listed), _DIGEST_BYTES)]
 
 

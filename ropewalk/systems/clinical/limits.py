@@ -26,7 +26,7 @@ CHAIN_MATCHES_MAX: Final = 10_000
 """The maximum number of resources that a chained parameter or a `_has` may match. They are all held in memory."""
 
 SEARCH_REVIEWS_MAX: Final = 100
-"""The most withheld patients that one search lists for review. Each costs an audit event."""
+"""The most withheld patients that one search lists for review. Each costs an audit event, so the rest are counted."""
 
 BUNDLE_BYTES_MAX: Final = 16 * 2**20
 """The maximum size of a bundle. A batch may be larger than one change, since its requests are handled one by one."""
@@ -53,4 +53,13 @@ UPLOAD_S_MAX: Final = 43_200
 """The longest that the upload of a large file may take, so that its first chunks never count as unused."""
 
 UNUSED_CHUNK_KEPT_S: Final = 86_400
-"""How long `$expunge` keeps a chunk that no Binary uses: the longest upload, and as much again for clock skew."""
+"""How long a site keeps a chunk that no Binary uses: the longest upload, and as much again for clock skew."""
+
+MATCH_CANDIDATES_MAX: Final = 500
+"""The most patients that one `$match` compares. More share a blocking key only if its value is a placeholder."""
+
+FETCHED_BYTES_MAX: Final = 2**28
+"""The maximum size of one response to `import --from`, which holds it in memory. That fits a file of 200 MB."""
+
+FETCHED_PAGES_MAX: Final = 10_000
+"""The most pages of one search that `import --from` follows, so that a server's endless paging ends."""

@@ -23,10 +23,11 @@ from ropewalk import Applied, Entry
 from ropewalk.core import Batch, Outcome, Saved, encode_value, keys_after
 from ropewalk.replication.sites import SiteMachine, site_of
 from ropewalk.storage import Journal, MemorySegmentStore, SegmentStore, chunked_items
-from ropewalk.systems.clinical import consent_index, homes, identities, messages
+from ropewalk.systems.clinical import attribution, consent_index, homes, identities, messages
+from ropewalk.systems.clinical.attribution import Attribution, links_in
 from ropewalk.systems.clinical.audit_trail import ASK_TRAIL, TRAIL_KEY, Audited, Line, Trail, line_of
 from ropewalk.systems.clinical.chunks import upload_key
-from ropewalk.systems.clinical.consents import CORRECT, UNNAMED, Access
+from ropewalk.systems.clinical.consents import CORRECT, UNNAMED, Access, site_actor
 from ropewalk.systems.clinical.consents import EMERGENCY as EMERGENCY
 from ropewalk.systems.clinical.messages import Refusal, Status
 from ropewalk.systems.clinical.ownership import is_own, is_visible, other_people, record_key
@@ -43,13 +44,14 @@ from ropewalk.systems.clinical.versions import (
     version_id,
 )
 
-VERSION: Final = 5
+VERSION: Final = 6
 """The version of the machine's rules.
 
 Version 1 enforced only the denials that name an actor. Up to version 2, an unchanged write made a new version, equal
 concurrent versions were a conflict, records had no home site, only local references decided whose a record is, and no
 caller was unnamed. In version 3, an unchanged write made no version even if its caller was denied the record.
-Up to version 4, consents ignored the links in `identities`, and chunks had no time.
+Up to version 4, consents ignored the links in `identities`, and chunks had no time. Up to version 5, they ignored
+`Patient.link` and the site of a request, and audit events named only the patients of local references.
 """
 
 ASK_DENYING: Final = b"\xc1denying:"
@@ -60,6 +62,10 @@ ASK_DENIED: Final = b"\xc1denied:"
 
 ASK_PATIENTS: Final = b"\xc1patients:"
 """The prefix of the query for the patients of each of some keys, if it has a value: see `asking_patients`."""
+
+ASK_SUBJECTS: Final = b"\xc1subjects:"
+ASK_PEOPLE: Final = b"\xc1people:"
+"""The prefixes of the queries for the `Subjects` of the keys that follow, and for the `Person` of each patient."""
 
 ASK_HOMES: Final = b"\xc1homes:"
 """The prefix of the query for the homes of the records at the keys that follow it."""
@@ -103,9 +109,11 @@ def apply(state: State, entry: Entry[messages.Command]) -> Applied[Versions]:
             return _indexed(state, keys, entry.version)
         case messages.StoreChunk(key, content):
             return Applied(None, _chunk_writes(state, entry, key, content))
-        case messages.Note(asked, status, keys):
-            patients = tuple(_patients_at(state, keys, entry.version))
-            return _answered(None, Audited(asked, status, keys, patients))
+        case messages.Note(asked, status, keys, withheld):
+            patients = _patients_at(state, keys, entry.version)
+            patients += _audited(state, _indirect_at(state, keys, entry.version), entry.version)
+            rest = f"{withheld} more" if withheld and entry.version > 5 else ""
+            return _answered(None, Audited(asked, status, keys, tuple(patients), rest))
         case messages.Restricted():
             return _restricted(state, entry, command)
         case messages.Erase():
@@ -165,6 +173,8 @@ def _foreign_change(
     version = ResourceVersion(0, "", 0, change.content, patients=change.patients)
     after = _about(state, key, (version,), machine_version) if change.content else before
     is_permitted = is_own(key, after, patient) and {*after} <= {patient, *before}
+    if machine_version > 5 and change.content:
+        is_permitted &= {*links_in(key, (version,))} == {*links_in(key, present)}
     # To attach a file makes it the patient's.
     linked = identities.file_entries(key, version) if machine_version > 4 else []
     for at, _ in (*consent_index.entries_of(key, version), *linked):
@@ -183,6 +193,7 @@ def _erased(state: State, command: messages.Erase, machine_version: int) -> Appl
     present = {key: version for key, version in command.keys if key in state}
     versions = [key for key, version in present.items() if version]
     keys, patients = tuple(dict.fromkeys(map(record_key, versions))), tuple(_patients_at(state, versions))
+    patients += tuple(_audited(state, _indirect_at(state, versions, machine_version), machine_version))
     for key in versions:
         if version_id(state[key]) != present[key]:
             refusal = Refusal(Status.CONFLICT, key, f"{key} has changed during the erasure. Repeat the request.")
@@ -190,6 +201,8 @@ def _erased(state: State, command: messages.Erase, machine_version: int) -> Appl
     removed: Any = dict.fromkeys(present)
     if machine_version > 2:
         removed |= homes.after_erasure(state, dict.fromkeys(versions))
+    if machine_version > 5:
+        removed |= dict.fromkeys(command.kept, (ResourceVersion(1, "", 0),))
     return _answered(messages.Written((), ()), Audited(command.asked, Status.OK, keys, patients), removed)
 
 
@@ -211,17 +224,20 @@ def _written(
     asked, time_ms = command.asked, entry.time_ns // _MS
     site = mark_of(entry.site)
     writes: dict[str, Versions] = {}
-    versions, are_new = list[Versions](), list[bool]()
+    versions, are_new, replaced = list[Versions](), list[bool](), list[tuple[str, Versions]]()
     keys = (*(change.key for change in command.changes), *command.found)
     matched = _patients_at(state, command.found, entry.version)
     patients = dict.fromkeys([*(patient for change in command.changes for patient in change.patients), *matched])
     matched += _indirect_at(state, command.found, entry.version)
-    denying = _denying(state, matched, Access(asked.who, asked.why, time_ms), entry.version)
+    if entry.version > 5:
+        # Else a caller who is denied access could end the denial by removing a link.
+        matched += [change.key for change in command.changes if _unlinks(state, change)]
+    denying = _denying(state, matched, _access(asked, entry), entry.version)
     if asked.who and not denying and entry.version > 1:
         corrected = _patients_at(state, [change.key for change in command.changes])
         corrected += _indirect_at(state, [change.key for change in command.changes], entry.version)
         denying = _denying(
-            state, dict.fromkeys(corrected), Access(asked.who, asked.why, time_ms, CORRECT), entry.version
+            state, dict.fromkeys(corrected), _access(asked, entry)._replace(action=CORRECT), entry.version
         )
     patients.update({denying: None} if denying else {})
     if denying and asked.why != EMERGENCY:
@@ -236,6 +252,7 @@ def _written(
         patients.update(dict.fromkeys(_patients_of(present)))
         is_new = not _is_there(present)
         are_new.append(is_new)
+        replaced.append((change.key, present))
         if is_new and not change.content:
             versions.append(())
             continue
@@ -256,13 +273,30 @@ def _written(
         versions.append((msgspec.structs.replace(version, content=b"", denials=()),))
     if entry.version > 4:
         writes |= identities.entries_of(state, [each.key for each in command.changes if each.key in writes], writes)
+    if entry.version > 5:
+        changed = [(each.key, writes[each.key]) for each in command.changes if each.key in writes]
+        writes.update(attribution.entries_of(changed))
+        named = _indirect(state, [*changed, *replaced], entry.version)
+        patients.update(dict.fromkeys(_audited(state, [*named, *matched], entry.version)))
     reply = messages.Written(tuple(versions), tuple(are_new))
     return _answered(reply, Audited(asked, Status.OK, keys, tuple(patients), denying), writes)
 
 
+def _unlinks(state: State, change: messages.Change) -> bool:
+    if not change.key.startswith("Patient/"):
+        return False
+    before = {*_patients_of(state.get(change.key, ()))} - {change.key}
+    after = links_in(change.key, (ResourceVersion(0, "", 0, change.content, patients=change.patients),))
+    return not before.issubset(dict(after))
+
+
+def _access(asked: messages.Asked, entry: Entry[messages.Command]) -> Access:
+    return Access(asked.who, asked.why, entry.time_ns // _MS, site=site_of(entry.site))
+
+
 def _may_read(state: State, key: str, asked: messages.Asked, also_why: str, entry: Entry[messages.Command]) -> bool:
     patients = _protecting(state, (key,), entry.version)
-    accesses = [Access(asked.who, why, entry.time_ns // _MS) for why in (asked.why, also_why or asked.why)]
+    accesses = [_access(asked, entry)._replace(why=why) for why in (asked.why, also_why or asked.why)]
     return not any(_denying(state, patients, each, entry.version) for each in accesses)
 
 
@@ -294,6 +328,8 @@ def _preserved(state: State, keys: tuple[str, ...]) -> Applied[Versions]:
 
 def _missing_entries(state: State, keys: Sequence[str], version: int) -> dict[str, Versions]:
     indirect = identities.entries_of(state, keys, {}) if version > 4 else {}
+    if version > 5:
+        indirect.update(attribution.entries_of((key, state.get(key, ())) for key in keys))
     return consent_index.missing_entries(state, keys) | {at: each for at, each in indirect.items() if at not in state}
 
 
@@ -411,14 +447,13 @@ def _shown(
     patients = tuple(
         dict.fromkeys([*[each for versions in found for one in versions for each in one.patients], *also])
     )
-    access = Access(asked.who, asked.why, entry.time_ns // _MS)
+    access = _access(asked, entry)
     denying = _denying(state, patients, access, entry.version)
-    if asked.who and not denying and entry.version > 4:
-        # A history has one key for all its versions.
-        records = [(key, versions) for key, versions in zip(cycle(keys), found) if versions]
-        indirect = [each for record in records for each in identities.indirect_patients(state, *record)]
-        if indirect and (denying := _denying(state, dict.fromkeys(indirect), access, entry.version)):
+    # A history has one key for all its versions.
+    if indirect := _indirect(state, zip(cycle(keys), found), entry.version):
+        if not denying and (denying := _denying(state, dict.fromkeys(indirect), access, entry.version)):
             patients += (denying,)
+        patients += tuple(_audited(state, indirect, entry.version))
     if denying and asked.why != EMERGENCY:
         return _denied(Audited(asked, Status.FORBIDDEN, keys, patients, denying))
     if asked.does in _ONE and not _is_there(found[0]):
@@ -441,6 +476,8 @@ def _denied(audited: Audited) -> Applied[Versions]:
 
 def _denying(state: State, patients: Iterable[str], access: Access, version: int = VERSION) -> str:
     """Return the first patient whose consent denies a request, or "". `version` is the machine version."""
+    if version > 5:
+        return next((each for each in patients if _is_denied(state, each, access)), "") if access.who else ""
     affiliations = partial(identities.affiliations, state, access.who, access.time_ms) if version > 4 else frozenset
     if version <= 2:
         access = access._replace(who=access.who.removeprefix(UNNAMED))
@@ -452,6 +489,21 @@ def _denying(state: State, patients: Iterable[str], access: Access, version: int
         ):
             return patient
     return ""
+
+
+def _is_denied(state: State, patient: str, access: Access) -> bool:
+    """Return True if a consent of a patient, or of a linked one, denies a request."""
+
+    def affiliations() -> frozenset[str]:
+        # A consent may have named a site before that joined.
+        return identities.affiliations(state, access.who, access.time_ms) | {site_actor(access.site)}
+
+    return any(
+        consent_index.is_denied(
+            state, each, access._replace(who=each) if access.who == patient else access, affiliations
+        )
+        for each in Attribution(state).linked(patient)
+    )
 
 
 def _denied_keys(state: State, keys: Sequence[str], access: Access) -> dict[str, str]:
@@ -467,9 +519,29 @@ def _protecting(state: State, keys: Sequence[str], version: int = VERSION) -> li
 
 
 def _indirect_at(state: State, keys: Sequence[str], version: int) -> list[str]:
-    if version <= 4:
-        return []
-    return [each for key in keys for each in identities.indirect_patients(state, key, state.get(key, ()))]
+    records = [(key, state.get(key, ())) for key in keys]
+    if version == 5:
+        return [each for record in records for each in identities.indirect_patients(state, *record)]
+    return _indirect(state, records, version)
+
+
+def _indirect(state: State, records: Iterable[tuple[str, Versions]], version: int) -> list[str]:
+    """Return the patients whom records name otherwise than by a local reference."""
+    if version <= 5:
+        named = [identities.indirect_patients(state, *each) for each in records if each[1] and version == 5]
+        return [*chain(*named)]
+    rule = Attribution(state)
+    return [
+        patient
+        for key, versions in records
+        if versions and attribution.may_name_others(key, versions)
+        for patient in chain(*rule.subjects(key, versions))
+    ]
+
+
+def _audited(state: State, indirect: Iterable[str], version: int) -> list[str]:
+    """Return the indirectly named patients that an audit event lists. Most URLs name no local one."""
+    return [each for each in dict.fromkeys(indirect) if each in state] if version > 5 else []
 
 
 def _patients_at(state: State, keys: Iterable[str], version: int = VERSION) -> list[str]:
@@ -531,10 +603,16 @@ class ClinicalMachine(SiteMachine):
             keys, others, access = msgspec.msgpack.decode(
                 query.removeprefix(ASK_DENYING), type=tuple[list[str], list[str], Access]
             )
+            access = access._replace(site=self._site_name)
             return encode_value(_denying(self.values, [*_protecting(self.values, keys), *others], access))
         if query.startswith(ASK_DENIED):
             keys, access = msgspec.msgpack.decode(query.removeprefix(ASK_DENIED), type=tuple[list[str], Access])
-            return encode_value(_denied_keys(self.values, keys, access))
+            return encode_value(_denied_keys(self.values, keys, access._replace(site=self._site_name)))
+        if query.startswith((ASK_SUBJECTS, ASK_PEOPLE)):
+            keys, rule = msgspec.msgpack.decode(query.partition(b":")[2], type=list[str]), Attribution(self.values)
+            if query.startswith(ASK_PEOPLE):
+                return encode_value({key: rule.person(key) for key in keys})
+            return encode_value({key: rule.subjects(key, self.values.get(key, ())) for key in keys})
         if query.startswith(ASK_PATIENTS):
             keys, values = msgspec.msgpack.decode(query.removeprefix(ASK_PATIENTS), type=list[str]), self.values
             return encode_value({key: _about(values, key, values[key], VERSION) for key in keys if key in values})

@@ -1,6 +1,7 @@
 """The commands and replies of a site's machine. They are stored in its log, so fields may only be appended."""
 
 from enum import IntEnum
+from http import HTTPStatus
 from typing import Final
 
 import msgspec
@@ -15,7 +16,17 @@ CONSISTENCY: Final = "Ropewalk-Consistency"
 """The header with which a request asks to be `strong` across sites."""
 
 REFUSE_REFERENCES: Final = "conditional-references=refuse"
-"""The preference with which a write outside a transaction is refused instead of storing a conditional reference."""
+"""The preference with which a write outside a transaction never stores a conditional reference as text."""
+
+IMPORT: Final = "Ropewalk-Import"
+NEWER: Final = "newer"
+REPLACE: Final = "replace"
+"""The header of an import's writes. It says `NEWER`, or `REPLACE` for older versions too, and then the source."""
+
+OUTDATED: Final = HTTPStatus.ALREADY_REPORTED
+"""The status of an import's write that was skipped, since the server has a newer version."""
+
+MATCH_GRADE: Final = "http://hl7.org/fhir/StructureDefinition/match-grade"
 
 BEHIND_TAG: Final = "urn:ropewalk:behind"
 """The system of the tag on a bundle that may lack changes of other sites."""
@@ -102,11 +113,15 @@ class LookBack(msgspec.Struct, frozen=True, array_like=True, tag="back"):
 
 
 class Note(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
-    """A command to audit a request that was handled outside the machine, usually by refusing it."""
+    """A command to audit a request that was handled outside the machine, usually by refusing it.
+
+    `withheld` counts the denying patients whom the request has not listed for review one by one.
+    """
 
     asked: Asked
     status: int
     keys: tuple[str, ...] = ()
+    withheld: int = 0
 
 
 class Preserve(msgspec.Struct, frozen=True, array_like=True, tag="preserve"):
@@ -148,11 +163,13 @@ class Restricted(msgspec.Struct, frozen=True, array_like=True, tag="restricted")
 class Erase(msgspec.Struct, frozen=True, array_like=True, tag="erase"):
     """A command to remove keys from the state, or none if one has changed. The reply is `Written`, and empty.
 
-    Each key comes with the id of the version that it must have, or an empty string for any.
+    Each key comes with the id of the version that it must have, or an empty string for any. `kept` are entries to
+    add, which tie the records that stay to their erased patients.
     """
 
     asked: Asked
     keys: tuple[tuple[str, str], ...]
+    kept: tuple[str, ...] = ()
 
 
 class Claim(msgspec.Struct, frozen=True, array_like=True, tag="claim"):

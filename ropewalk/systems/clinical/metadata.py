@@ -20,11 +20,14 @@ from ropewalk.systems.clinical.fhir.codec import read, write
 from ropewalk.systems.clinical.outcomes import FHIR, fhir_response, outcome_response, refused
 from ropewalk.systems.clinical.requests import base_of, check_accepts
 
-_CHANGED: Final = "2026-12-26"
+_CHANGED: Final = "2026-12-28"
 """The date on which this server's capabilities last changed."""
 
 _OPERATIONS: Final = {
-    "Patient": {"everything": "http://hl7.org/fhir/OperationDefinition/Patient-everything"},
+    "Patient": {
+        "everything": "http://hl7.org/fhir/OperationDefinition/Patient-everything",
+        "match": "http://hl7.org/fhir/OperationDefinition/Patient-match",
+    },
     "DocumentReference": {"docref": "http://hl7.org/fhir/us/core/OperationDefinition/docref"},
 }
 

@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from ropewalk.core import NO_ID
 from ropewalk.systems.clinical.bodies import raise_if_wrong
+from ropewalk.systems.clinical.changes import resolved_links
 from ropewalk.systems.clinical.fhir.patch import Unpatchable, patched
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.messages import Change
@@ -84,6 +85,7 @@ async def patch_of(
         raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, "A patch can't change the id.", expression=f"{type_}.id")
     # Who has not decided about a conflict is refused, as with every change.
     seen = seen or ("" if is_conflict(present) else version_id(present))
+    renamed = await resolved_links(caller, resource, id_, renamed or {})
     return change_of(resource, id_, seen=seen, renamed=renamed, base=caller.base)
 
 

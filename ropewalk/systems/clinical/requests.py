@@ -14,7 +14,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from http import HTTPStatus
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 from starlette.requests import Request as HttpRequest
@@ -46,13 +46,15 @@ from ropewalk.runtime import (
 )
 from ropewalk.storage import STRONG
 from ropewalk.systems.clinical import messages
+from ropewalk.systems.clinical.attribution import Person, Subjects
 from ropewalk.systems.clinical.binaries import BINARY_KEY, sends_file, wants_file
 from ropewalk.systems.clinical.chunks import CHUNK_KEY, FILE_URL, ChunkedFile, file_in
-from ropewalk.systems.clinical.consents import EMERGENCY, Access
+from ropewalk.systems.clinical.consents import EMERGENCY, Access, denied_actors, site_actor
 from ropewalk.systems.clinical.events import is_record
+from ropewalk.systems.clinical.feed import PAGE_KEYS
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
-from ropewalk.systems.clinical.machine import asking_denied, asking_denying, asking_patients
+from ropewalk.systems.clinical.machine import ASK_PEOPLE, ASK_SUBJECTS, asking_denied, asking_denying, asking_patients
 from ropewalk.systems.clinical.outcomes import (
     FHIR,
     Refused,
@@ -65,7 +67,9 @@ from ropewalk.systems.clinical.outcomes import (
 from ropewalk.systems.clinical.ownership import is_visible, record_key
 from ropewalk.systems.clinical.rights import ANY_TYPE, SCOPE_PREFIXES, Rights
 from ropewalk.systems.clinical.strong import HomeRouter
-from ropewalk.systems.clinical.versions import Versions
+from ropewalk.systems.clinical.versions import ResourceVersion, Versions
+
+T = TypeVar("T")
 
 TREATMENT: Final = "TREAT"
 
@@ -76,6 +80,7 @@ HOMES: Final = "ropewalk.homes"
 """The key of the site's `HomeRouter` in the scope of a request."""
 
 _CONSISTENCY: Final = messages.CONSISTENCY.lower().encode()
+_IMPORT: Final = messages.IMPORT.lower().encode()
 _WHO, _WHY, _TOKEN = (name.lower().encode() for name in (messages.WHO, messages.WHY, TOKEN))
 _REFERENCE: Final = re.compile(r"[A-Z][A-Za-z]+/[A-Za-z0-9.-]{1,64}")
 _PURPOSE: Final = re.compile(r"[A-Z]{2,20}")
@@ -159,6 +164,8 @@ class FhirRequest:
         self.matched: dict[str, str] = {}
         """The version of each record that a condition matched. A type is listed if one matched nothing."""
         self.asks_strong = False
+        self.imports = ""
+        """`NEWER` or `REPLACE` if the request is part of an import."""
         self._home_token: VectorClock | None = None
         self._has_reached = False
         self._was_shed = False
@@ -212,6 +219,11 @@ class FhirRequest:
         if (level := header(self.http, _CONSISTENCY)) not in (None, "strong", "causal"):
             raise refused(HTTPStatus.BAD_REQUEST, f"Invalid {messages.CONSISTENCY} {level!r}. Use strong or causal.")
         self.asks_strong = level == "strong"
+        if given := header(self.http, _IMPORT):
+            self.imports, _, source = given.partition(" ")
+            if self.imports not in (messages.NEWER, messages.REPLACE):
+                raise refused(HTTPStatus.BAD_REQUEST, f"Invalid {messages.IMPORT} {given!r}. Use newer or replace.")
+            self.ask_for(source and f"import {source[:500]}")
         self.request_id = request_id_of(self.http)
         if self.request_id != NO_ID:
             # A repeat with the same key must be the same command.
@@ -274,6 +286,8 @@ class FhirRequest:
             for change in command.changes:
                 if change.key.startswith(BINARY_KEY):
                     await self._check_file(change)
+                elif _is_consent(change):
+                    await self.check_enforceable(change)
         # Only a change is made once for each key: who asks again gets what is there now.
         request_id = self.request_id if isinstance(command, messages.Write) else NO_ID
         try:
@@ -297,6 +311,19 @@ class FhirRequest:
             error.token = token
             raise error
         return answer, token
+
+    async def check_enforceable(self, change: messages.Change) -> None:
+        """Raise Refused if a change is a Consent that denies a site, since every site gets every record."""
+        consent = ResourceVersion(0, "", 0, change.content, denials=change.denials)
+        actors = denied_actors(consent) if _is_consent(change) else ()
+        if self.homes is None or not any(each.startswith("Organization/") for each in actors):
+            return
+        if sites := sorted(each for each in await self.homes.sites(self.service) if site_actor(each) in actors):
+            text = (
+                f"This consent can't be enforced: {site_actor(sites[0])} is the site {sites[0]}, and all sites have "
+                "all records. Deny its practitioners, or run it as a separate server."
+            )
+            raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text, expression="Consent.provision")
 
     async def _check_file(self, change: messages.Change) -> None:
         """Raise Refused if a Binary refers to a large file that was neither uploaded with it nor already its own.
@@ -334,7 +361,7 @@ class FhirRequest:
         except NotAccepted:
             self._was_shed = True
             raise
-        return cast(messages.Answer, decode_value(reply, messages.Answer)), token
+        return cast(messages.Answer, decode_value(reply, messages.Answer | None)), token
 
     def _strong_keys(self, write: messages.Write) -> list[str]:
         """Return the keys of a write's strong changes. Raises Refused if one rests only on a search of this site."""
@@ -372,6 +399,21 @@ class FhirRequest:
         """Return the patients of the value at each key, without an audit event."""
         found = decode_value(await self._look(asking_patients(keys)), dict[str, set[str]])
         return {key: found.get(key, set()) for key in keys}
+
+    async def subjects(self, keys: Sequence[str]) -> dict[str, Subjects]:
+        """Return the certain and possible patients of the value at each key, without an audit event."""
+        return await self._look_up(ASK_SUBJECTS, keys, dict[str, Subjects])
+
+    async def people(self, patients: Sequence[str]) -> dict[str, Person]:
+        """Return the linked registrations of each patient, without an audit event."""
+        return await self._look_up(ASK_PEOPLE, patients, dict[str, Person])
+
+    async def _look_up(self, query: bytes, keys: Sequence[str], shape: type[dict[str, T]]) -> dict[str, T]:
+        answers: dict[str, T] = {}
+        for start in range(0, len(keys), PAGE_KEYS):
+            answers |= decode_value(await self._look(query + encode_value(keys[start : start + PAGE_KEYS])), shape)
+            await asyncio.sleep(0)
+        return answers
 
     async def hidden(self, keys: Sequence[str]) -> set[str]:
         """Return the keys of types that the caller may not see, and those of other patients than its own."""

@@ -23,19 +23,27 @@ from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
 from ropewalk.systems.clinical.binaries import BINARY_KEY, file_response, wants_file
 from ropewalk.systems.clinical.bodies import check_whole
 from ropewalk.systems.clinical.bundles import history_of
+from ropewalk.systems.clinical.changes import change_for
 from ropewalk.systems.clinical.chunks import file_in
 from ropewalk.systems.clinical.events import event_of, patients_in
 from ropewalk.systems.clinical.fhir.codec import write
-from ropewalk.systems.clinical.fhir.outcomes import outcome
+from ropewalk.systems.clinical.fhir.outcomes import Problem, outcome
 from ropewalk.systems.clinical.fhir.subsets import WHOLE, Part, part_of, part_wanted
 from ropewalk.systems.clinical.large_files import large_response, resource_sent
 from ropewalk.systems.clinical.limits import PAGE_DEFAULT, PAGE_MAX
-from ropewalk.systems.clinical.links import is_conditional, references_of
-from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, Change, Found, Look, LookBack, Write
+from ropewalk.systems.clinical.messages import (
+    ABSENT,
+    OUTDATED,
+    Change,
+    Found,
+    Look,
+    LookBack,
+    Write,
+)
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, refused
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, no_path, operation
-from ropewalk.systems.clinical.resources import change_of, first_ms, json_of, resource_in
-from ropewalk.systems.clinical.versions import Versions, unpacked, version_id
+from ropewalk.systems.clinical.resources import first_ms, json_of, resource_in
+from ropewalk.systems.clinical.versions import Versions, version_id
 
 ID: Final = re.compile(r"[A-Za-z0-9.-]{1,64}")
 _ETAG: Final = re.compile(r'(?:W/)?"([^"]+)"')
@@ -143,7 +151,7 @@ async def update(caller: FhirRequest) -> Response:
         told = f"A resource that is written to this URL needs the id {id_!r}."
         raise refused(HTTPStatus.BAD_REQUEST, told, expression=f"{resource['resourceType']}.id")
     check_whole(resource)
-    return await written(caller, change_of(resource, id_, seen=seen_by(caller), base=caller.base))
+    return await written(caller, await change_for(caller, resource, id_, seen=seen_by(caller)))
 
 
 async def delete(caller: FhirRequest) -> Response:
@@ -179,13 +187,16 @@ def etag_in(given: str | None) -> str:
 
 
 async def written(
-    caller: FhirRequest, change: Change, *, found: Sequence[str] = (), tries_again: bool = False
+    caller: FhirRequest, change: Change | None, *, found: Sequence[str] = (), tries_again: bool = False
 ) -> Response:
     """Write one resource, and respond with its new version.
 
     The caller is refused if a consent denies access to the resources in `found`.
     """
-    await check_references(caller, change)
+    if change is None:
+        _, token = await caller.tell(Write(caller.asked, ()))
+        skipped = Problem("", "informational", "Nothing was changed: the stored version is newer.", "information")
+        return fhir_response(outcome([skipped]), status=OUTDATED, token=token)
     told, token = await caller.tell(Write(caller.asked, (change,), tuple(found), tries_again))
     [versions], [is_new] = told.versions, told.are_new
     headers = [_etag(versions), _modified(versions)]
@@ -198,29 +209,6 @@ async def written(
         case "operationoutcome":
             return fhir_response(outcome(()), status=status, headers=headers, token=token)
     return fhir_response(json_of(with_content(versions, change)), status=status, headers=headers, token=token)
-
-
-async def check_references(caller: FhirRequest, change: Change) -> None:
-    """Raise Refused if a change would add a conditional reference as text, and the caller asks for this check."""
-    if b"?" not in change.content or change.key.startswith("Bundle/") or not refuses_references(caller.http):
-        return
-    added = [*filter(is_conditional, references_of(change.content))]
-    # Otherwise the answer would confirm a guess about a record that the caller may not read.
-    if added and not await caller.hidden([change.key]) and not await caller.denied([change.key]):
-        versions = await caller.versions_of(change.key)
-        stored = {each for version in versions for each in references_of(unpacked(version.content))}
-        added = [each for each in added if each not in stored]
-    if added:
-        text = (
-            f"The reference {added[0][:200]} is a search, which only a transaction's POST or PUT resolves. Send "
-            "one, or use a type and an id."
-        )
-        raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
-
-
-def refuses_references(http: HttpRequest) -> bool:
-    """Return True if a request asks not to store conditional references as text."""
-    return REFUSE_REFERENCES in (header(http, b"prefer") or "")
 
 
 async def deleted(caller: FhirRequest, change: Change) -> Response:

@@ -9,7 +9,7 @@ Checked by: tests/systems/clinical/test_searching.py
 import asyncio
 import heapq
 import sys
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from http import HTTPStatus
 from operator import itemgetter
 from typing import Final, NamedTuple, Protocol
@@ -40,6 +40,15 @@ ABOUT: Final = "about"
 
 INDIRECT: Final = "indirect"
 """The name of the index entry of a resource that may name a patient by URL or identifier. Its key is the type."""
+
+NAMED: Final = "named"
+"""The name of the index entries for the identifiers of a record's subject. Their keys are the values."""
+
+HAS_LINK: Final = "has-link"
+"""The name of the index entry of a Patient that links to another one, or did when it was deleted."""
+
+BLOCK: Final = "block"
+"""The name of the index entries for the blocking keys by which `$match` finds a Patient."""
 
 ALL: Final = 2**62
 """A limit larger than any index."""
@@ -73,6 +82,7 @@ _DIGITS: Final = 19
 _WITH_VALUE: Final = "0"
 """The first character of the sort key of a resource that has a value to sort by."""
 
+_Widen = Callable[[Search], Awaitable[Search]]
 _Entries = list[tuple[str, str]]
 _Page = tuple[list[IndexHit], int | None, str | None]
 """A page of matches, the total match count, and the cursor of the next page."""
@@ -103,11 +113,18 @@ class Screen(Protocol):
 
 
 async def matches_of(
-    store: InvertedIndex, search: Search, *, after: str, count: int, patient: str = "", screen: Screen | None = None
+    store: InvertedIndex,
+    search: Search,
+    *,
+    after: str,
+    count: int,
+    patient: str = "",
+    screen: Screen | None = None,
+    widen: _Widen | None = None,
 ) -> Matches:
     """Return a page of matches. Raises Rejected if `after` is not the `next` of a previous page.
 
-    With `patient`, `_revinclude` leaves out the records of others.
+    With `patient`, `_revinclude` leaves out the records of others. `widen` changes its searches.
     """
     with store.unchanged():
         # A resource that changes from one wanted value to another has one of them in each look.
@@ -122,7 +139,7 @@ async def matches_of(
         # The index may have changed meanwhile.
         found = [each for each in page if search.holds(own_entries(each.entries))], total, next_
     page, total, next_ = found or await _looked_for(store, search, screen, after=after, count=count)
-    return Matches(page, [] if search.summary else await _included(store, search, page, patient), total, next_)
+    return Matches(page, [] if search.summary else await _included(store, search, page, patient, widen), total, next_)
 
 
 async def _looked_for(
@@ -497,7 +514,9 @@ def _turned_text(text: str) -> str:
     return "".join([chr(sys.maxunicode - ord(letter)) for letter in text])
 
 
-async def _included(store: InvertedIndex, search: Search, page: Sequence[IndexHit], patient: str) -> list[str]:
+async def _included(
+    store: InvertedIndex, search: Search, page: Sequence[IndexHit], patient: str, widen: _Widen | None
+) -> list[str]:
     """Return the keys of the resources that `_include` and `_revinclude` add to a page of matches.
 
     The key of a version is `Type/id/_history/version`. Raises Refused if there are too many.
@@ -511,6 +530,7 @@ async def _included(store: InvertedIndex, search: Search, page: Sequence[IndexHi
         )
     for include in search.revincludes if keys else ():
         referring = Search(include.type, (include.condition(keys),))
+        referring = await widen(referring) if widen else referring
         async for each, _ in _matching(store, referring, _ranges(include.type, referring.conditions[0])):
             if not patient or is_visible(each.key, patients_of(each), patient):
                 found[each.key] = None

@@ -27,24 +27,28 @@ from ropewalk.systems.clinical.events import is_record, lines_of, records_in
 from ropewalk.systems.clinical.fhir.codec import read_roughly
 from ropewalk.systems.clinical.fhir.index_entries import index
 from ropewalk.systems.clinical.fhir.search import Search
-from ropewalk.systems.clinical.identities import may_have_entries, patient_names
+from ropewalk.systems.clinical.identities import may_have_entries, patient_names, subject_names
 from ropewalk.systems.clinical.machine import ASK_UNINDEXED
+from ropewalk.systems.clinical.match_rules import Demographics
 from ropewalk.systems.clinical.messages import IndexConsents, Preserved
 from ropewalk.systems.clinical.requests import IN_BUNDLE
 from ropewalk.systems.clinical.resources import resource_in
 from ropewalk.systems.clinical.search import (
     ABOUT,
     ALL,
+    BLOCK,
     EVENT,
     EVENTS_FOUND_BY,
+    HAS_LINK,
     INDIRECT,
+    NAMED,
     Matches,
     matches_of,
     number_in,
 )
 from ropewalk.systems.clinical.versions import Versions, is_conflict, text_of, version_id
 
-_FORM: Final = "3"
+_FORM: Final = "4"
 """The version of the entry format. Incrementing it makes every site rebuild its index."""
 
 _TOGETHER: Final = 1_024
@@ -188,13 +192,6 @@ class Finder:
         """Bring the index up to date, and return a page of matches."""
         store = await self.caught_up(node, trail=search.type == EVENT)
         return await matches_of(store, search, after=after, count=count)
-
-    async def about(self, node: ServiceHandle, patient: str, *, after: str, count: int) -> Matches:
-        """Return a page of the resources about a patient, given as `Patient/17`."""
-        store = await self.caught_up(node)
-        numbers = store.numbers([_about(patient)], after=number_in(after), limit=count + 1)
-        next_ = str(numbers[count - 1]) if len(numbers) > count else None
-        return Matches(store.read(numbers[:count]), (), store.count([_about(patient)], limit=ALL), next_)
 
     async def count(self, node: ServiceHandle, type_: str) -> int:
         """Return how many resources of a type there are."""
@@ -366,14 +363,19 @@ def _answers(keys: Sequence[str], answer: Callable[[bytes], bytes], _: int) -> l
 
 
 def _document(key: str, versions: Versions) -> IndexDocument:
-    if not any(each.content for each in versions):
-        return IndexDocument(key, "", ())
     patients = dict.fromkeys(patient for version in versions for patient in version.patients)
-    entries = [(name, each) for name, each, _ in map(_about, patients)]
+    entries = [(HAS_LINK, "")] if key.startswith("Patient/") and len(patients) > 1 else []
+    if not any(each.content for each in versions):
+        return IndexDocument(key, "", entries)
+    entries += [(ABOUT, each) for each in patients]
     entries += [(_CONFLICT, "")] if is_conflict(versions) else []
-    entries += [(INDIRECT, key.partition("/")[0])] if any(map(patient_names, versions)) else []
+    if any(map(patient_names, versions)):
+        entries.append((INDIRECT, key.partition("/")[0]))
+        entries += [(NAMED, name.value) for each in versions for name in subject_names(each)]
     # No search looks at the digits of decimals.
     resource = read_roughly(text_of(versions)) if len(versions) == 1 else resource_in(versions)
+    if key.startswith("Patient/"):
+        entries += [(BLOCK, each) for each in Demographics.of(resource).blocking_keys()]
     return IndexDocument(key, version_id(versions), [*_entries(key, resource), *entries])
 
 
@@ -417,8 +419,3 @@ def _entries(key: str, resource: dict[str, Any]) -> list[tuple[str, str]]:
     """Return a resource's entries, prefixed with its type, plus one entry that all resources of the type share."""
     type_ = key.partition("/")[0]
     return [(type_, ""), *[(f"{type_}.{name}", each) for name, each in index(resource)]]
-
-
-def _about(patient: str) -> IndexRange:
-    """Return the index range of all resources about a patient."""
-    return IndexRange(ABOUT, patient, f"{patient}\0")

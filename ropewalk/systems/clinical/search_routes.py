@@ -23,6 +23,7 @@ from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
 from ropewalk.systems.clinical.bodies import body_in, parsed, raise_if_wrong
 from ropewalk.systems.clinical.bundles import AFTER, HISTORY, searchset
 from ropewalk.systems.clinical.chains import resolve_chains
+from ropewalk.systems.clinical.charts import Charts
 from ropewalk.systems.clinical.consent_screen import ConsentScreen
 from ropewalk.systems.clinical.consents import EMERGENCY
 from ropewalk.systems.clinical.cursors import IndexCursor
@@ -63,6 +64,8 @@ def search_operations(finder: Finder) -> tuple[Operation, ...]:
         wanted = await restricted(caller, finder, wanted)
         count = 1 if is_one else _page_size(wanted)
         store = await finder.caught_up(caller.service)
+        charts = Charts(caller, store)
+        wanted = await charts.widened(wanted)
         cursor, screen = IndexCursor(store, dict(pairs).get(AFTER, "")), ConsentScreen.of(caller, store)
         matches = await matches_of(store, wanted, after=cursor.after, count=count, screen=screen)
         matches = matches._replace(next=cursor.next(matches.next))
@@ -73,7 +76,10 @@ def search_operations(finder: Finder) -> tuple[Operation, ...]:
             patient is not None and patient.type == "Patient" and patient.server in ("", server_of(caller.base))
         )
         about = [f"Patient/{patient.id}"] if patient and is_local else []
-        return await _answer(caller, matches, path, pairs, wanted=wanted, about=about, screen=screen)
+        warnings = await charts.search_warnings(wanted)
+        return await _answer(
+            caller, matches, path, pairs, wanted=wanted, about=about, screen=screen, warnings=warnings
+        )
 
     return (
         *(
@@ -108,10 +114,18 @@ async def _search(finder: Finder, caller: FhirRequest) -> Response:
     await caller.reach_token()
     wanted = await restricted(caller, finder, wanted)
     store = await finder.caught_up(caller.service, trail=type_ == EVENT)
-    wanted, links = await resolve_chains(caller, store, wanted) if wanted.chains else (wanted, [])
+    charts = Charts(caller, store)
+    wanted = await charts.widened(wanted)
+    wanted, links = await resolve_chains(caller, store, charts, wanted) if wanted.chains else (wanted, [])
     cursor, screen = IndexCursor(store, dict(pairs).get(AFTER, "")), ConsentScreen.of(caller, store)
     matches = await matches_of(
-        store, wanted, after=cursor.after, count=_page_size(wanted), patient=caller.only_patient, screen=screen
+        store,
+        wanted,
+        after=cursor.after,
+        count=_page_size(wanted),
+        patient=caller.only_patient,
+        screen=screen,
+        widen=charts.widened,
     )
     matches = matches._replace(next=cursor.next(matches.next))
     named = {*about, *(patients_named(type_, pairs, base=caller.base) if caller.asked.who else ())}
@@ -128,6 +142,7 @@ async def _search(finder: Finder, caller: FhirRequest) -> Response:
     # Without a warning, an empty page would say that the patient has no such records.
     text = "A patient whom the search names denies access. Their records are left out."
     warnings = [Issue("", "suppressed", text, "warning")] if denying else []
+    warnings += await charts.search_warnings(wanted)
     return await _answer(caller, matches, path, pairs, wanted=wanted, about=about, screen=screen, warnings=warnings)
 
 

@@ -7,7 +7,7 @@ Its state is accessible only through FHIR, so that the audit trail is complete a
 Checked by: tests/systems/clinical/test_routes.py, test_sites.py
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, cast
@@ -25,14 +25,17 @@ from ropewalk.runtime import AFTER_PURGE, AT_SITE, BEFORE_PURGE, NOTE_BACKUP, Op
 from ropewalk.storage import SegmentStore
 from ropewalk.systems.clinical.audit_routes import audit_operations, note_backup, note_given
 from ropewalk.systems.clinical.bulk_routes import BulkExports
-from ropewalk.systems.clinical.conditional import conditional_operations
+from ropewalk.systems.clinical.changes import LOOK_UP
+from ropewalk.systems.clinical.conditional import conditional_operations, look_up_operation
 from ropewalk.systems.clinical.everything import everything_operations
 from ropewalk.systems.clinical.expunge import EXPUNGE_OPERATIONS
+from ropewalk.systems.clinical.failed_uploads import erase_daily
 from ropewalk.systems.clinical.history import HISTORY_OPERATIONS
 from ropewalk.systems.clinical.machine import VERSION, apply, machine_with
 from ropewalk.systems.clinical.messages import Answer, Command
 from ropewalk.systems.clinical.metadata import SMART_CONFIGURATION, metadata_operation
 from ropewalk.systems.clinical.panel import panel_of
+from ropewalk.systems.clinical.patient_match import match_operation
 from ropewalk.systems.clinical.requests import HOMES, operation
 from ropewalk.systems.clinical.routes import RESOURCE_OPERATIONS, refuse
 from ropewalk.systems.clinical.search_index import Finder
@@ -66,10 +69,14 @@ def fhir_operations(
     """Return a site's FHIR operations, which web pages of `origins` may call."""
     operations = [
         metadata_operation(cors=bool(origins)),
-        *map(finder.relay.wrap, (exports or BulkExports()).operations()),
+        *(
+            finder.relay.wrap(_once_indexed(each, finder) if each.path.endswith("$export") else each)
+            for each in (exports or BulkExports()).operations()
+        ),
         SMART_CONFIGURATION,
         CHECK_IMPORT,
-        *EXPUNGE_OPERATIONS,
+        finder.relay.wrap(match_operation(finder)),
+        *(finder.relay.wrap(_once_indexed(each, finder)) for each in EXPUNGE_OPERATIONS),
         *HISTORY_OPERATIONS,
     ]
     operations += [
@@ -90,9 +97,19 @@ def fhir_operations(
     return [msgspec.structs.replace(each, origins=origins) for each in (*operations, transaction, *again, others)]
 
 
-def _with_homes(plain: Operation, homes: HomeRouter) -> Operation:
+def _once_indexed(plain: Operation, finder: Finder) -> Operation:
+    """Return an operation that waits for the index, which adds the entries of `attribution` to older records."""
+
+    async def handle(service: ServiceHandle, http: Request) -> Response:
+        await finder.caught_up(service)
+        return await plain.handler(service, http)
+
+    return msgspec.structs.replace(plain, handler=handle)
+
+
+def _with_scope(plain: Operation, scope: Mapping[str, object]) -> Operation:
     def handle(service: ServiceHandle, http: Request) -> Awaitable[Response]:
-        http.scope[HOMES] = homes
+        http.scope.update(scope)
         return plain.handler(service, http)
 
     return msgspec.structs.replace(plain, handler=handle)
@@ -105,6 +122,7 @@ def _at_site(
     placed = cast("Callable[..., Service]", AT_SITE.of(service))(site, **others)
     finder, exports = Finder(index), BulkExports()
     homes = HomeRouter(cast(SitePeers, PEERS.of(placed)), policy)
+    scope = {HOMES: homes, LOOK_UP: look_up_operation(finder).handler}
     audited = [*fhir_operations(finder, origins, exports), *audit_operations(site)]
     audited.append(finder.relay.wrap(conflict_operation(finder)))
     [links] = placed.followers
@@ -114,7 +132,8 @@ def _at_site(
             tasks.create_task(links.follow(node, own))
             tasks.create_task(finder.follow(node))
             tasks.create_task(exports.run())
-            tasks.create_task(finder.relay.serve(node, {HOMES: homes}))
+            tasks.create_task(erase_daily(node, homes))
+            tasks.create_task(finder.relay.serve(node, scope))
 
     return msgspec.structs.replace(
         extend(
@@ -126,7 +145,7 @@ def _at_site(
         types=None,
         shows_events=False,
         operations=[
-            *(_with_homes(each, homes) for each in audited),
+            *(_with_scope(each, scope) for each in audited),
             *(each for each in placed.operations if each.path not in _UNGUARDED),
         ],
         followers=[msgspec.structs.replace(links, follow=follow)],

@@ -4,6 +4,7 @@ Each entry of the response has a status:
 
     201    there is no such record
     200    there is one. If the entry has a resource, it may replace the record
+    304    it has or had the version that `ifMatch` and `ifModifiedSince` describe, so a copy of that came from here
     409    the record is of another source, or a consent hides it: a comparison would confirm a guess
 
 Checked by: tests/systems/clinical/cli/test_import_sources.py
@@ -24,17 +25,20 @@ from ropewalk.systems.clinical.feed import values_at
 from ropewalk.systems.clinical.fhir.codec import Resource, read_roughly, write
 from ropewalk.systems.clinical.fhir.outcomes import Problem, outcome
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
+from ropewalk.systems.clinical.origins import origins_of, with_origins
 from ropewalk.systems.clinical.outcomes import fhir_response, refused
 from ropewalk.systems.clinical.requests import FhirRequest, note, operation
-from ropewalk.systems.clinical.resources import PATIENT
+from ropewalk.systems.clinical.resources import PATIENT, first_ms
 from ropewalk.systems.clinical.strong import creators_of
-from ropewalk.systems.clinical.versions import Versions, unpacked
+from ropewalk.systems.clinical.versions import Versions, key_of_version, unpacked
 
 _DENIED: Final = "exists, and can't be compared because a consent denies this caller access"
 
 
 class _Request(msgspec.Struct):
     url: str
+    ifMatch: str = ""
+    ifModifiedSince: str = ""
 
 
 class _Candidate(msgspec.Struct):
@@ -64,10 +68,12 @@ async def _check_import(caller: FhirRequest) -> Response:
             resource = entries[len(responses)].resource
             exists = bool(versions) and key not in hidden
             response: Resource = {"status": "200 OK" if exists else "201 Created"}
-            if exists and resource is not None:
+            if exists and await _has_version(caller, entries[len(responses)].request, versions):
+                response = {"status": "304 Not Modified"}
+            elif exists and resource is not None:
                 compared.append(key)
                 other_site = creators[key] if site not in ("", creators[key]) else ""
-                if reason := _DENIED if key in denied else _other_source(versions, resource, other_site):
+                if reason := _DENIED if key in denied else _other_source(key, versions, resource, other_site):
                     response = {
                         "status": "409 Conflict",
                         "outcome": outcome([Problem("", "conflict", f"{key} {reason}.")]),
@@ -81,6 +87,14 @@ async def _check_import(caller: FhirRequest) -> Response:
     return fhir_response(caller.tagged({"resourceType": "Bundle", "type": "batch-response", "entry": responses}))
 
 
+async def _has_version(caller: FhirRequest, request: _Request, present: Versions) -> bool:
+    if not request.ifMatch:
+        return False
+    earlier = await caller.versions_of(at) if (at := key_of_version(request.url, request.ifMatch)) else ()
+    wanted = request.ifMatch, first_ms(request.ifModifiedSince)
+    return any((each.id, each.time_ms) == wanted for each in (*present, *earlier))
+
+
 def _entries_in(body: bytes) -> list[_Candidate]:
     try:
         entries = msgspec.convert(parsed(body), _Candidates).entry
@@ -91,11 +105,13 @@ def _entries_in(body: bytes) -> list[_Candidate]:
     return entries
 
 
-def _other_source(versions: Versions, resource: Resource, other_site: str) -> str:
+def _other_source(key: str, versions: Versions, resource: Resource, other_site: str) -> str:
     """Return why a stored record is of another source than `resource`, which may be invalid, or else ""."""
     new = _without_version(read_roughly(write(resource)))
-    stored = [_without_version(read_roughly(unpacked(each.content))) for each in versions if each.content]
-    if new in stored:
+    contents = [read_roughly(unpacked(each.content)) for each in versions if each.content]
+    stored = [*map(_without_version, contents)]
+    urls = {each.record for each in origins_of(resource)[-1:] if "://" in each.record and each.key != key}
+    if new in stored or any(each.record in urls for old in contents for each in origins_of(old)[-1:]):
         return ""
     if other_site:
         return f"was created at the site {other_site}"
@@ -110,6 +126,7 @@ def _other_source(versions: Versions, resource: Resource, other_site: str) -> st
 
 
 def _without_version(resource: Resource) -> Resource:
+    resource = with_origins(resource, ())
     meta = resource["meta"] if isinstance(resource.get("meta"), dict) else {}
     return resource | {
         "meta": {name: each for name, each in meta.items() if name not in ("versionId", "lastUpdated")}

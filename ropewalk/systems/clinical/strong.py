@@ -27,6 +27,7 @@ from ropewalk.http import Problem, submit_requests
 from ropewalk.replication.sites import ASK_KNOWN, ChangeTooLarge, SitePeers, check_site_name, site_of
 from ropewalk.runtime import ServiceHandle
 from ropewalk.storage import STRONG
+from ropewalk.systems.clinical.consents import site_actor
 from ropewalk.systems.clinical.events import is_record
 from ropewalk.systems.clinical.feed import known_at
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
@@ -90,6 +91,11 @@ class HomeRouter:
         """Return the sites whose changes may be missing here."""
         sites = await self._peers.behind(node)
         return sites and [each for each in sites if each not in self.policy.retired]
+
+    async def sites(self, node: ServiceHandle) -> set[str]:
+        """Return the sites that exchange records, including this one, or none if it is alone."""
+        others = await self._peers.names(node) - self.policy.retired
+        return others and {self.site, *others}
 
     async def catch_up(self, node: ServiceHandle, key: str = "", *, deadline_s: float) -> set[str]:
         """Catch up with the home of the record at `key`, or with all sites if it has none. Return those sites."""
@@ -213,7 +219,7 @@ async def _audit_forwarding(
         return
     if not isinstance(write, Write) or not all(is_record(each.key) for each in write.changes):
         raise Rejected(f"{peer} may forward only writes of records.")
-    asked = Asked(f"Organization/{peer.replace('_', '.')}", write.asked.why, "operation", "forwarded")
+    asked = Asked(site_actor(peer), write.asked.why, "operation", "forwarded")
     await _submit(node, Note(asked, HTTPStatus.OK, tuple([each.key for each in write.changes])), NO_ID, until_s)
 
 

@@ -29,18 +29,19 @@ from ropewalk.http import FORWARDING_HEADERS, deadline_s_of, with_body
 from ropewalk.runtime import Operation, ServiceHandle
 from ropewalk.systems.clinical.binaries import BINARY
 from ropewalk.systems.clinical.bodies import body_in, check_whole, parsed, raise_if_wrong, value_in
+from ropewalk.systems.clinical.changes import change_for, refuses_references
 from ropewalk.systems.clinical.conditional import seen_if_new
 from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.large_files import stored_apart
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX
 from ropewalk.systems.clinical.links import BundleLinks, references_of, urls_of
-from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, Change, Write, Written
+from ropewalk.systems.clinical.messages import ABSENT, OUTDATED, REFUSE_REFERENCES, Change, Write, Written
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, outcome_response, refused
 from ropewalk.systems.clinical.patches import TRIES_MAX, check_repeatable, patch_of
 from ropewalk.systems.clinical.requests import IN_BUNDLE, FhirRequest, note, operation
-from ropewalk.systems.clinical.resources import change_of, json_of
-from ropewalk.systems.clinical.routes import check_references, etag_in, preference, refuses_references, with_content
+from ropewalk.systems.clinical.resources import json_of
+from ropewalk.systems.clinical.routes import etag_in, preference, with_content
 from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.transaction_targets import Resolver, Target
 from ropewalk.systems.clinical.versions import instant, packed, version_id
@@ -74,6 +75,7 @@ _OWN_HEADERS: Final = (
     b"host",
     b"ropewalk-deadline",
     b"ropewalk-consistency",
+    b"ropewalk-import",
 )
 
 Dispatch = Callable[[ServiceHandle, HttpRequest], Awaitable[Response]]
@@ -182,7 +184,10 @@ async def _transact(
         if changing:
             changes, told = await _write(caller, entries, written, targets, resolver.links)
             shows = preference(caller.http, "return") == "representation"
-            for number, change, versions, is_new in zip(written, changes, told.versions, told.are_new, strict=True):
+            for number in {*written} - changes.keys():
+                status = f"{OUTDATED:d} {OUTDATED.phrase}"
+                answers[number] = {"response": {"status": status, **_location(caller, targets[number].key)}}
+            for (number, change), versions, is_new in zip(changes.items(), told.versions, told.are_new, strict=True):
                 answers[number] = _answer(caller, targets[number].key, versions, is_new=is_new)
                 if shows and change.content:
                     answers[number]["resource"] = msgspec.Raw(json_of(with_content(versions, change)))
@@ -200,24 +205,30 @@ async def _write(
     numbers: Sequence[int],
     targets: Mapping[int, Target],
     links: BundleLinks,
-) -> tuple[list[Change], Written]:
-    """Write the changes of the entries with these numbers atomically.
+) -> tuple[dict[int, Change], Written]:
+    """Write the changes of the entries with these numbers atomically, except an import's outdated ones.
 
     A patch without `ifMatch` applies to whichever version is newest at the time of the write.
     """
     patches = [number for number in numbers if entries[number]["request"]["method"] == "PATCH"]
     found = tuple([target.key for number, target in targets.items() if target.is_there or number in patches])
-    left = TRIES_MAX if any("ifMatch" not in entries[number]["request"] for number in patches) else 0
+    left = (
+        TRIES_MAX if any("ifMatch" not in entries[number]["request"] for number in patches) or caller.imports else 0
+    )
     # First, because each patch takes time in proportion to its resource, however short the patch is.
     _check_keys(targets, numbers)
-    changes: list[Change] = []
+    changes: dict[int, Change] = {}
     while True:
         before = changes
-        changes = [await _change(caller, entries[number], number, targets[number], links) for number in numbers]
+        changes = {
+            number: change
+            for number in numbers
+            if (change := await _change(caller, entries[number], number, targets[number], links))
+        }
         # If nobody has changed what is patched, the transaction is refused for another reason.
         tries_again = left > 0 and changes != before
         try:
-            told, _ = await caller.tell(Write(caller.asked, tuple(_fitting(changes)), found, tries_again))
+            told, _ = await caller.tell(Write(caller.asked, tuple(_fitting([*changes.values()])), found, tries_again))
         except Refused as error:
             if not tries_again or error.status != HTTPStatus.PRECONDITION_FAILED:
                 raise
@@ -247,7 +258,7 @@ def _fitting(changes: list[Change]) -> list[Change]:
     if size > _PACKED_BYTES_MAX:
         told = (
             f"This transaction is too large: compressed, it has {size:,} bytes; the limit is {_PACKED_BYTES_MAX:,}. "
-            "Send its entries in a batch, or in several transactions."
+            "`ropewalk clinical import` splits it and keeps its links. Or send several transactions."
         )
         raise refused(HTTPStatus.REQUEST_ENTITY_TOO_LARGE, told)
     return smaller
@@ -265,7 +276,9 @@ def _divided(entries: Sequence[Resource]) -> tuple[list[int], list[int]]:
     return changing, asking
 
 
-async def _change(caller: FhirRequest, entry: Resource, number: int, target: Target, links: BundleLinks) -> Change:
+async def _change(
+    caller: FhirRequest, entry: Resource, number: int, target: Target, links: BundleLinks
+) -> Change | None:
     request, key = entry["request"], target.key
     seen = ABSENT if request.get("ifNoneMatch") == ABSENT else etag_in(request.get("ifMatch"))
     seen = seen or (seen_if_new(caller) if target.is_new else "")
@@ -275,12 +288,10 @@ async def _change(caller: FhirRequest, entry: Resource, number: int, target: Tar
         check_whole(entry["resource"], expression=f"Bundle.entry[{number}].resource")
     renamed = links.seen_from(entry.get("fullUrl", ""))
     if request["method"] == "PATCH":
-        change = await patch_of(caller, key, value_in(_patch_in(entry["resource"])), seen, renamed=renamed)
-        await check_references(caller, change)
-        return change
+        return await patch_of(caller, key, value_in(_patch_in(entry["resource"])), seen, renamed=renamed)
     resource = await stored_apart(caller, entry["resource"])
     try:
-        return change_of(resource, key.partition("/")[2], seen=seen, renamed=renamed, base=caller.base)
+        return await change_for(caller, resource, key.partition("/")[2], seen=seen, renamed=renamed)
     except Refused as error:
         at = f"Bundle.entry[{number}].resource."
         issues = [each._replace(expression=at + each.expression.partition(".")[2]) for each in error.issues]
@@ -312,7 +323,10 @@ async def _each(caller: FhirRequest, entries: Sequence[Resource], dispatch: Disp
     async def answered(entry: Resource) -> Resource:
         async with places:
             if urns and (urn := _entry_named_by(entry, urns)):
-                text = f"This entry refers to {urn}, but the entries of a batch are independent. Use a transaction."
+                text = (
+                    f"This entry refers to {urn}, but the entries of a batch are independent. Use a transaction. "
+                    "`ropewalk clinical import` splits one that is too large."
+                )
                 await note(caller.service, caller.asked, status=HTTPStatus.BAD_REQUEST)
                 return _as_entry(outcome_response(refused(HTTPStatus.BAD_REQUEST, text)))
             return _as_entry(await dispatch(caller.service, _as_http(caller, entry)))
@@ -333,7 +347,7 @@ def _as_http(caller: FhirRequest, entry: Resource) -> HttpRequest:
     request, scope = entry["request"], caller.http.scope
     headers = [each for each in scope["headers"] if each[0] in _OWN_HEADERS or each[0] in FORWARDING_HEADERS]
     headers += [(header, request[name].encode()) for name, header in _CONDITIONS if name in request]
-    headers += [(b"prefer", REFUSE_REFERENCES.encode())] if refuses_references(caller.http) else []
+    headers += [(b"prefer", REFUSE_REFERENCES.encode())] if refuses_references(caller) else []
     resource = entry.get("resource", {})
     body = write(resource) if resource else b""
     if request["method"] == "PATCH" and type(resource) is dict and resource.get("resourceType") == BINARY:

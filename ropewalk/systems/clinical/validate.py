@@ -9,6 +9,7 @@ from typing import Any, Final
 from starlette.responses import Response
 
 from ropewalk.systems.clinical.bodies import body_in, parsed
+from ropewalk.systems.clinical.changes import resolved_links
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.outcomes import Problem, outcome
 from ropewalk.systems.clinical.fhir.validation import check
@@ -24,7 +25,7 @@ async def _validate(caller: FhirRequest) -> Response:
     type_, body = caller.http.path_params["type"], parsed(await body_in(caller.http))
     given: dict[str, Any] = {name: value for name, value in caller.http.query_params.items() if name[:1] != "_"}
     is_wrapped = body.get("resourceType") == "Parameters" and type_ != "Parameters"
-    given |= _arguments(body) if is_wrapped else {"resource": body}
+    given |= arguments_in(body) if is_wrapped else {"resource": body}
     resource, profile, mode = (given.pop(name, None) for name in ("resource", "profile", "mode"))
     if given:
         raise _not_supported(f"$validate has no parameter {min(given)!r}. It has resource, mode and profile.")
@@ -34,12 +35,12 @@ async def _validate(caller: FhirRequest) -> Response:
         raise _not_supported(f"The mode {mode} is not supported. Use create or update, or leave it out.")
     if type(resource) is not dict:
         raise refused(HTTPStatus.BAD_REQUEST, "$validate needs a resource, as the body or as the parameter resource.")
-    problems = check(resource, type_) or _write_problems(caller, resource, is_update=mode == "update")
+    problems = check(resource, type_) or await _write_problems(caller, resource, is_update=mode == "update")
     await note(caller.service, caller.asked)
     return fhir_response(outcome(problems))
 
 
-def _arguments(parameters: Resource) -> dict[str, Any]:
+def arguments_in(parameters: Resource) -> dict[str, Any]:
     """Return the values of a Parameters resource by name. A resource in it may be invalid."""
     listed = parameters.get("parameter", [])
     if type(listed) is not list or not all(type(each) is dict and type(each.get("name")) is str for each in listed):
@@ -52,14 +53,15 @@ def _arguments(parameters: Resource) -> dict[str, Any]:
     }
 
 
-def _write_problems(caller: FhirRequest, resource: Resource, *, is_update: bool) -> list[Problem]:
+async def _write_problems(caller: FhirRequest, resource: Resource, *, is_update: bool) -> list[Problem]:
     """Return the problems of a valid resource, and a warning for the profiles that it claims."""
     type_, problems = resource["resourceType"], list[Problem]()
     id_ = caller.http.path_params.get("id", resource.get("id"))
     if is_update and (id_ is None or resource.get("id") != id_):
         problems.append(Problem(f"{type_}.id", "invalid", "An update needs the id of the resource that it replaces."))
     try:
-        change_of(resource, id_ or "new", base=caller.base)
+        renamed = await resolved_links(caller, resource, id_ or "new", {})
+        await caller.check_enforceable(change_of(resource, id_ or "new", renamed=renamed, base=caller.base))
     except Refused as error:
         problems += error.issues
     if "profile" in resource.get("meta", {}):

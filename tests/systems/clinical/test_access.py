@@ -39,7 +39,7 @@ def bundle(type_: str, *requests: tuple) -> Json:
 
 RECORDS = [
     patient("rosa", name=[{"family": "Holt"}]),
-    patient("omar", name=[{"family": "Holt"}], link=[{"other": ROSA, "type": "seealso"}]),
+    patient("omar", name=[{"family": "Holt"}], extension=[{"url": "urn:mother", "valueReference": ROSA}]),
     {"resourceType": "Practitioner", "id": "1"},
     observation("own", about="rosa", hasMember=[{"reference": "Observation/other"}], **DOCTOR),
     observation("other", about="omar", **DOCTOR),

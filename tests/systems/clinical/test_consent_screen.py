@@ -93,3 +93,19 @@ async def test_a_denied_caller_cannot_tell_a_right_guess_from_a_wrong_one() -> N
             assert (one == other) == is_denied
             assert ((await site.put(right, Ropewalk_Who=who)).headers["etag"] != first) == is_denied
         assert [each["patient"] for each in (await site.ask("GET", "/audit/refusals")).json()] == ["Patient/1"]
+
+
+@pytest.mark.anyio
+@pytest.mark.slow
+async def test_withheld_patients_beyond_the_listed_ones_are_counted() -> None:
+    records = [
+        each for n in range(103) for each in (patient(f"{n}"), consent(f"{n}", about=f"{n}", denies="Device/1"))
+    ]
+    entries = [
+        {"resource": it, "request": {"method": "PUT", "url": f"{it['resourceType']}/{it['id']}"}} for it in records
+    ]
+    async with open_site() as site:
+        await site.ask("POST", "/fhir", {"resourceType": "Bundle", "type": "transaction", "entry": entries})
+        assert await site.keys("Patient", Ropewalk_Who="Device/1") == []
+        reviews = (await site.ask("GET", "/audit/refusals?limit=1000")).json()
+        assert (len(reviews), reviews[-1]["patient"]) == (101, "3 more")

@@ -17,4 +17,5 @@ def test_two_versions_become_one_and_an_altered_trail_is_found(capsys: pytest.Ca
     assert told.readers == ["Practitioner/1-ng", "Practitioner/2-okafor", "Practitioner/3-silva"]
     assert told.events > 5
     assert told.altered_line == 2
+    assert told.fetched == 3
     assert "http://" not in capsys.readouterr().out, "a link is dead a moment later"

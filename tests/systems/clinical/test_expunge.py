@@ -70,18 +70,22 @@ async def test_a_patient_is_erased_at_every_site_and_others_keep_their_records()
         ):
             await north.put(resource)
         await north.ask("DELETE", "/fhir/Observation/deleted")
-        assert await expunge(north, "Patient/1/", expungeEverything=True) == [7, {"reference": "Observation/both"}]
+        assert await expunge(north, "Patient/1/", expungeEverything=True) == [
+            6,
+            {"reference": "Observation/both"},
+            {"reference": "Consent/1"},
+        ]
         await north.put(patient("last"))
         async with asyncio.timeout(60):
             while "Patient/last" not in await south.keys("Patient"):
                 await pause()
         for site in (north, south):
             assert sorted(await site.keys("_history")) == [
-                *("Binary/2", "Observation/both", "Observation/moved", "Patient/2", "Patient/last")
+                *("Binary/2", "Consent/1", "Observation/both", "Observation/moved", "Patient/2", "Patient/last")
             ]
             assert await site.keys("DocumentReference") == []
             assert (await site.ask("GET", "/fhir/Binary/2", accept="text/plain")).content.startswith(shared)
-            await site.get("Observation/both", ropewalk_who="Practitioner/1")
+            await site.refused(403, "GET", "Observation/both", ropewalk_who="Practitioner/1")
 
 
 async def test_after_a_purge_an_erased_text_is_in_no_file_and_no_backup(tmp_path) -> None:
@@ -157,3 +161,18 @@ async def test_an_erasure_spares_a_chunk_that_was_sent_again() -> None:
     apply(3, StoreChunk(key, b"scan"))
     apply(4, Erase(Asked("", "", "operation"), ((key, ""), ("uploaded/ab", upload.id))))
     assert decode_value(site.read(encode_value(key)), Versions)[0].content == b"scan"
+
+
+@pytest.mark.slow
+async def test_a_site_erases_failed_uploads_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failed_uploads, "_HOUR_S", 0.002)
+    async with open_site() as site:
+        for end, condition in ((b"kept", {}), (b"failed", {"If-Match": '"9-00000000"'})):
+            headers = {"Content-Type": "image/png", **condition}
+            await site.http.put(f"{site.url}/fhir/Binary/1", content=bytes(CHUNK_BYTES) + end, headers=headers)
+        monkeypatch.setattr(failed_uploads, "now_ns", lambda: now_ns() + 25 * 3_600 * 10**9)
+        async with asyncio.timeout(60):
+            while not await site.keys("AuditEvent?agent=Organization/north"):
+                await pause()
+        assert await expunge(site, "Binary/", expungeFailedUploads=True) == [0, 0]
+        assert (await site.ask("GET", "/fhir/Binary/1", Accept="image/png")).content == bytes(CHUNK_BYTES) + b"kept"

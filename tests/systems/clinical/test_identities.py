@@ -54,7 +54,7 @@ async def test_a_consent_hides_records_however_they_name_the_patient(order: int)
     ]
     async with open_site() as site:
         for each in [*hidden, *shown, patient(identifier=[MRN]), consent(denies=NURSE)][::order]:
-            await site.put(each)
+            await site.put(each, Ropewalk_Import="newer")
         await site.put(patient(), Ropewalk_Who=NURSE)
         for path in [f"Observation/{each['id']}{rest}" for each in hidden for rest in ("", "/_history")]:
             assert (await status(site, path), await status(site, path, DOCTOR)) == (403, 200), path
@@ -95,7 +95,8 @@ async def test_a_file_is_protected_by_every_link_but_erased_only_with_its_owner(
         assert [await status(site, f"Binary/{each}") for each in "abcd"] == [403] * 4
         assert await site.keys("Binary", Ropewalk_Who=NURSE) == ["Binary/free"]
         await site.ask("POST", "/fhir/Patient/1/$expunge?expungeEverything=true")
-        assert len(await site.keys("Binary")) == 5
+        assert [await status(site, f"Binary/{each}") for each in "ab"] == [403, 403]
+        assert await site.keys("Binary") == ["Binary/a", "Binary/b", "Binary/free"]
 
 
 async def test_a_denial_of_an_organization_covers_its_staff_and_a_permission_does_not() -> None:

@@ -87,7 +87,7 @@ def test_a_conditional_update_without_a_match_does_not_replace_the_resource_with
 
 @pytest.mark.anyio
 async def test_a_conditional_reference_outside_a_transaction_is_refused_on_request() -> None:
-    subject = {"subject": {"reference": "Patient?identifier=17"}}
+    subject = {"subject": {"reference": "Device?identifier=17"}}
     resource = observation("1") | subject
     entry = {"resource": resource, "request": {"method": "PUT", "url": "Observation/1"}}
     batch = {"resourceType": "Bundle", "type": "batch", "entry": [entry]}

@@ -5,6 +5,7 @@ import gzip
 import json
 from collections.abc import AsyncIterator
 from http import HTTPStatus
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -117,3 +118,16 @@ async def test_a_cursor_survives_a_restart_but_is_refused_by_another_index(path:
         assert await site.keys(link) == ["Observation/a"]
     async with open_site(engine=open_engine(engine), index=tmp_path / "second.db") as site:
         assert "first page" in await site.refused(HTTPStatus.GONE, "GET", link)
+
+
+async def test_every_write_resolves_a_patient_with_one_match_and_refuses_others(nodes: tuple[Site, Site]) -> None:
+    for id_, value in (("1", "one"), ("2", "two"), ("3", "two")):
+        await nodes[0].put(patient(id_, identifier=[{"value": value}]))
+    writes = ("PUT Observation/o", "POST Observation", "PATCH Observation/o", "PUT Observation?_id=o")
+    for node, (method, path) in product(nodes, map(str.split, writes)):
+        one, *others = (
+            observation("o", subject={"reference": f"Patient?identifier={it}"}) for it in ("one", "two", "no")
+        )
+        assert (await node.ask(method, f"/fhir/{path}", one)).json()["subject"] == {"reference": "Patient/1"}
+        for each in others:
+            assert "exactly one match" in await node.refused(422, method, path, each)

@@ -51,7 +51,7 @@ def test_subscriptions_and_unknown_operations_are_refused_by_name() -> None:
             assert "not supported" in await site.refused(status, "POST", "Subscription", SUBSCRIPTION)
             await site.put(SUBSCRIPTION | {"status": "off"})
             await site.refused(status, "PATCH", "Subscription/1", {"status": "active"})
-            for path in ("$convert", "Patient/$match", "Patient/1/$meta", "Encounter/1/$everything"):
+            for path in ("$convert", "Patient/$merge", "Patient/1/$meta", "Encounter/1/$everything"):
                 for method in ("GET", "POST"):
                     text = await site.refused(HTTPStatus.NOT_FOUND, method, path)
                     assert f"{path.rpartition('/')[2]} is not supported" in text

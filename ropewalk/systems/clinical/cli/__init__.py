@@ -11,7 +11,11 @@ COMMANDS: Final[CommandTable] = {
         "List records that sites have changed independently.",
     ),
     "export": ("ropewalk.systems.clinical.cli.import_export:export", "Write records as NDJSON."),
-    "import": ("ropewalk.systems.clinical.cli.import_export:load", "Import records from bundles and NDJSON files."),
+    "import": (
+        "ropewalk.systems.clinical.cli.import_export:load",
+        "Import records from files, or from another server.",
+    ),
+    "match": ("ropewalk.systems.clinical.cli.match:match", "Find a patient at another organisation."),
     "refusals": ("ropewalk.systems.clinical.cli.audit:refusals", "List requests that a consent refused."),
     "resolve": (
         "ropewalk.systems.clinical.cli.conflicts:resolve",

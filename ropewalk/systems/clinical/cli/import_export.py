@@ -14,13 +14,14 @@ import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from http import HTTPStatus
 from os import SEEK_END
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import IO, Final, Literal, NamedTuple, NotRequired, TypedDict
+from typing import IO, Any, Final, Literal, NamedTuple, NotRequired, TypedDict
+from urllib.parse import quote
 from uuid import NAMESPACE_URL, uuid4, uuid5
 
 import click
@@ -38,12 +39,21 @@ from ropewalk.cli import (
     print_json,
     progress,
     say,
+    spinner,
 )
 from ropewalk.console import pluralize
 from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
 from ropewalk.systems.clinical.chunks import FILE_URL
 from ropewalk.systems.clinical.cli.import_links import BrokenLink, Linked, LinkResolver
-from ropewalk.systems.clinical.cli.import_sources import Replacement, SourceCheck, of_source, source_name
+from ropewalk.systems.clinical.cli.import_remote import PatientDownload, base_and_patient, default_source, merge_into
+from ropewalk.systems.clinical.cli.import_sources import (
+    ANY_ID,
+    Replacement,
+    SourceCheck,
+    id_at,
+    of_source,
+    source_name,
+)
 from ropewalk.systems.clinical.cli.options import (
     FHIR,
     NOTHING,
@@ -57,11 +67,14 @@ from ropewalk.systems.clinical.cli.options import (
     terms,
     text_in,
 )
+from ropewalk.systems.clinical.cli.remote import RemoteLogin, issues_in, open_remote, remote_options
 from ropewalk.systems.clinical.fhir.codec import Unreadable, read, write
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.primitives import FORMATS
 from ropewalk.systems.clinical.limits import BUNDLE_BYTES_MAX, PAGE_MAX
 from ropewalk.systems.clinical.links import BundleLinks, relinked
+from ropewalk.systems.clinical.messages import IMPORT, NEWER, OUTDATED, REPLACE
+from ropewalk.systems.clinical.origins import Age, Origin
 from ropewalk.systems.clinical.resources import first_ms
 from ropewalk.systems.clinical.versions import is_version_id
 
@@ -79,9 +92,6 @@ _KEY: Final = re.compile("[A-Z][A-Za-z]+/[A-Za-z0-9.-]{1,64}$")
 _NEW: Final = re.compile("urn:uuid:([0-9A-Fa-f-]{36})")
 _CONDITIONAL: Final = re.compile(rb'"reference"\s*:\s*"[A-Z][A-Za-z]+\?')
 """A conditional reference, as in Practitioner?identifier=17."""
-
-_VERSION: Final = re.compile("([0-9]{1,18})(-[0-9a-f]{8})?")
-"""The version ids that can be ordered: plain numbers, as most servers use, and Ropewalk's own."""
 
 _REPLACING: Final = frozenset(("PUT", "PATCH", "DELETE"))
 
@@ -132,20 +142,6 @@ class _Sent(NamedTuple):
     is_new: bool = False
 
 
-class _Age(NamedTuple):
-    """A resource version's time and number, where known, to tell which of two versions is newer."""
-
-    time_ms: int | None = None
-    number: int | None = None
-
-    def is_before(self, other: "_Age") -> bool:
-        """Return True if the other version is certain to be newer."""
-        for own, others in zip(self, other, strict=True):
-            if own is not None and others is not None and own != others:
-                return own < others
-        return False
-
-
 class _Result(NamedTuple):
     """The outcome of one upload.
 
@@ -159,6 +155,8 @@ class _Result(NamedTuple):
     refused: Sequence[str] = ()
     parts: Sequence[_Sent] = ()
     is_early: bool = False
+    older: int = 0
+    """How many of the `stored` resources the server skipped, since it has a newer version."""
 
 
 class _Loaded(msgspec.Struct):
@@ -167,64 +165,132 @@ class _Loaded(msgspec.Struct):
     older: int = 0
     """The number of versions skipped because a newer one exists."""
     broken_links: list[BrokenLink] | msgspec.UnsetType = msgspec.UNSET
+    own: int | msgspec.UnsetType = msgspec.UNSET
+    """The number of resources skipped because they are copies of the server's own."""
+    deleted: int | msgspec.UnsetType = msgspec.UNSET
+    patient: str | msgspec.UnsetType = msgspec.UNSET
+    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET
 
 
 @click.command("import")
-@click.argument("files", nargs=-1, required=True, type=INPUT_FILE)
+@click.argument("files", nargs=-1, type=INPUT_FILE)
+@click.option(
+    "--from", "remote", default="", metavar="URL", help="Fetch the patient at this URL of another FHIR server."
+)
+@remote_options
+@click.option(
+    "--link",
+    default="",
+    metavar="PATIENT",
+    callback=patient_id,
+    help="Merge the fetched patient into this local one.",
+)
 @click.option(
     "--source",
     metavar="NAME",
     callback=source_name,
     help="Put this name before each id, also in links: Patient/1001 becomes Patient/NAME.1001.",
 )
-@click.option("--replace", is_flag=True, help="Replace records even if they are of another source.")
+@click.option("--replace", is_flag=True, help="Replace records even if they are newer, or of another source.")
 @asked_by
 def load(
-    *, files: Sequence[Path], who: str, why: str, url: str, as_json: bool, source: str = "", replace: bool = False
+    *,
+    files: Sequence[Path],
+    who: str,
+    why: str,
+    url: str,
+    as_json: bool,
+    source: str = "",
+    replace: bool = False,
+    remote: str = "",
+    link: str = "",
+    **login: Any,
 ) -> None:
-    """Import records from bundles and NDJSON files.
+    """Import records from files, or from another server.
 
     A resource that has an id keeps it, and replaces its earlier version. If one would replace a record of another
-    source, nothing is imported. Of several versions in the files, the newest is imported. Transactions and batches
-    are applied as they are. A file may be gzipped; - is standard input.
+    source, nothing is imported. An older version never replaces a newer one. Transactions and batches are applied as
+    they are. A file is a bundle or NDJSON, and may be gzipped; - is standard input.
 
     Links between the files hold in any order. Those that lead nowhere are listed.
 
     Exits with 1 if a resource was refused, or was stored with a conditional or URN reference that nothing matches.
     All others are loaded.
     """
-    with (
-        open_command_client(url, headers=terms(who, why)) as client,
-        ThreadPoolExecutor(_AT_ONCE) as pool,
-        TemporaryFile() as spool,
-        _progress(len(files), quiet=as_json) as show,
-    ):
-        check = SourceCheck(client, any_site=source != "")
-        if not replace:
-            # Before anything is loaded: the records of a refused patient would be linked to the other source's.
-            check.run(_replacements(files, source, show))
-        total = _Loaded(refused=check.clashes)
-        if not check.clashes:
-            total = _Import(client, pool, spool, show, existing=None if replace else check.existing).run(
-                files, source
-            )
+    if bool(files) == bool(remote) or (files and (link or any(login.values()))):
+        raise click.UsageError("Give either FILES, or --from URL. --link and the --from-… options need --from.")
+    base, id_ = base_and_patient(remote) if remote else ("", "")
+    source = source or (base and default_source(base))
+    mode = f"{REPLACE if replace else NEWER} {quote(remote, safe=':/$') or source}".strip()
+    with ExitStack() as stack:
+        client = stack.enter_context(open_command_client(url, headers={**terms(who, why), IMPORT: mode}))
+        download = None
+        if remote:
+            server = stack.enter_context(open_remote(base, RemoteLogin(**login), who=who, why=why))
+            # Ask for no records that can't be stored or linked.
+            client.content(f"/fhir/Patient/{link}" if link else "/fhir/metadata", media=FHIR)
+            download = PatientDownload(server, id_, stack.enter_context(TemporaryFile()))
+            with nullcontext() if as_json else spinner(f"fetching {remote}"):
+                download.run()
+        check, input_ = SourceCheck(client, any_site=source != ""), _Input(files, download, source)
+        if source:
+            input_.originals |= check.own_copies(bytes(each.content) for each in input_.unchanged() if not each.kind)
+        with _progress(len(files) or 1, quiet=as_json) as show:
+            total = _checked_import(client, check, input_, show, replace=replace)
+        if download and not check.clashes:
+            total.refused += download.failures
+            total.patient = input_.originals.get(download.patient, f"Patient/{id_at(id_, source)}")
+            try:
+                total.deleted = download.delete_withdrawn(client, total.patient, source)
+                if link:
+                    merge_into(client, f"Patient/{link}", total.patient)
+            except Refusal as refusal:
+                total.refused.append(f"{total.patient}: {refusal.message}")
+            total.warnings = download.warnings
     if check.warning and not source:
         say(f"{check.warning} Their records may have the same ids. --source NAME rules that out.", err=True)
-    broken = total.broken_links or []
     if as_json:
         print_json(total)
     else:
-        problems = [*total.refused, *(f"{each.where}: The link {each.link} {each.reason}" for each in broken)]
-        for problem in problems[:_SHOWN]:
-            say(problem, err=True)
-        if len(problems) > _SHOWN:
-            say(f"And {len(problems) - _SHOWN:,} more. --json lists all.", err=True)
-        older = f"; {pluralize(total.older, 'older version')} left out" if total.older else ""
-        links = f"; {pluralize(len(broken), 'broken link')}" if broken else ""
-        say(f"Loaded {pluralize(total.loaded, 'resource')}; {len(total.refused):,} refused{older}{links}.")
+        _report(total)
         if check.clashes:
             say("These records are of another source. Pass --source NAME to keep both, or --replace.", err=True)
-    sys.exit(1 if total.refused or any(each.is_permanent for each in broken) else 0)
+    sys.exit(1 if total.refused or any(each.is_permanent for each in total.broken_links or []) else 0)
+
+
+def _checked_import(
+    client: CommandClient,
+    check: SourceCheck,
+    input_: "_Input",
+    show: Callable[[int, _Loaded], None],
+    *,
+    replace: bool,
+) -> _Loaded:
+    if not replace:
+        # Before anything is loaded: the records of a refused patient would be linked to the other source's.
+        check.run(_replacements(input_.renamed(), show))
+    if check.clashes:
+        return _Loaded(refused=check.clashes)
+    with ThreadPoolExecutor(_AT_ONCE) as pool, TemporaryFile() as spool:
+        existing = None if replace else check.existing
+        total = _Import(client, pool, spool, show, existing=existing).run(input_.renamed(quiet=False))
+    total.own = len(input_.skipped) or msgspec.UNSET
+    return total
+
+
+def _report(total: _Loaded) -> None:
+    broken = [f"{each.where}: The link {each.link} {each.reason}" for each in total.broken_links or []]
+    problems = [*total.refused, *(total.warnings or []), *broken]
+    for problem in problems[:_SHOWN]:
+        say(problem, err=True)
+    if len(problems) > _SHOWN:
+        say(f"And {len(problems) - _SHOWN:,} more. --json lists all.", err=True)
+    counts = [f"Loaded {pluralize(total.loaded, 'resource')}", f"{len(total.refused):,} refused"]
+    counts += [f"{pluralize(total.older, 'older version')} left out"] if total.older else []
+    counts += [f"{total.own:,} of this server's own left out"] if total.own else []
+    counts += [f"{total.deleted:,} deleted"] if total.deleted else []
+    counts += [pluralize(len(broken), "broken link")] if broken else []
+    say(f"{'; '.join(counts)}." + (f" The patient is {total.patient} here." if total.patient else ""))
 
 
 @contextmanager
@@ -268,7 +334,9 @@ def export(*, types: Sequence[str], patient: str, who: str, why: str, url: str, 
             for page in bundles(client, f"{path}?_count={PAGE_MAX}{only}"):
                 for entry in page.entry:
                     is_of_trail = f"/{TRAIL_KEY}" in entry.fullUrl
-                    if entry.resource and (paths or not is_of_trail):
+                    if entry.search.mode == "outcome":
+                        say(" ".join(issues_in(bytes(entry.resource))), err=True)
+                    elif entry.resource and (paths or not is_of_trail):
                         say(_with_data(client, bytes(entry.resource)))
 
 
@@ -310,9 +378,9 @@ class _Import:
         self._waiting: list[tuple[_Sent, int, int]] = []
         """The uploads with unresolved links, each with the offset and size of its content in the spool file."""
 
-    def run(self, files: Sequence[Path], source: str) -> _Loaded:
+    def run(self, items: Iterable[_Sent]) -> _Loaded:
         """Load the files, and return the outcome."""
-        self._send(self._newest(files, source))
+        self._send(self._newest(items))
         self._retry()
         # Resources that refer to each other in a circle can be linked only once they are stored.
         resources = self._take_waiting(transactions=False)
@@ -323,25 +391,24 @@ class _Import:
         self._total.broken_links = self._links.broken() or msgspec.UNSET
         return self._total
 
-    def _newest(self, files: Sequence[Path], source: str) -> Iterator[_Sent]:
+    def _newest(self, items: Iterable[_Sent]) -> Iterator[_Sent]:
         """Yield the files' resources and bundles, skipping any version that is older than one already seen."""
-        ages: dict[str, _Age] = {}
-        items = ((file, each) for file, path in enumerate(files) for each in _read_as(path, source))
-        for number, (file, each) in enumerate(items):
-            name, age = ("", _Age()) if each.kind else _named(each)
+        ages: dict[str, Age] = {}
+        for number, each in enumerate(items):
+            name, age = ("", Age()) if each.kind else _named(each)
             if name in ages and age.is_before(ages[name]):
                 self._total.older += 1
                 continue
             if name:
                 ages[name], self._latest[name] = age, number
                 self._links.declare(name, each.url)
-            yield each._replace(names=frozenset((name,)) if name else each.names, file=file, number=number)
+            yield each._replace(names=frozenset((name,)) if name else each.names, number=number)
 
     def _retry(self) -> None:
         """Retry the uploads that had unresolved links, until a round loads none."""
         loaded = -1
-        while self._waiting and loaded < self._total.loaded:
-            loaded = self._total.loaded
+        while self._waiting and loaded < self._total.loaded + self._total.older:
+            loaded = self._total.loaded + self._total.older
             self._send(self._unspooled(self._take_waiting()))
 
     def _send(self, items: Iterable[_Sent], *, may_wait: bool = True) -> None:
@@ -412,7 +479,8 @@ class _Import:
             yield [*resources.values()]
 
     def _record(self, result: _Result) -> None:
-        self._total.loaded += len(result.stored)
+        self._total.loaded += len(result.stored) - result.older
+        self._total.older += result.older
         self._total.refused += result.refused
         for url, key in result.stored:
             self._links.note_stored(key, url)
@@ -472,48 +540,68 @@ def _rounds(groups: Iterator[list[_Sent]]) -> Iterator[list[list[_Sent]]]:
         yield some
 
 
-def _named(sent: _Sent) -> tuple[str, _Age]:
+def _named(sent: _Sent) -> tuple[str, Age]:
     """Return a resource's name, as Type/id, and its age. The name is empty if it has no id."""
     try:
         found = msgspec.json.decode(sent.content, type=Resource)
     except msgspec.DecodeError:
-        return "", _Age()
-    return (f"{found.resourceType}/{found.id}", _age_of(sent.content)) if found.id else ("", _Age())
+        return "", Age()
+    return (f"{found.resourceType}/{found.id}", _age_of(sent.content)) if found.id else ("", Age())
 
 
-def _age_of(resource: msgspec.Raw) -> _Age:
+def _age_of(resource: msgspec.Raw) -> Age:
     """Return a version's age. An invalid `meta` is left for the server to report."""
     try:
         meta = msgspec.json.decode(resource, type=Versioned).meta
     except msgspec.DecodeError:
-        return _Age()
-    version = _VERSION.fullmatch(meta.versionId)
-    return _Age(first_ms(meta.lastUpdated), int(version[1]) if version else None)
+        return Age()
+    return Origin("", meta.versionId, meta.lastUpdated).age
 
 
-def _replacements(files: Sequence[Path], source: str, show: Callable[[int, _Loaded], None]) -> Iterator[Replacement]:
-    """Yield the writes in the files that name their record."""
-    for number, path in enumerate(files):
-        show(number, _Loaded())
-        for sent in _read_as(path, source, quiet=True):
-            if not sent.kind:
-                yield Replacement(sent.where, _named(sent)[0], bytes(sent.content))
-                continue
-            for at, entry in enumerate(msgspec.json.decode(sent.content, type=Bundle).entry):
-                if entry.request.method in _REPLACING:
-                    content = bytes(entry.resource) if entry.request.method == "PUT" else b""
-                    yield Replacement(f"{sent.where}: Bundle.entry[{at}]", entry.request.url, content)
+class _Input:
+    """The files or the download of an import, which can be read several times."""
+
+    def __init__(self, files: Sequence[Path], download: PatientDownload | None, source: str) -> None:
+        self._files = files
+        self._download = download
+        self._source = source
+        self.originals: dict[str, str] = {}
+        """The server's own record for each copy of one in the input."""
+        self.skipped: set[str] = set()
+        """The places of the copies that were not edited."""
+
+    def unchanged(self, *, quiet: bool = True) -> Iterator[_Sent]:
+        """Yield the resources and bundles as the source has them."""
+        for number, path in enumerate(self._files):
+            yield from (each._replace(file=number) for each in _read(path, quiet=quiet))
+        # A downloaded bundle is a record, and is never applied.
+        for url, content in self._download.records() if self._download else ():
+            yield _Sent(url, msgspec.Raw(content), url=url)
+
+    def renamed(self, *, quiet: bool = True) -> Iterator[_Sent]:
+        """Yield them with their origins and their local ids."""
+        for sent in self.unchanged(quiet=quiet):
+            if not (self._source or sent.url.startswith("http")):
+                yield sent
+            elif (content := of_source(bytes(sent.content), self._source, self.originals, sent.url)) is None:
+                self.skipped.add(sent.where)
+            elif sent.kind:
+                yield from (each._replace(file=sent.file) for each in _unbundled(sent.where, content, is_line=False))
+            else:
+                yield sent._replace(content=msgspec.Raw(content))
 
 
-def _read_as(path: Path, source: str, *, quiet: bool = False) -> Iterator[_Sent]:
-    """Yield the result of `_read`, with the ids of `source` unless that is empty."""
-    for sent in _read(path, quiet=quiet):
-        if not source:
-            yield sent
-        elif sent.kind:
-            yield from _unbundled(sent.where, of_source(bytes(sent.content), source), is_line=False)
-        else:
-            yield sent._replace(content=msgspec.Raw(of_source(bytes(sent.content), source)))
+def _replacements(items: Iterable[_Sent], show: Callable[[int, _Loaded], None]) -> Iterator[Replacement]:
+    """Yield the writes that name their record."""
+    for sent in items:
+        show(sent.file, _Loaded())
+        if not sent.kind:
+            yield Replacement(sent.where, _named(sent)[0], bytes(sent.content))
+            continue
+        for at, entry in enumerate(msgspec.json.decode(sent.content, type=Bundle).entry):
+            if entry.request.method in _REPLACING:
+                content = bytes(entry.resource) if entry.request.method == "PUT" else b""
+                yield Replacement(f"{sent.where}: Bundle.entry[{at}]", entry.request.url, content)
 
 
 def _read(path: Path, *, quiet: bool) -> Iterator[_Sent]:
@@ -579,8 +667,8 @@ def _linked(entries: Sequence[Entry]) -> list[msgspec.Raw]:
                 id_ = found.id or (new[1] if new else str(uuid5(NAMESPACE_URL, entry.fullUrl)))
                 if not found.id:
                     resources[number] = msgspec.Raw(write({"id": id_, **read(bytes(entry.resource))}))
-                if _KEY.fullmatch(key := f"{found.resourceType}/{id_}"):
-                    links.add(entry.fullUrl, key)
+                if ANY_ID.fullmatch(id_):
+                    links.add(entry.fullUrl, f"{found.resourceType}/{id_}")
     return [
         msgspec.Raw(relinked(bytes(resource), links.seen_from(entry.fullUrl)))
         for entry, resource in zip(entries, resources, strict=True)
@@ -589,10 +677,10 @@ def _linked(entries: Sequence[Entry]) -> list[msgspec.Raw]:
 
 def _newest(history: Sequence[Entry]) -> Iterable[int]:
     """Return the indexes of the entries with each resource's newest version. In case of doubt, the first wins."""
-    newest = dict[str, tuple[int, _Age]]()
+    newest = dict[str, tuple[int, Age]]()
     for number, entry in enumerate(history):
         name, told = _name_of(entry) or str(number), entry.response
-        age = _age_of(entry.resource) if entry.resource else _Age(first_ms(told.lastModified))
+        age = _age_of(entry.resource) if entry.resource else Age(first_ms(told.lastModified))
         if name not in newest or newest[name][1].is_before(age):
             newest[name] = number, age
     return sorted(number for number, _ in newest.values())
@@ -659,6 +747,7 @@ def _load_right(client: CommandClient, group: list[_Sent]) -> _Result:
         [each for result in results for each in result.stored],
         [each for result in results for each in result.accepted],
         [each for result in results for each in result.refused],
+        older=sum(result.older for result in results),
     )
 
 
@@ -667,12 +756,12 @@ def _load_large(client: CommandClient, sent: _Sent) -> _Result:
     sent = _with_id(sent)
     key = min(sent.names, default="")
     try:
-        client.put(f"/fhir/{key}", sent.content, json_with(id=str), within_s=UPLOAD_S)
+        answer = client.put(f"/fhir/{key}", sent.content, json_with(resourceType=str), within_s=UPLOAD_S)
     except Denied:
         raise
     except Refusal as refusal:
         return _Result(refused=[f"{sent.where}: {refusal.message}"])
-    return _Result([(sent.url, key)], [sent])
+    return _Result([(sent.url, key)], [sent], older=answer["resourceType"] == "OperationOutcome")
 
 
 def _with_id(sent: _Sent) -> _Sent:
@@ -746,7 +835,9 @@ def _fault_of(sent: _Sent) -> str:
         return f"{sent.where}: FHIR R4 has no resource type {found.resourceType!r}."
     is_id, use = FORMATS["id"]
     if found.id and not is_id(found.id):
-        return f"{sent.where}: {found.resourceType}.id Invalid id {found.id!r}. Use {use}."
+        return (
+            f"{sent.where}: {found.resourceType}.id Invalid id {found.id!r}. Use {use}. --source NAME takes any id."
+        )
     return ""
 
 
@@ -764,4 +855,5 @@ def _result_of(answer: _Answer, group: Sequence[_Sent]) -> _Result:
         issues = response["outcome"]["issue"] if "outcome" in response else [unsaid]
         told = [" ".join((*issue.get("expression", []), issue["diagnostics"])) for issue in issues]
         refused.append(f"{sent.where}: {' '.join(told)}")
-    return _Result(stored, accepted, refused)
+    older = sum(each["response"]["status"].startswith(f"{OUTDATED:d}") for each in answer.get("entry", []))
+    return _Result(stored, accepted, refused, older=older)

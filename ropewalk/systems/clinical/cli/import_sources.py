@@ -2,13 +2,17 @@
 
     --source south      Patient/1001 becomes Patient/south.1001, also in every link to it
 
+A source may have copies of this server's own records. Links to them lead to the originals, and only edited ones are
+imported. Otherwise two servers would copy each other's copies for ever.
+
 Checked by: tests/systems/clinical/cli/test_import_sources.py
 """
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from hashlib import sha256
+from itertools import islice
 from typing import Final, NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
@@ -21,13 +25,17 @@ from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.index_entries import parameters_of
 from ropewalk.systems.clinical.limits import PAGE_MAX, RESOURCE_BYTES_MAX
 from ropewalk.systems.clinical.links import references_of, relinked, urls_of
+from ropewalk.systems.clinical.origins import ORIGIN_URL, Origin, content_checksum, origins_of, with_origins
+from ropewalk.systems.clinical.versions import is_version_id
 
 _SOURCE: Final = re.compile("[A-Za-z0-9-]{1,27}")
 """The name of a source. With a dot and a UUID it fits an id."""
 
-_ID_CHARS_MAX: Final = 64
+ANY_ID: Final = re.compile(r"(?!\$|_history|_search)[^/?#:|\s\x00-\x1f]+")
+"""An id at a source. Some servers' ids are longer than FHIR allows, or have other characters."""
+
 _ID: Final = re.compile("[A-Za-z0-9.-]{1,64}")
-_LINK: Final = re.compile(rf"(https?://.+/)?([A-Z][A-Za-z]+)/({_ID.pattern})(?:/_history/[^#]*)?")
+_LINK: Final = re.compile(rf"(https?://.+/)?([A-Z][A-Za-z]+)/({ANY_ID.pattern})(?:/_history/[^#]*)?")
 _STATUSES: Final = json_with(entry=[json_with(response=json_with(status=str))])
 
 
@@ -63,9 +71,19 @@ class SourceCheck:
                 if "outcome" in response:
                     self.clashes.append(f"{each.where}: {response['outcome']['issue'][0]['diagnostics']}")
 
+    def own_copies(self, resources: Iterable[bytes]) -> Iterator[tuple[str, str]]:
+        """Yield the key of each resource that is a copy of one of the server's records, and that record's key."""
+        claims = (each for content in resources if ORIGIN_URL.encode() in content for each in _claims(content))
+        while batch := [*islice(claims, PAGE_MAX)]:
+            requests = [
+                {"url": it.key, "ifMatch": it.versionId, "ifModifiedSince": it.lastUpdated} for _, it in batch
+            ]
+            responses = self._post([{"request": {"method": "PUT", **each}} for each in requests])
+            for (key, origin), response in zip(batch, responses, strict=True):
+                if response["status"].startswith("304"):
+                    yield key, origin.key
+
     def _responses(self, batch: Sequence[Replacement], *, with_resources: bool) -> list[Resource]:
-        if not batch:
-            return []
         entries = [
             {
                 "request": {"method": "PUT", "url": each.key},
@@ -73,6 +91,9 @@ class SourceCheck:
             }
             for each in batch
         ]
+        return self._post(entries) if entries else []
+
+    def _post(self, entries: Sequence[Resource]) -> list[Resource]:
         bundle = {"resourceType": "Bundle", "type": "batch", "entry": entries}
         try:
             response = self._client.post(self._path, bundle, _STATUSES, within_s=UPLOAD_S)
@@ -84,6 +105,25 @@ class SourceCheck:
             ) from error
         self.warning = next((tag["display"] for tag in response.get("meta", {}).get("tag", [])), self.warning)
         return [each["response"] for each in response["entry"]]
+
+
+def _claims(content: bytes) -> Iterator[tuple[str, Origin]]:
+    """Yield a resource's key with each of its origins that may be a Ropewalk server."""
+    with suppress(Unreadable):
+        resource = read(content, bytes_max=len(content))
+        for origin in origins_of(resource):
+            type_, _, id_ = origin.key.partition("/")
+            if (
+                id_
+                and type_ in RESOURCES
+                and type_ == resource.get("resourceType")
+                and is_version_id(origin.versionId)
+            ):
+                yield _key_of(resource), origin
+
+
+def _key_of(resource: Resource) -> str:
+    return f"{resource.get('resourceType')}/{resource.get('id')}"
 
 
 def _compared(replacement: Replacement) -> Resource:
@@ -111,38 +151,67 @@ def source_name(_: click.Context, __: click.Parameter, given: str | None) -> str
     return given or ""
 
 
-def of_source(content: bytes, source: str) -> bytes:
-    """Return a resource or bundle with the source's ids and links. Invalid JSON is left for the server to refuse."""
+def of_source(content: bytes, source: str, originals: Mapping[str, str], url: str = "") -> bytes | None:
+    """Return a resource or bundle with its origin, and with the source's ids and links if that has a name.
+
+    `originals` is the result of `own_copies`. Return None for an unedited one of those. Invalid JSON is left for the
+    server to refuse.
+    """
     try:
         resource = read(content, bytes_max=len(content))
     except Unreadable:
         return content
-    return _renamed(resource, source, frozenset())
+    if _key_of(resource) in originals and content_checksum(resource) in [
+        it.checksum for it in origins_of(resource)[-1:]
+    ]:
+        return None
+    resource = _with_origin(resource, url)
+    return _renamed(resource, source, frozenset(), originals) if source else write(resource)
 
 
-def _renamed(resource: Resource, source: str, full_urls: frozenset[str]) -> bytes:
+def without_foreign_merges(resource: Resource, is_of_source: Callable[[str], bool]) -> None:
+    """Turn a Patient's links to patients outside its source into `seealso`: no source may merge our patients."""
+    links = resource.get("link") if resource.get("resourceType") == "Patient" else None
+    for link in links if isinstance(links, list) else ():
+        match link:
+            case {"other": {"reference": str(other)}} if not is_of_source(other.partition("/_history/")[0]):
+                link["type"] = "seealso"
+
+
+def _with_origin(resource: Resource, url: str) -> Resource:
+    key = _key_of(resource)
+    origin = Origin(url if url.endswith(f"/{key}") else key)
+    return with_origins(resource, [*origins_of(resource), origin]) if "id" in resource else resource
+
+
+def _renamed(resource: Resource, source: str, full_urls: frozenset[str], originals: Mapping[str, str]) -> bytes:
     """Rename a resource. An absolute link is renamed only if it is among the `full_urls` of its bundle."""
-    if isinstance(id_ := resource.get("id"), str) and _ID.fullmatch(id_):
-        resource["id"] = _id_of(id_, source)
+    if isinstance(id_ := resource.get("id"), str) and id_:
+        resource["id"] = id_at(id_, source)
+    without_foreign_merges(resource, lambda other: other not in originals)
     if resource.get("resourceType") == "Bundle" and isinstance(resource.get("entry"), list):
         entries = [each for each in resource["entry"] if isinstance(each, dict)]
         full_urls |= {str(each.get("fullUrl")) for each in entries}
         for entry in entries:
-            _rename_entry(entry, source, full_urls)
+            _rename_entry(entry, source, full_urls, originals)
         return write(resource)
     content = write(resource)
     links = {
         each.partition("#")[0].partition("/_history/")[0] for each in (*references_of(content), *urls_of(content))
     }
     local = [each for each in links if not each.startswith("http") or each in full_urls]
-    return relinked(content, {each: new for each in local if (new := _renamed_link(each, source)) != each})
+    return relinked(
+        content, {each: new for each in local if (new := originals.get(each) or _renamed_link(each, source)) != each}
+    )
 
 
-def _rename_entry(entry: Resource, source: str, full_urls: frozenset[str]) -> None:
+def _rename_entry(entry: Resource, source: str, full_urls: frozenset[str], originals: Mapping[str, str]) -> None:
+    if "request" in entry and isinstance(entry.get("resource"), dict):
+        entry["resource"] = _with_origin(entry["resource"], str(entry.get("fullUrl")))
     if isinstance(entry.get("fullUrl"), str):
         entry["fullUrl"] = _renamed_link(entry["fullUrl"], source)
     if isinstance(entry.get("resource"), dict):
-        entry["resource"] = msgspec.Raw(_renamed(entry["resource"], source, full_urls))
+        entry["resource"] = msgspec.Raw(_renamed(entry["resource"], source, full_urls, originals))
     if isinstance(request := entry.get("request"), dict) and isinstance(request.get("url"), str):
         if request.get("method") == "PATCH":
             raise click.ClickException("--source can't rename the links in a PATCH. Import whole resources.")
@@ -151,9 +220,10 @@ def _rename_entry(entry: Resource, source: str, full_urls: frozenset[str]) -> No
             request["ifNoneExist"] = _renamed_query(url, condition.partition("?")[2] or condition, source)
 
 
-def _id_of(id_: str, source: str) -> str:
+def id_at(id_: str, source: str) -> str:
+    """Return the local id for an id at a source. It is hashed if it would be invalid."""
     named = f"{source}.{id_}"
-    return named if len(named) <= _ID_CHARS_MAX else f"{source}.{sha256(id_.encode()).hexdigest()[:32]}"
+    return named if _ID.fullmatch(named) else f"{source}.{sha256(id_.encode()).hexdigest()[:32]}"
 
 
 def _renamed_link(link: str, source: str) -> str:
@@ -163,7 +233,7 @@ def _renamed_link(link: str, source: str) -> str:
     found = _LINK.fullmatch(path)
     if found is None or found[2] not in RESOURCES:
         return link
-    return f"{found[1] or ''}{found[2]}/{_id_of(found[3], source)}{mark}{query}"
+    return f"{found[1] or ''}{found[2]}/{id_at(found[3], source)}{mark}{query}"
 
 
 def _renamed_query(type_: str, query: str, source: str) -> str:
@@ -177,7 +247,7 @@ def _renamed_query(type_: str, query: str, source: str) -> str:
         )
         if name != "_id" and not is_reference:
             return value
-        return _id_of(value, source) if _ID.fullmatch(value) else _renamed_link(value, source)
+        return id_at(value, source) if ANY_ID.fullmatch(value) else _renamed_link(value, source)
 
     given = parse_qsl(query, keep_blank_values=True)
     pairs = [(name, ",".join(renamed(name, each) for each in value.split(","))) for name, value in given]

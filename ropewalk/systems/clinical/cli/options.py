@@ -53,6 +53,7 @@ class Found(msgspec.Struct, frozen=True):
     """The `search` element of an entry: why it is in a search result."""
 
     mode: str = ""
+    extension: tuple[dict[str, Any], ...] = ()
 
 
 class Done(msgspec.Struct, frozen=True):

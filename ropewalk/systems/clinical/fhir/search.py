@@ -260,6 +260,29 @@ def with_ids(type_: str, ids: Iterable[str]) -> Condition:
     )
 
 
+def patients_in(condition: Condition) -> dict[str, list[str]]:
+    """Return the local patients whose references a condition asks for, by element."""
+    patients: dict[str, list[str]] = {}
+    for name, low, _, admits in () if condition.outside else condition.spans:
+        # `_find_local` makes one such span for each resource.
+        if name.endswith(QUALIFIED) and low.count(SEPARATOR) == 1 and admits(f"{low}{SEPARATOR}{SEPARATOR}Patient"):
+            patients.setdefault(name.removesuffix(QUALIFIED), []).append(f"Patient/{low.removesuffix(SEPARATOR)}")
+    return patients
+
+
+def referring(type_: str, element: str, targets: Iterable[str], server: str) -> Condition:
+    """Return the condition that an element refers to one of these local resources."""
+    return Include(type_, Parameter(element, "reference", (Place(element, "", ""),)), "", server).condition(targets)
+
+
+def either(conditions: Sequence[Condition]) -> Condition:
+    """Return the condition that one of these holds. Of several, none may be `outside`."""
+    if len(conditions) == 1:
+        return conditions[0]
+    spans = tuple([span for each in conditions for span in each.spans])
+    return Condition(conditions[0].parameter, spans, test=lambda entries: any(it.holds(entries) for it in conditions))
+
+
 _COMPARTMENT: Final = rows_of(COMPARTMENT)
 _SYSTEMS: Final = rows_of(SYSTEMS)
 _TARGETS: Final = rows_of(TARGETS)

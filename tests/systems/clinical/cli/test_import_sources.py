@@ -102,3 +102,89 @@ async def test_an_import_and_an_export_warn_once_at_a_site_that_is_behind() -> N
             )
             assert (result.exit_code, result.stderr.count("may be missing from: north")) == (0, 1)
         assert json.loads(result.stdout)["id"] == "1"
+
+
+def of_day(day: int, status: str) -> Json:
+    return observation("o", status=status, meta={"lastUpdated": f"2026-05-0{day}T08:00:00Z"})
+
+
+async def export_of(site: Site) -> list[Json]:
+    return [
+        entry["resource"]
+        for each in ("Patient", "Observation")
+        for entry in (await site.get(f"{each}?_sort=_id"))["entry"]
+    ]
+
+
+@pytest.mark.parametrize(("options", "key"), [((), "Observation/o"), (("--source", "s"), "Observation/s.o")])
+async def test_an_import_never_takes_a_record_back_in_time(tmp_path: Path, options: tuple, key: str) -> None:
+    async with open_site() as site:
+
+        async def after(line: Json, *more: str) -> tuple[int, str]:
+            code, loaded, problems = await imported(site, tmp_path, [patient(), line], *options, *more)
+            assert (code, problems) == (0, [])
+            return loaded - 1, (await site.get(key))["status"]
+
+        put = {"resource": of_day(2, "final"), "request": {"method": "PUT", "url": "Observation/o"}}
+        for day in (1, 3, 3):
+            assert await after(of_day(day, "cancelled")) == (1, "cancelled")
+        assert len(await site.keys(f"{key}/_history")) == 2
+        assert await after(of_day(2, "final")) == await after(transaction(put)) == (0, "cancelled")
+        await site.put(await site.get(key) | {"status": "amended", "meta": {"versionId": "1"}})
+        assert await after(of_day(2, "final")) == await after(of_day(3, "cancelled")) == (0, "amended")
+        assert await after(of_day(4, "corrected")) == (1, "corrected")
+        assert await after(of_day(2, "final"), "--replace") == (1, "final")
+
+
+async def test_of_concurrent_imports_the_newest_wins() -> None:
+    async with open_site() as site:
+        await site.put(observation("o"))
+        puts = [
+            {"resource": of_day(day, "final"), "request": {"method": "PUT", "url": "Observation/o"}}
+            for day in range(9, 0, -1)
+        ]
+        await asyncio.gather(*(site.ask("POST", "/fhir", transaction(it), Ropewalk_Import="newer") for it in puts))
+        assert "2026-05-09" in str((await site.get("Observation/o"))["meta"]["extension"])
+
+
+async def test_an_own_export_changes_nothing_and_restores_only_deleted_records(tmp_path: Path) -> None:
+    async with open_site() as site:
+        for each in (patient(), observation("edited"), observation("deleted")):
+            await site.put(each)
+        lines = await export_of(site)
+        await site.put(observation("edited", status="cancelled"))
+        await site.ask("DELETE", "/fhir/Observation/deleted")
+        assert await imported(site, tmp_path, lines) == (0, 2, [])
+        assert await site.get("Patient/1") == lines[0]
+        assert await site.keys("Observation?status=final") == ["Observation/deleted"]
+
+
+async def test_servers_that_import_each_other_copy_no_copies(tmp_path: Path) -> None:
+    async with open_site() as north, open_site() as south:
+
+        async def exchange() -> None:
+            for giver, taker, name in ((north, south, "north"), (south, north, "south")) * 2:
+                assert (await imported(taker, tmp_path, await export_of(giver), "--source", name))[::2] == (0, [])
+
+        for each in (patient(), observation("a"), observation("b")):
+            await north.put(each)
+        await exchange()
+        await south.put(observation("new", about="north.1"))
+        await south.ask("PATCH", "/fhir/Observation/north.b", {"status": "cancelled"})
+        await exchange()
+        assert [each["id"] for each in await export_of(south)] == ["north.1", "new", "north.a", "north.b"]
+        assert [each["id"] for each in await export_of(north)] == ["1", "a", "b", "south.new", "south.north.b"]
+        assert (await north.get("Observation?patient=1"))["total"] == 4
+
+
+async def test_a_source_may_have_any_id(tmp_path: Path) -> None:
+    ids, base = ["e" * 129 + "1", "e" * 129 + "2", "a_b=ü"], "https://ehr.example/R4"
+    records = [
+        it for id_ in ids for it in (patient(id_), observation(id_, subject={"reference": f"{base}/Patient/{id_}"}))
+    ]
+    entries = [{"fullUrl": f"{base}/{each['resourceType']}/{each['id']}", "resource": each} for each in records]
+    async with open_site() as site:
+        page = {"resourceType": "Bundle", "type": "searchset", "entry": entries}
+        assert await imported(site, tmp_path, [page], "--source", "ehr") == (0, 6, [])
+        assert len(await site.keys("Observation?_include=Observation:patient")) == 6
+        assert entries[0]["fullUrl"] in str([each["meta"] for each in await export_of(site)])

@@ -1,0 +1,142 @@
+"""The change that a submitted resource becomes: its conditional references resolved, and an import's origin added.
+
+Promise:    an import replaces no record by an older version of its source, even if two imports run at once.
+Checked by: tests/systems/clinical/test_links.py, cli/test_import_sources.py
+"""
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+
+from ropewalk.errors import NotAccepted
+from ropewalk.http import Problem, header, with_body
+from ropewalk.systems.clinical.feed import earlier_versions
+from ropewalk.systems.clinical.fhir.codec import Resource, read, read_roughly, write
+from ropewalk.systems.clinical.links import is_conditional, references_of, relinked
+from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, REPLACE, Change
+from ropewalk.systems.clinical.origins import Origin, content_checksum, is_older, origins_of, with_origins
+from ropewalk.systems.clinical.outcomes import refused
+from ropewalk.systems.clinical.requests import FhirRequest
+from ropewalk.systems.clinical.resources import change_of
+from ropewalk.systems.clinical.versions import ResourceVersion, is_conflict, unpacked, version_id
+
+LOOK_UP: Final = "ropewalk.look_up"
+"""The key, in the scope of a request, of the handler that responds with the only match of a search."""
+
+_NOT_FOR_LOOK_UPS: Final = (b"content-", b"accept", b"idempotency-key")
+
+
+async def change_for(
+    caller: FhirRequest, resource: Resource, id_: str, *, seen: str = "", renamed: Mapping[str, str] | None = None
+) -> Change | None:
+    """Return the change that stores a valid resource, or None if it is an import's outdated version."""
+    if not caller.imports:
+        renamed = await resolved_links(caller, resource, id_, renamed or {})
+        return change_of(resource, id_, seen=seen, renamed=renamed, base=caller.base)
+    resource = read(relinked(write(resource), renamed)) if renamed and "meta" in resource else resource
+    if "meta" not in resource:
+        return change_of(resource, id_, seen=seen, renamed=renamed, base=caller.base)
+    return await _imported(caller, resource | {"id": id_}, seen)
+
+
+async def resolved_links(
+    caller: FhirRequest, resource: Resource, id_: str, renamed: Mapping[str, str]
+) -> Mapping[str, str]:
+    """Add a resource's conditional references that have one match to `renamed`.
+
+    Raises Refused if it has a new one to a patient without one match: no search would find the record.
+    """
+    content, key = write(resource), f"{resource['resourceType']}/{id_}"
+    if b"?" not in content or key.startswith("Bundle/"):
+        return renamed
+    searches = [each for each in references_of(content) if is_conditional(each) and each not in renamed]
+    targets = {each: await _only_match(caller, each) for each in searches}
+    required = "" if refuses_references(caller) else "Patient?"
+    unresolved = [each for each in searches if not targets[each] and each.startswith(required)]
+    if unresolved and await _may_read(caller, key):
+        stored = {each for one in await caller.versions_of(key) for each in references_of(unpacked(one.content))}
+        unresolved = [each for each in unresolved if each not in stored]
+    if unresolved:
+        text = (
+            f"The reference {unresolved[0][:200]} is a search without exactly one match that this caller may find. "
+            "Create its target first, or use a type and an id, or an `identifier`."
+        )
+        raise refused(HTTPStatus.UNPROCESSABLE_ENTITY, text)
+    return {**renamed, **targets} if targets else renamed
+
+
+def refuses_references(caller: FhirRequest) -> bool:
+    """Return True if a request asks not to store any conditional reference as text."""
+    return REFUSE_REFERENCES in (header(caller.http, b"prefer") or "")
+
+
+async def _only_match(caller: FhirRequest, reference: str) -> str:
+    """Return the key of a conditional reference's only match, or else "". The index may be on another node."""
+    scope, (type_, _, query) = caller.http.scope, reference.partition("?")
+    headers = [each for each in scope["headers"] if not each[0].startswith(_NOT_FOR_LOOK_UPS)]
+    search = {"method": "POST", "path_params": {"type": type_}, "query_string": b"", "headers": headers}
+    with suppress(Problem):
+        response = await scope[LOOK_UP](caller.service, with_body({**scope, **search}, query.encode()))
+        if response.status_code >= HTTPStatus.INTERNAL_SERVER_ERROR:
+            raise NotAccepted(f"The reference {reference[:200]} can't be looked up now. Nothing was changed. Retry.")
+        return bytes(response.body).decode() if response.status_code == HTTPStatus.OK else ""
+    return ""
+
+
+async def _may_read(caller: FhirRequest, key: str) -> bool:
+    """Return False if a comparison with a record would confirm a guess about what the caller may not read."""
+    return not await caller.hidden([key]) and not await caller.denied([key])
+
+
+async def _imported(caller: FhirRequest, resource: Resource, seen: str) -> Change | None:
+    key, meta, origins = f"{resource['resourceType']}/{resource['id']}", resource["meta"], origins_of(resource)
+    record = origins.pop().record if origins and not origins[-1].checksum else key
+    origin = Origin(record, meta.get("versionId", ""), meta.get("lastUpdated", ""))
+    present = () if seen == ABSENT else await caller.versions_of(key)
+    history = (
+        [*present, *await earlier_versions(caller.service, key)] if present and not await caller.denied([key]) else []
+    )
+    stored = [(each, read_roughly(unpacked(each.content))) for each in history if each.content]
+    if key.startswith("Patient/") and origin.key != key and stored and await _may_read(caller, key):
+        resource = _with_local_links(resource, stored[0][1])
+    origins += [origin._replace(checksum=content_checksum(resource))] if origin != Origin(key) else []
+    own = _own_version(origins, stored)
+    if own is not None:
+        origins = origins_of(dict(stored)[own])
+    change = change_of(with_origins(resource, origins), resource["id"], seen=seen, base=caller.base)
+    if caller.imports == REPLACE or not history:
+        return change
+    equal = [each for each in history if unpacked(each.content) == change.content]
+    # A version that was imported before, and has been edited here since, is outdated too.
+    known = equal if own is None and any(origin.age) else [own] if own else []
+    is_edited = bool(known and present[0].content) and not any(each in present for each in known)
+    is_outdated = is_edited or any(is_older(origins, origins_of(each)) for _, each in stored if own is None)
+    if is_outdated and not any(each in present for each in equal):
+        return None
+    return change if seen or is_conflict(present) else msgspec.structs.replace(change, seen=version_id(present))
+
+
+def _own_version(
+    origins: Sequence[Origin], stored: Sequence[tuple[ResourceVersion, Resource]]
+) -> ResourceVersion | None:
+    """Return the version that a resource was exported from, directly or unedited through other servers."""
+    for origin in reversed(origins):
+        for version, _ in stored:
+            if (origin.versionId, origin.age.time_ms, origin.checksum) == (
+                version.id,
+                version.time_ms,
+                origins[-1].checksum,
+            ):
+                return version
+    return None
+
+
+def _with_local_links(patient: Resource, stored: Resource) -> Resource:
+    """Keep an imported patient's links to the patients of other sources, of which its own source knows nothing."""
+    own, links = f"Patient/{patient['id'].partition('.')[0]}.", patient.get("link", [])
+    targets = [(each, each["other"].get("reference", "")) for each in stored.get("link", ()) if each not in links]
+    local = [each for each, target in targets if target.startswith("Patient/") and not target.startswith(own)]
+    return patient | {"link": [*links, *local]} if local else patient

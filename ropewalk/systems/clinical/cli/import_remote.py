@@ -1,0 +1,207 @@
+"""`ropewalk clinical import --from`: the download of one patient's records from another FHIR server.
+
+It asks for `$everything`, or else searches each type, and then reads the files and directory entries that the records
+refer to. All of it waits in a temporary file, so a download that fails imports nothing.
+
+Checked by: tests/systems/clinical/cli/test_remote.py
+"""
+
+import re
+from collections.abc import Iterator
+from hashlib import sha256
+from http import HTTPStatus
+from typing import IO, Final
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from ropewalk.cli import CommandClient, json_with
+from ropewalk.systems.clinical.cli.import_sources import ANY_ID, id_at, without_foreign_merges
+from ropewalk.systems.clinical.cli.options import FHIR, bundles
+from ropewalk.systems.clinical.cli.remote import RemoteRefusal, RemoteServer, issues_in
+from ropewalk.systems.clinical.fhir.codec import Unreadable, read, write
+from ropewalk.systems.clinical.fhir.definitions import RESOURCES
+from ropewalk.systems.clinical.limits import FETCHED_PAGES_MAX, PAGE_DEFAULT
+from ropewalk.systems.clinical.links import references_of, relinked, urls_of
+from ropewalk.systems.clinical.origins import origins_of
+from ropewalk.systems.clinical.ownership import SHARED
+
+_KEY: Final = re.compile(rf"(([A-Z][A-Za-z]+)/{ANY_ID.pattern})(?:/_history/.*)?")
+_PATIENT_URL: Final = re.compile(rf"(.+)/Patient/({ANY_ID.pattern})(?:/\$everything)?/?")
+_FOLLOWED: Final = SHARED | {"Binary", "Device"}
+_LEFT_OUT: Final = frozenset(("AuditEvent", "Consent", "Subscription"))
+"""The types that concern the other server itself. A Consent names that server's callers, and would deny all ours."""
+
+_UNSUPPORTED: Final = (400, 404, 405, 422, 501)
+"""The statuses with which servers refuse an unknown operation."""
+
+
+class _Parameter(msgspec.Struct):
+    name: str = ""
+
+
+class _Searchable(msgspec.Struct):
+    type: str
+    searchParam: list[_Parameter] = []
+
+
+class _Rest(msgspec.Struct):
+    resource: list[_Searchable] = []
+
+
+class _Capabilities(msgspec.Struct):
+    rest: list[_Rest]
+
+
+def base_and_patient(url: str) -> tuple[str, str]:
+    """Split a patient's URL into the base URL and the id. Raises UsageError if it is another URL."""
+    if not (found := _PATIENT_URL.fullmatch(url)):
+        raise click.UsageError(
+            "--from needs a patient's URL, as in https://south.example/fhir/Patient/17. "
+            "`ropewalk clinical match` finds it."
+        )
+    return found[1], found[2]
+
+
+def default_source(base: str) -> str:
+    """Return a source name that differs for each base URL."""
+    server = base.partition("://")[2]
+    return f"{re.sub('[^A-Za-z0-9]+', '-', server)[:18].strip('-')}-{sha256(server.encode()).hexdigest()[:8]}"
+
+
+class PatientDownload:
+    """One patient's records at another server. `failures` are the parts that are missing."""
+
+    def __init__(self, server: RemoteServer, id_: str, spool: IO[bytes]) -> None:
+        self.patient = f"Patient/{id_}"
+        self.failures: list[str] = []
+        self.warnings: list[str] = []
+        self._server = server
+        self._spool = spool
+        self._keys: set[str] = set()
+        self._linked: set[str] = set()
+        self._requested: set[str] = set()
+
+    def run(self) -> None:
+        """Download the records. Raises ClickException if the patient or a page can't be read."""
+        self._add(bytes(self._server.request(quote(self.patient), msgspec.Raw)))
+        if self.patient not in self._keys:
+            raise click.ClickException(f"{self._server.base} did not answer with {self.patient}. Check --from.")
+        if self._search(f"{quote(self.patient)}/$everything?_count={PAGE_DEFAULT}", tolerated=_UNSUPPORTED):
+            for type_ in self._searchable():
+                path = f"{type_}?patient={quote(self.patient.partition('/')[2])}"
+                self.failures += self._search(path, tolerated=(*_UNSUPPORTED, HTTPStatus.FORBIDDEN))
+        while missing := sorted(self._linked - self._keys - self._requested):
+            self._requested.update(missing)
+            if len(self._requested) > FETCHED_PAGES_MAX:
+                raise click.ClickException(f"The records refer to more than {FETCHED_PAGES_MAX:,} further resources.")
+            for key in missing:
+                self._read(key)
+        if count := sum(key.startswith("Consent/") for key in self._keys):
+            self.warnings.append(
+                f"Consents are not copied, and the patient has {count} there. Record their wishes here."
+            )
+
+    def records(self) -> Iterator[tuple[str, bytes]]:
+        """Yield the URL and the JSON of each record."""
+        self._spool.seek(0)
+        for key, _, content in (line.rstrip().partition(b" ") for line in self._spool):
+            yield f"{self._server.base}/{key.decode()}", content
+
+    def delete_withdrawn(self, client: CommandClient, patient: str, source: str) -> int:
+        """Delete a patient's copies whose original was deleted, and count them. Warn of other missing ones."""
+        pages = bundles(client, f"/fhir/{patient}/$everything", warns=False)
+        copies = (read(bytes(entry.resource)) for page in pages for entry in page.entry)
+        missing = {
+            f"{copy['resourceType']}/{copy['id']}": origin.key
+            for copy in copies
+            for origin in origins_of(copy)[-1:]
+            if origin.record == f"{self._server.base}/{origin.key}"
+            and copy["id"] == id_at(origin.key.partition("/")[2], source)
+            and origin.key not in self._keys
+            and copy["resourceType"] not in SHARED
+        }
+        deleted = 0
+        for copy, original in missing.items():
+            try:
+                self._server.request(quote(original), msgspec.Raw)
+            except RemoteRefusal as refusal:
+                if refusal.status == HTTPStatus.GONE:
+                    client.remove(f"/fhir/{copy}")
+                    deleted += 1
+                    continue
+            self.warnings.append(f"{copy} is no longer among the patient's records there. Check it, or delete it.")
+        return deleted
+
+    def _search(self, path: str, *, tolerated: tuple[int, ...]) -> list[str]:
+        """Add all pages of a search. Return the reason if the first is refused with a `tolerated` status."""
+        try:
+            for page in self._server.pages(path):
+                tolerated = ()
+                for entry in page.entry:
+                    if entry.resource:
+                        self._add(bytes(entry.resource))
+        except RemoteRefusal as refusal:
+            if refusal.status not in tolerated:
+                raise
+            return [refusal.message]
+        return []
+
+    def _searchable(self) -> list[str]:
+        listed = [each for rest in self._server.request("metadata", _Capabilities).rest for each in rest.resource]
+        types = {each.type for each in listed if _Parameter("patient") in each.searchParam} & RESOURCES - _LEFT_OUT
+        if not types:
+            raise click.ClickException(f"{self._server.base} has neither $everything nor searches by patient.")
+        return sorted(types)
+
+    def _read(self, key: str) -> None:
+        try:
+            self._add(bytes(self._server.request(quote(key), msgspec.Raw)))
+        except RemoteRefusal as refusal:
+            # The import lists a missing target as a broken link.
+            if refusal.status not in (HTTPStatus.NOT_FOUND, HTTPStatus.GONE):
+                self.failures.append(refusal.message)
+
+    def _add(self, content: bytes) -> None:
+        base = self._server.base
+        links = {
+            it: _KEY.fullmatch(it.removeprefix(f"{base}/")) for it in (*references_of(content), *urls_of(content))
+        }
+        targets = {link: found[1] for link, found in links.items() if found and found[2] in RESOURCES}
+        try:
+            resource = read(relinked(content, targets), bytes_max=len(content))
+        except Unreadable as error:
+            self.failures.append(f"A record of {base} is invalid: {error}")
+            return
+        type_ = str(resource.get("resourceType"))
+        key = f"{type_}/{resource.get('id', '')}"
+        if type_ == "OperationOutcome":
+            self.failures += issues_in(content, ("fatal", "error"))
+            self.warnings += [each for each in issues_in(content, ("warning",)) if each not in self.warnings]
+        elif not (found := _KEY.fullmatch(key)) or found[1] != key:
+            self.failures.append(f"A record of {base} has no valid type and id.")
+        elif type_ == "Binary" and "data" not in resource and key not in self._requested:
+            # A bundle may leave out the data.
+            self._linked.add(key)
+        elif key not in self._keys:
+            self._keys.add(key)
+            if type_ not in _LEFT_OUT:
+                self._linked.update(each for each in targets.values() if each.partition("/")[0] in _FOLLOWED)
+                if isinstance(meta := resource.setdefault("meta", {}), dict):
+                    meta.setdefault("source", f"{base}/{key}")
+                without_foreign_merges(resource, lambda other: other in targets.values())
+                self._spool.write(b"%b %b\n" % (key.encode(), write(resource)))
+
+
+def merge_into(client: CommandClient, survivor: str, replaced: str) -> None:
+    """Link a local patient to an imported one, whose records then count as theirs."""
+    content, etag = client.tagged(f"/fhir/{survivor}", media=FHIR)
+    patient, link = read(content), {"other": {"reference": replaced}, "type": "replaces"}
+    if survivor != replaced and link not in patient.setdefault("link", []):
+        patient["link"].append(link)
+        entry = {
+            "resource": msgspec.Raw(write(patient)),
+            "request": {"method": "PUT", "url": survivor, "ifMatch": etag},
+        }
+        client.post("/fhir", {"resourceType": "Bundle", "type": "transaction", "entry": [entry]}, json_with(type=str))
