@@ -110,7 +110,7 @@ SUBJECTS: Final = (
     Subject(
         "Clinical exchange",
         "records-created records-read records-loaded records-searched records-exported records-file records-chained "
-        "records-catching-up records-calls",
+        "records-catching-up records-calls match-febrl match-scaling",
         "Records are FHIR Observations of seven elements, and each request is in the audit trail before its answer. "
         "The search returns the newest ten of a patient's 500 that have one code.",
     ),
