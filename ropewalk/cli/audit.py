@@ -23,11 +23,13 @@ from rich.text import Text
 from ropewalk.cli.archives import audit_archive, is_archive, key_option
 from ropewalk.cli_toolkit.client import NotDone
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
+from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged, Rejected, RopewalkError, reason_of
-from ropewalk.runtime.audit import Audited, audited_missing, missing_after_splits
+from ropewalk.runtime.audit import Audited, audited_missing, missing_after_splits, older_partitions
 from ropewalk.runtime.audit import audit as audit_partition
 from ropewalk.runtime.partition.recovery import missing_partitions
 from ropewalk.storage.sqlite import SqliteEngine, partitions_in
+from ropewalk.storage.start_stamps import lost_services, missed_starts
 
 
 class _Folder(click.Path):
@@ -77,8 +79,12 @@ def audit(*, folder: Path | str, as_json: bool, access: str | None) -> None:
 
 
 def _audited(folder: Path) -> list[tuple[str, int, Audited]]:
+    lost = [
+        (each, 0, Audited(0, 0, 0, 0, ["It has run here, but its log is missing."]))
+        for each in sorted(lost_services(folder))
+    ]
     if not partitions_in(folder):
-        return []
+        return lost
     with _writable(folder) as place, asyncio.Runner() as runner:
         engine = SqliteEngine(place)
         try:
@@ -89,7 +95,7 @@ def _audited(folder: Path) -> list[tuple[str, int, Audited]]:
             runner.run(engine.close())
     for _, _, audited in found:
         audited.damages[:] = [damage.replace(str(place), str(folder)) for damage in audited.damages]
-    return found
+    return found + lost
 
 
 @contextmanager
@@ -127,13 +133,20 @@ def _keep_out_writers(lock: TextIO, folder: Path) -> None:
 
 
 async def _all(engine: SqliteEngine) -> list[tuple[str, int, Audited]]:
-    found = []
+    found, intact = [], {}
     for service, kept in groupby(engine.partitions(), key=lambda each: each[0]):
         storages = {partition: await engine.open(service, partition) for _, partition in kept}
         audits = {partition: await audit_partition(storage) for partition, storage in storages.items()}
         for partition in await missing_partitions(storages) + await missing_after_splits(service, storages):
             audits[partition] = audited_missing()
         found += [(service, partition, audited) for partition, audited in sorted(audits.items())]
+        intact |= {log_name(service, number): each for number, each in storages.items() if not audits[number].damages}
+    evidence, missed = await older_partitions(intact), missed_starts(engine.folder)
+    for service, partition, audited in found:
+        if missed.get((service, partition), 0) > min(missed.values(), default=0):
+            evidence.setdefault(log_name(service, partition), "it is from before the last start")
+        if reason := evidence.get(log_name(service, partition)):
+            audited.damages.append(f"Its data is older than the other partitions: {reason}.")
     return found
 
 

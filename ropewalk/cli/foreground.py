@@ -35,6 +35,7 @@ from ropewalk.host.liveness import exit_if_blocked
 from ropewalk.host.open_files import raise_open_files
 from ropewalk.host.tasks import background_tasks as running_beside
 from ropewalk.http.application import takes
+from ropewalk.http.budgets import Budgets
 from ropewalk.http.connections import ConnectionBounds
 from ropewalk.http.limits import IDLE_S
 from ropewalk.http.server import serving
@@ -131,6 +132,8 @@ def run_services(
     `prepare` runs on the first service before any request is accepted. Raises ClickException, with an actionable
     message, if serving fails.
     """
+    with reporting():
+        Budgets()  # An invalid variable is reported once, and before anything is stored.
     served = SERVERS.of(services[0]) if len(services) == 1 else {}
     ways = {**served, **(beside or {})}
     if place.workers > 1:

@@ -10,6 +10,7 @@ Not given:  anything before the oldest retained record.
 Checked by: tests/runtime/test_audit.py
 """
 
+import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 
@@ -18,10 +19,11 @@ import msgspec
 from ropewalk.core.chain import START, Head, follow
 from ropewalk.core.codec import VERSION_MAX
 from ropewalk.core.limits import PARTITIONS_MAX
-from ropewalk.core.mailbox import Delivery, Mailbox
+from ropewalk.core.mailbox import Delivery, Mailbox, MailCounts, Receipt
 from ropewalk.core.partition import saved_head
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged
+from ropewalk.runtime.older_partitions import forgotten_messages
 from ropewalk.runtime.partition.recovery import check_mark, read_records
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.log import Log, Trimmed
@@ -88,6 +90,27 @@ async def missing_after_splits(service: str, storages: Mapping[int, Storage]) ->
             if has_sent and (number not in storages or await storages[number].log.last() == START):
                 missing.append(number)
     return missing
+
+
+async def older_partitions(storages: Mapping[str, Storage]) -> dict[str, str]:
+    """Return the evidence against each of these intact logs that has forgotten messages which another remembers."""
+    counts = {}
+    for log, storage in storages.items():
+        mailbox = Mailbox()
+        if newest := max(await storage.snapshots.positions(), default=START):
+            mailbox.load((await read_snapshot(storage.snapshots, storage.shelf, newest)).parts["mailbox"])
+        settled, has_tail = dict(mailbox.counts().settled), False
+        async for stored, _ in read_records(storage.log, after=newest, machine_version_max=VERSION_MAX):
+            has_tail = True
+            for note in stored.record.notes:
+                if isinstance(note, Delivery):
+                    mailbox.take_in(note)
+                elif isinstance(note, Receipt):
+                    settled[note.receiver] = note.through
+        # Only the service's code can tell what the records after the snapshot have sent.
+        sent = dict.fromkeys(storages, sys.maxsize) if has_tail else mailbox.counts().sent
+        counts[log] = MailCounts(mailbox.counts().accepted, sent, settled)
+    return dict(forgotten_messages(counts))
 
 
 async def _begin(log: Log, heads: list[Head]) -> Head:

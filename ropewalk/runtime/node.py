@@ -53,6 +53,7 @@ from ropewalk.runtime.extensions import (
 from ropewalk.runtime.growth import Growth
 from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
+from ropewalk.runtime.older_partitions import check_folder
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition_count import as_stored
@@ -70,6 +71,8 @@ from ropewalk.storage.engine import Engine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 from ropewalk.storage.roster import PlacingEngine
+from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.start_stamps import stamp_start
 
 if TYPE_CHECKING:
     from ropewalk.net.security.access_folder import AccessFolder
@@ -191,12 +194,18 @@ async def open_nodes(
             await process.cluster.share_replicas(engine, process.replicas, placement or Placement())
         await stack.enter_async_context(process.replicas.running(is_system=apart))
         roster = {} if process.cluster.mover is None else process.cluster.mover.roster
+        # The workers' supervisor has opened the whole node before them.
+        folder = engine.folder if isinstance(engine, SqliteEngine) and worker is None and not apart else None
+        if folder is not None:
+            check_folder(folder, services)
         if worker is None:
             services = [await as_stored(each, engine, roster) for each in services]
         everything = [each for service in services for each in service.together()]
         for service in everything:
             BEFORE_START.of(service)(everything)
         nodes = {each.name: await process.run(each) for each in services}
+        if folder is not None:
+            stamp_start(folder, process.nodes)
         for partition in process.replicas.local.values() if apart else ():
             partition.metrics.hide()
         coordinators = [each for each in process.nodes.values() if READ_DECIDED.of(each.service) is not None]

@@ -25,6 +25,7 @@ from ropewalk.net.heartbeat_channel import HeartbeatChannel
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, NEW_COMPANIONS, QUERY_RUNNER, START_CHECK
 from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.older_partitions import check_messages
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.heartbeats import Heartbeats
 from ropewalk.runtime.partition.leader_watch import LeaderWatch
@@ -196,6 +197,9 @@ class ReplicaSet:
         for partition in partitions:
             await self._recover(service, partition)
         await self._recover_grown(service, partitions, is_wanted)
+        if self._switchboard is None and self._worker is None and not self._accept_replay:
+            recovered = [*self.local.values(), *partitions]
+            check_messages({each.log_name: each.partition.mailbox.counts() for each in recovered})
         # The workers' supervisor has had the whole node checked.
         if self._worker is None and (check_start := START_CHECK.of(service)) is not None:
             active = [each for each in partitions if each.identity.partition < count_of(view.partitioning)]

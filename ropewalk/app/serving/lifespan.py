@@ -12,6 +12,7 @@ from contextlib import AbstractAsyncContextManager, contextmanager
 from importlib import import_module
 from typing import Any, Final, Generic, TypeVar
 
+from ropewalk.errors import RopewalkError
 from ropewalk.host.background_loop import BackgroundLoop
 
 T = TypeVar("T")
@@ -33,7 +34,10 @@ class Opening(Generic[T]):
 
     async def __aenter__(self) -> T:
         manager = self._opening()
-        opened = await manager.__aenter__()
+        try:
+            opened = await manager.__aenter__()
+        except RopewalkError as error:
+            raise _without_frames(error) from error.__cause__
         self._entered.append(manager)
         return opened
 
@@ -41,18 +45,26 @@ class Opening(Generic[T]):
         await self._entered.pop().__aexit__(*raised)
 
     def __enter__(self) -> T:
-        return self._thread.resource()
+        try:
+            return self._thread.resource()
+        except RopewalkError as error:
+            raise _without_frames(error) from error.__cause__
 
     def __exit__(self, *_: object) -> None:
         self._thread.close()
 
     def start(self) -> None:
         """Run the app in a background thread until the process exits. For a WSGI module, which has no block."""
-        self._thread.resource()
+        self.__enter__()
         # Closing an engine needs thread pools. They stop before `atexit` runs, by a hook that their module registers
         # in this way. The hook that is registered last runs first.
         import_module("concurrent.futures.thread")
         threading._register_atexit(self._thread.close)  # type: ignore[attr-defined]
+
+
+def _without_frames(error: RopewalkError) -> RopewalkError:
+    """Drop the hundred lines of Ropewalk's own frames that would bury a start's message. A cause keeps its frames."""
+    return error.with_traceback(None)
 
 
 @contextmanager

@@ -92,7 +92,10 @@ async def gossiping(
         own = checked(Member(name, now_ns() // _INCARNATION_NS, own_host, own_port, url, tuple(services), version))
         if not key and not all(ip_address(each).is_loopback for each in (own.host, listener.getsockname()[0])):
             LOG.warning(
-                "%s gossips without a key. Anyone who can reach port %d can join and send false data", name, own.port
+                "%s gossips without a key. Anyone who can reach port %d can join and send false data. "
+                "Use --access, or give all members one key: ROPEWALK_GOSSIP_KEY, or `key=` in a program.",
+                name,
+                own.port,
             )
         loop = asyncio.get_running_loop()
         wire = _Wire(Gossip(own, draw=SystemRandom().random, now_s=loop.time(), period_s=period_s), keys, seeds)

@@ -1,0 +1,86 @@
+"""A start and an audit name a partition that was restored alone, and a service whose log is lost."""
+
+import asyncio
+import shutil
+
+import pytest
+from click.testing import CliRunner
+
+from ropewalk import App, open_node
+from ropewalk.cli.main import main
+from ropewalk.errors import Damaged
+from ropewalk.storage.sqlite import SqliteEngine
+from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
+from tests.waiting import pause
+
+pytestmark = pytest.mark.slow
+
+
+def run(folder, *commands):
+    async def body():
+        async with asyncio.timeout(60), open_node(town(5), SqliteEngine(folder)) as node:
+            for command in commands:
+                await node.call(command)
+            while any(each.partition.mailbox.waiting for each in node.local_replicas):
+                await pause()
+            return (await node.get(SOURCE)).value
+
+    return asyncio.run(body())
+
+
+def damaged(folder):
+    done = CliRunner().invoke(main, ["audit", str(folder)], catch_exceptions=False)
+    logs = [line.split()[1].rstrip(":") for line in done.output.splitlines() if line.startswith("damaged")]
+    assert done.exit_code == bool(logs)
+    return logs
+
+
+def with_older(tmp_path, part, command):
+    run(data := tmp_path / "data", Fill(SOURCE, 10), Pay(SOURCE, TARGET, 1))
+    shutil.copytree(data, tmp_path / "copy")
+    run(data, command)
+    assert damaged(data) == []
+    shutil.rmtree(data / part)
+    shutil.copytree(tmp_path / "copy" / part, data / part)
+    return data
+
+
+@pytest.mark.parametrize(("number", "evidence"), [(4, "has sent 1 "), (2, "has received 1 ")])
+def test_messages_show_an_older_partition_in_data_without_stamps(tmp_path, number, evidence):
+    data = with_older(tmp_path, f"town/{number:04}", Pay(SOURCE, TARGET, 1))
+    (data / "starts.json").unlink()
+    assert damaged(data) == [f"town/{number}"]
+    for _ in range(2):
+        with pytest.raises(Damaged, match=f"town/{number} is older than the other partitions: it {evidence}"):
+            run(data)
+
+
+def test_an_older_partition_without_messages_is_refused_until_its_loss_is_accepted_once(tmp_path, monkeypatch):
+    data = with_older(tmp_path, "town/0004", Fill(SOURCE, 5))
+    # This is the stored format.
+    assert [(data / each).read_text() for each in ("starts.json", "town/0004/start")] == ['{"town":2}', "1\n"]
+    assert damaged(data) == ["town/4"]
+    with pytest.raises(Damaged, match=r"town/4 is older.*ROPEWALK_ACCEPT_LOSS=1"):
+        run(data)
+    monkeypatch.setenv("ROPEWALK_ACCEPT_LOSS", "1")
+    run(data)
+    monkeypatch.delenv("ROPEWALK_ACCEPT_LOSS")
+    assert (run(data), damaged(data)) == (9, [])
+
+
+def test_a_service_that_is_restored_whole_starts(tmp_path, caplog):
+    data = with_older(tmp_path, "town", Pay(SOURCE, TARGET, 1))
+    assert (damaged(data), run(data)) == ([], 9)
+    assert "a copy from before its last start" in caplog.text
+
+
+def test_an_app_whose_log_is_lost_is_refused_with_a_short_traceback(tmp_path):
+    app = App("shop")
+    with app.open(f"sqlite:{tmp_path}"):
+        pass
+    shutil.rmtree(tmp_path / "shop")
+    for _ in range(2):
+        with pytest.raises(Damaged, match="its log is missing") as raised, app.open(f"sqlite:{tmp_path}"):
+            pass
+        assert len(raised.traceback) == 2
+    assert damaged(tmp_path) == ["shop/0"]
