@@ -26,6 +26,7 @@ from ropewalk.access import count_batch
 from ropewalk.core import COMMAND_BYTES_MAX, NO_ID
 from ropewalk.errors import RopewalkError
 from ropewalk.http import FORWARDING_HEADERS, deadline_s_of, with_body
+from ropewalk.http.budgets import hold
 from ropewalk.runtime import Operation, ServiceHandle
 from ropewalk.systems.clinical.binaries import BINARY
 from ropewalk.systems.clinical.bodies import body_in, check_whole, parsed, raise_if_wrong, value_in
@@ -146,7 +147,10 @@ def dispatching(operations: Sequence[Operation]) -> Dispatch:
             for match, each in matched:
                 http.scope["path_params"] = match.groupdict()
                 if each.method == method:
-                    return await each.handler(service, http)
+                    response = await each.handler(service, http)
+                    # Twice, for its copy in the bundle's response.
+                    hold(http.scope, 2 * len(getattr(response, "body", b"")), has_effect=method != "GET")
+                    return response
             told = f"{path.removeprefix('/fhir/')} can't be asked with {method}."
             unknown = refused(HTTPStatus.METHOD_NOT_ALLOWED, told)
             for match, each in matched[:1]:
