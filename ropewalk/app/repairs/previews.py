@@ -4,6 +4,7 @@ Checked by: tests/app/repairs/test_repairs.py
 """
 
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
@@ -21,7 +22,7 @@ from ropewalk.app.repairs.messages import (
     TableDescription,
 )
 from ropewalk.app.repairs.savepoints import refusal_for, write_each
-from ropewalk.app.repairs.stored_rows import read_row, shown_fields, skipped, table_named, title_of
+from ropewalk.app.repairs.stored_rows import read_ahead, read_row, shown_fields, skipped, table_named, title_of
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.field_schemas import row_schema
 from ropewalk.app.store.keys import END
@@ -51,6 +52,13 @@ def preview(transaction: Transaction, step: PreviewRows) -> StepReply:
     """Make changes in a transaction that the caller drops. Rows that are found but `unchanged` count as skipped."""
     table, reply = table_named(transaction, step.table), StepReply()
     changer, before = FieldChanger(table, step.rules), dict[int, tuple[bytes, bytes, bytes]]()
+    ends = []
+    for row in step.rows[:1] + step.rows[-1:]:
+        # `write` reports an invalid key.
+        with suppress(Exception):
+            ends.append(changer.key_of(msgspec.json.decode(row)))
+    if ends:
+        read_ahead(transaction, table, min(ends), max(ends), len(step.rows))
 
     def write(inner: Transaction, position: int) -> Refuse | None:
         try:

@@ -34,7 +34,7 @@ from ropewalk.app.repairs.messages import (
     UndoStep,
 )
 from ropewalk.app.repairs.savepoints import savepoint, write_each
-from ropewalk.app.repairs.stored_rows import read_row, skipped, table_named, title_of
+from ropewalk.app.repairs.stored_rows import read_ahead, read_row, skipped, table_named, title_of
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.origins import remember
@@ -114,6 +114,8 @@ def _write_groups(transaction: Transaction, step: ApplyStep, reply: StepReply) -
     names = {step.table, *(row.table for group in step.groups for row in group)}
     tables = {name: table_named(transaction, name) for name in sorted(names)}
     changer, before = FieldChanger(tables[step.table], step.rules), dict[int, tuple[bytes, bytes]]()
+    if keys := [group[-1].key for group in step.groups if group[-1].table == step.table]:
+        read_ahead(transaction, tables[step.table], min(keys), max(keys), len(keys))
 
     def write(inner: Transaction, group: Sequence[PlannedRow]) -> Refuse | None:
         root, refusal = step.root or group[-1], None

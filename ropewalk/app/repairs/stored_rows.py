@@ -5,8 +5,10 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.errors import Refuse
+from ropewalk.app.limits import REPAIR_STEP_BYTES
 from ropewalk.app.repairs.messages import SkippedRow
 from ropewalk.app.rows.definitions import StoredTable, shown
+from ropewalk.app.store.overlay import Overlay, pages
 from ropewalk.app.store.schema import GENERATION_BYTES
 from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow
 from ropewalk.console.masking import masked, masked_text
@@ -22,6 +24,19 @@ def table_named(transaction: Transaction, name: str) -> StoredTable:
             return transaction.table(definition)
     names = ", ".join(each.name for each in transaction.tables)
     raise Refuse("no_table", f"The app has no table {name[:64]!r}. It has {names}.", 404)
+
+
+def read_ahead(transaction: Transaction, table: StoredTable, first: bytes, last: bytes, count: int) -> None:
+    """Read `count` rows in one scan, in case they are neighbours. That is cheaper than a lookup of each."""
+    # Across partitions, a scan would lock its range.
+    if transaction.view is None and first < last:
+        below, rows, size = transaction.store.below, dict[bytes, bytes](), 0
+        for page in pages(below, table.prefix + first, table.prefix + last + b"\0"):
+            rows.update(page)
+            size += sum(len(value) for _, value in page)
+            if len(rows) >= count or size >= REPAIR_STEP_BYTES:
+                break
+        transaction.store.below = Overlay(below, rows)
 
 
 def read_row(transaction: Transaction, table: StoredTable, key: bytes) -> tuple[bytes, bytes]:

@@ -4,17 +4,28 @@ import asyncio
 import time
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Annotated
 
+import msgspec
 import pytest
 
-from ropewalk import Refuse
+from ropewalk import Refuse, open_engine
+from ropewalk.app.admin.repair_calls import send_built_in
+from ropewalk.app.execution.imports import IMPORT
+from ropewalk.app.imports.messages import ImportReply
+from ropewalk.app.imports.runs import ImportRun, Intent
+from ropewalk.app.messages import Call
+from ropewalk.app.repairs.undo import list_repairs
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import JOURNAL
+from ropewalk.core.machine import NO_ID
 from ropewalk.host.suspendable import wait_on_loop
+from ropewalk.runtime.restore import read_backup, restore
 from tests.app.repairs.store import Invoice, play, store
 from tests.app.test_encoded import SEALED
 from tests.app.test_history import MARKER, files_with_marker
+from tests.app.test_stored import WRITTEN_NS
 
 
 def repaired(admin):
@@ -106,3 +117,25 @@ def test_encoded_fields_stay_encoded_in_them():
         assert ([*map(admin.undo, ids[::-1])], admin.call("all_invoices")) == ([[], []], [Sealed(1)])
 
     play(story, code=store(Sealed))
+
+
+@pytest.mark.slow
+def test_a_stored_repair_is_undone_and_a_stored_import_is_recognized(tmp_path):
+    """The sample has `repaired`, and the record of an import of three rows whose second was refused."""
+
+    async def load():
+        engine = open_engine(f"sqlite:{tmp_path}")
+        await restore(read_backup(Path(__file__).parents[1] / "stored/repairs.backup"), engine, on_part=len)
+        await engine.close()
+
+    def story(admin):
+        assert [admin.undo(each.id) for each in list_repairs(admin.send)] == [[], []]
+        assert admin.call("all_invoices") == [Invoice(id_, note=MARKER) for id_ in range(4)]
+        call = Call(IMPORT, b'{"type": "read", "command": "load", "name": "sample"}')
+        reply, _ = wait_on_loop(partial(send_built_in, admin.node, call, NO_ID, None))
+        run = ImportRun("abc", lambda _: set())
+        run.follow(msgspec.json.decode(reply, type=ImportReply).record, 0, Intent.UNKNOWN)
+        assert run.done == {0, 2}
+
+    asyncio.run(load())
+    play(story, engine=f"sqlite:{tmp_path}", run=asyncio.run, clock_ns=lambda: WRITTEN_NS)
