@@ -118,6 +118,13 @@ def test_a_markdown_fence_is_not_a_row():
     assert [row.line for row in rows("```csv\nid,name\na,Ada\n```\n")] == [3]
 
 
+def test_json_lines_may_have_the_forms_of_sql_and_pandas_but_no_comments():
+    [row] = rows('{"visits": 12.0, "is_active": 0, "tags": "[\\"a\\"]"}\n')
+    assert row.arguments == b'{"is_active":false,"tags":["a"],"visits":12}'
+    with pytest.raises(Rejected, match="no comments"):
+        rows('# members\n{"id": "a"}\n')
+
+
 def test_a_row_of_totals_is_refused():
     assert [bool(row.problem) for row in rows("id,name,visits\nsum,Sum Ting,1\nTotal,,1\n")] == [False, True]
 

@@ -14,6 +14,7 @@ from tests.soak import model, untidy
 from tests.soak.history import check_history
 from tests.soak.mirrors import UsersObjects, mirrors_of
 from tests.soak.nodes import deployed
+from tests.soak.repairs import Repairs
 from tests.soak.splits import Splits
 from tests.soak.watcher import watching_balances
 
@@ -68,6 +69,8 @@ def soak(
         users_objects = UsersObjects(mirrors[-1])
         splits = Splits(deployment, folder, partitions, split_to)
         stack.callback(splits.end)
+        repairs = Repairs(deployment, folder, wait)
+        stack.callback(repairs.end)
 
         def crash(victim):
             is_even_round = len(done) // round_size % 2 == 0
@@ -78,6 +81,7 @@ def soak(
 
         while len(done) < rounds * round_size or time.monotonic() < ends_s:
             wait(deployment.is_healthy)
+            repairs.begin()
             batch = list(islice(operations, round_size))
             kill_at, victim = random.choice(batch), random.choice(deployment.nodes)
             outage_at = random.choice(batch)
@@ -101,6 +105,7 @@ def soak(
             wait(splits.has_ended)
             deployment.restore_regions()
             archive.recover()
+            repairs.finish()
             done.extend(batch)
             users_objects.force_copy()
             for mirror in mirrors:

@@ -22,9 +22,10 @@ class Repairs:
         self.log, self.rounds, self.process = folder / "repairs.log", 0, None
         wait(untidy.issue_coupons.using(key="coupons").call_sync, COUPONS)
 
-    def begin(self, random):
+    def begin(self):
         self.rounds += 1
-        self.node, self.reason = random.choice(self.deployment.nodes), f"round {self.rounds}"
+        nodes = self.deployment.nodes
+        self.node, self.reason = nodes[self.rounds % len(nodes)], f"round {self.rounds}"
         self.words = [*(RAISE if self.rounds % 2 else DELETE), "--reason", self.reason, "--yes"]
         self._start()
         self.id = self.wait(self._begun)["id"]

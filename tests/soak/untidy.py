@@ -5,6 +5,7 @@ import html
 import os
 import signal
 import time
+from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Annotated
@@ -95,6 +96,20 @@ class Trail:
 
 
 @dataclass
+class Campaign:
+    id: int
+
+
+@dataclass
+class Coupon:
+    """A row that only repairs change."""
+
+    id: int
+    campaign: int
+    cents: int = 0
+
+
+@dataclass
 class Books:
     balances: dict[int, int]
     postings: dict[int, tuple[int, int]]
@@ -106,6 +121,8 @@ accounts = app.table(Account, history=timedelta(days=1))
 postings, charges = app.table(Posting, references={"account": accounts}), app.table(Charge)
 holds = app.table(Hold, expires="until")
 labels = app.table(Label, references={"hold": holds}, on_delete={"hold": "cascade"})
+campaigns = app.table(Campaign)
+coupons = app.table(Coupon, references={"campaign": campaigns}, on_delete={"campaign": "cascade"})
 by_digit = labels.index(each="digits")
 trails, audit_trails = (each.table(Trail, key=("account", "stage")) for each in (app, audit))
 samples = app.table(Sample, replicated=True)
@@ -241,6 +258,20 @@ def confirm(account: int, posting: int) -> None:
 @audit.subscribe(app, "confirmed")
 def close(account: int, posting: int) -> None:
     extend_trail(audit_trails, account, "closed", posting)
+
+
+@app.command
+def issue_coupons(count: int) -> int:
+    campaigns.add(Campaign(1))
+    for id_ in range(count):
+        coupons.add(Coupon(id_, 1))
+    return count
+
+
+@app.query
+def coupon_values() -> tuple[int, dict[int, int]]:
+    """Return the number of campaigns, and that of the coupons with each value."""
+    return len(campaigns), dict(Counter(each.cents for each in coupons))
 
 
 @app.query

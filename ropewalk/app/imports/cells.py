@@ -189,8 +189,9 @@ class Column:
 
     def from_json(self, json: bytes) -> bytes:
         """Return a JSON value, with the forms that `ropewalk sql --json` prints converted."""
-        if self._kind == "integer" and re.fullmatch(rb'"-?[1-9][0-9]{15,}"', json):
-            return json[1:-1]
+        if self._kind == "integer" and not (self._is_open or json.isdigit()):
+            whole = re.fullmatch(rb'"?(-?(?:0|[1-9][0-9]*))(?:\.0+)?"?', json)
+            return whole[1] if whole else json
         if self._is_any or self._kind not in _DIFFER_IN_SQL or json.startswith((b"[", b"{")):
             return json
         with suppress(ValueError, ArithmeticError):

@@ -126,6 +126,8 @@ class RowReader:
             if self._notation.dialect:
                 raise Rejected("--dialect is for CSV, and this file is JSON Lines.")
             return self._json_rows(map(repaired_line, lines))
+        if first.startswith(("#", "//", "```")) and any(line.startswith('{"') for line in beginning[1:3]):
+            raise Rejected("JSON Lines has no comments or fences. Remove the lines that are not objects.")
         _, before, delimiter = max(
             (sum(bool(self._parameter(cell)) for cell in _cells(line, delimiter)), -number, -place)
             for number, line in enumerate(beginning, 1)

@@ -47,7 +47,10 @@ def apply_through_crashes(admin, plan, draw):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_random_graph_loses_the_rows_that_a_model_says(seed):
+def test_a_random_graph_loses_the_rows_that_a_model_says(seed, monkeypatch):
+    if seed % 2:
+        # As on a node that has no replicas of the other partitions.
+        monkeypatch.setattr("ropewalk.app.partitions.speculation.SpeculativeView._replica", lambda *_: None)
     draw = random.Random(seed)
 
     def pick(count, share):

@@ -21,6 +21,7 @@ from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import JOURNAL
 from ropewalk.core.machine import NO_ID
 from ropewalk.host.suspendable import wait_on_loop
+from ropewalk.runtime.repartition import split
 from ropewalk.runtime.restore import read_backup, restore
 from tests.app.repairs.store import Invoice, play, store
 from tests.app.test_encoded import SEALED
@@ -139,3 +140,23 @@ def test_a_stored_repair_is_undone_and_a_stored_import_is_recognized(tmp_path):
 
     asyncio.run(load())
     play(story, engine=f"sqlite:{tmp_path}", run=asyncio.run, clock_ns=lambda: WRITTEN_NS)
+
+
+@pytest.mark.slow
+def test_an_offline_split_keeps_them_in_partition_0_only(tmp_path):
+    async def divide():
+        engines = [*map(open_engine, urls)]
+        await split(store().app.service(), *engines, partitions=3, on_part=lambda _: None)
+        for each in engines:
+            await each.close()
+
+    def story(admin):
+        stores = [each.partition.machine.store for each in admin.node.replicas]
+        assert [bool(each.page(JOURNAL, JOURNAL + END, limit=1)) for each in stores] == [True, False, False]
+        assert [*map(admin.undo, ids)] == [[], []]
+        assert admin.call("all_invoices") == [Invoice(id_, note=MARKER) for id_ in range(4)]
+
+    urls = [f"sqlite:{tmp_path / name}" for name in "ab"]
+    ids = play(repaired, engine=urls[0], run=asyncio.run)
+    asyncio.run(divide())
+    play(story, 3, engine=urls[1], run=asyncio.run)
