@@ -113,7 +113,7 @@ async def check_marks(node: Node, engine: Engine, *, no_access: bool) -> None:
         if not no_access:
             raise Rejected(_SECURED)
         LOG.warning(_OPENED)
-        cluster.warning_sources.append(lambda: [_OPENED])
+        cluster.attention.watch_texts("access", lambda: [_OPENED])
     elif not no_access and RESTORED not in marks:
         LOG.warning("This data was served with --access before. %s", NOT_STRICT)
 
@@ -138,13 +138,14 @@ async def guarding(nodes: Mapping[str, Node], engine: Engine, folder: AccessFold
         await marks.start()
         for node in nodes.values():
             node.guard = guard
-        next(iter(nodes.values())).cluster.warning_sources.append(
+        next(iter(nodes.values())).cluster.attention.watch_texts(
+            "access",
             lambda: [
                 *folder.warnings,
                 *guard.tokens.warnings,
                 *marks.warnings,
                 *([] if directory.is_confirmed else [UNCONFIRMED]),
-            ]
+            ],
         )
         async with background_tasks(
             directory.confirm_for_ever(),
@@ -183,7 +184,7 @@ async def _open_unguarded(
                     LOG.warning(_BYPASS)
                 warnings[:] = [_BYPASS] if is_bypassing else []
 
-        next(iter(nodes.values())).cluster.warning_sources.append(lambda: warnings)
+        next(iter(nodes.values())).cluster.attention.watch_texts("access", lambda: warnings)
         async with background_tasks(watch()):
             yield nodes
 

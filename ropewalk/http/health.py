@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from ropewalk.observability.attention import AttentionEntry
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import Leader
 from ropewalk.runtime.placed_partition import replica_of
@@ -46,8 +47,8 @@ class Health(msgspec.Struct, frozen=True):
     `serves` is true while every partition accepts calls, including the companions': without its coordinator, for
     example, no transaction is decided. In a cluster, a node forwards calls for partitions that another node leads.
 
-    `warnings` need an operator's attention, such as nearly full storage, but don't affect `serves`. They concern the
-    whole node, so companions don't repeat them.
+    `attention` lists what needs an operator, such as stopped background work or nearly full storage, and `warnings`
+    has the same as texts. They don't affect `serves`. They concern the whole node, so companions don't repeat them.
 
     `partitions` are this node's replicas. `elsewhere` has the numbers of the others, whose calls it forwards.
     With an archive, `archive_lag_s` is the age of the newest state that it can restore.
@@ -60,6 +61,7 @@ class Health(msgspec.Struct, frozen=True):
     warnings: Sequence[str] = ()
     elsewhere: Sequence[int] = ()
     archive_lag_s: float | msgspec.UnsetType = msgspec.UNSET
+    attention: Sequence[AttentionEntry] = ()
 
 
 class WholeHealth(msgspec.Struct, frozen=True):
@@ -78,7 +80,14 @@ def whole_health_of(nodes: Mapping[str, Node]) -> WholeHealth:
 def health_of(node: Node) -> Health:
     """Return the current health of a service and its companions."""
     lag_s = node.cluster.archive_lag_s() if node.cluster.archive_lag_s else msgspec.UNSET
-    return msgspec.structs.replace(_service(node), warnings=node.cluster.warnings, archive_lag_s=lag_s)
+    return with_attention(
+        msgspec.structs.replace(_service(node), archive_lag_s=lag_s), node.cluster.attention.entries()
+    )
+
+
+def with_attention(health: Health, entries: Sequence[AttentionEntry]) -> Health:
+    """Return a report with these entries, and with their texts as its warnings."""
+    return msgspec.structs.replace(health, attention=entries, warnings=[each.text for each in entries])
 
 
 def _service(node: Node) -> Health:

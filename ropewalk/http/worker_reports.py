@@ -14,7 +14,9 @@ from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from ropewalk.http.health import Health, WholeHealth, health_of, whole_health_of
+from ropewalk.core.attention import Finding
+from ropewalk.http.health import Health, WholeHealth, health_of, whole_health_of, with_attention
+from ropewalk.observability.attention import distinct_entries, entry_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.worker import Worker
@@ -53,12 +55,14 @@ async def node_health(node: Node) -> Health:
         return health_of(node)
     reports = await worker.reports(f"health/{node.name}")
     health = _merged([msgspec.msgpack.decode(each, type=Health) for each in reports if each] or [health_of(node)])
+    action = "If it has ended, it is restarted: see the node's log."
     down = [
-        f"Worker {number} does not answer. If it has ended, it is restarted: see the node's log."
+        Finding("node", node.cluster.node_name, f"Worker {number} does not answer.", action=action)
         for number, each in enumerate(reports)
         if each is None
     ]
-    return msgspec.structs.replace(health, serves=health.serves and not down, warnings=[*health.warnings, *down])
+    entries = [*health.attention, *(entry_of(each, node.cluster.attention.now_ns()) for each in down)]
+    return with_attention(msgspec.structs.replace(health, serves=health.serves and not down), entries)
 
 
 async def whole_node_health(nodes: Mapping[str, Node]) -> WholeHealth:
@@ -83,7 +87,7 @@ def _merged(parts: Sequence[Health]) -> Health:
         serves=all(part.serves for part in parts),
         partitions=[partitions[number] for number in sorted(partitions)],
         beside=[_merged(companion) for companion in zip(*[part.beside for part in parts], strict=True)],
-        warnings=list(dict.fromkeys(warning for part in parts for warning in part.warnings)),
+        attention=distinct_entries(entry for part in parts for entry in part.attention),
         elsewhere=[number for number in parts[0].elsewhere if number not in partitions],
     )
 

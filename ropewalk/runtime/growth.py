@@ -41,7 +41,7 @@ class Growth:
         self._view = view = replicas.views[service]
         self._topic = f"topology/{service}"
         cluster.note(self._topic, self._receive)
-        cluster.warning_sources.append(lambda: [view.failure] if view.failure else [])
+        cluster.attention.watch_texts("split", lambda: [view.failure] if view.failure else [])
         view.listeners.append(cluster.note_new_partitions)
 
     def tasks(self) -> Iterator[Coroutine[object, object, None]]:

@@ -219,6 +219,8 @@ async def open_nodes(
         for node in process.nodes.values():
             if node.topology.can_grow:
                 await node.topology.poll()
+        if not apart:
+            stack.enter_context(process.cluster.attention.exported())
         async with background_tasks(*process.supervisors()), nullcontext() if apart else process.cluster.joined():
             async with background_tasks(*(process.workers() if works else ())):
                 try:
@@ -274,15 +276,18 @@ class _Process:
         report_headroom(self.cluster, engine)
         self.cluster.unverified = getattr(engine, "unverified", ())
         self.cluster.server = lambda: getattr(engine, "server", "")
-        self.cluster.warning_sources.append(partial(ahead_warnings, self.cluster))
-        self.cluster.warning_sources.append(
-            lambda: retention_warnings((log, each.partition) for log, each in self.replicas.local.items())
+        attention = self.cluster.attention
+        attention.now_ns = self._now_ns
+        attention.watch_texts("clock", partial(ahead_warnings, self.cluster))
+        attention.watch_texts(
+            "request_ids",
+            lambda: retention_warnings((log, each.partition) for log, each in self.replicas.local.items()),
         )
-        self.cluster.warning_sources.append(self._machine_warnings)
-        self.cluster.warning_sources.append(lambda: getattr(engine, "warnings", ()))
-        self.cluster.warning_sources.append(partial(descriptor_warnings, name))
+        attention.watch(self._machine_warnings)
+        attention.watch_texts("storage", lambda: getattr(engine, "warnings", ()))
+        attention.watch_texts("node", partial(descriptor_warnings, name))
         if (folder := getattr(engine, "folder", None)) is not None:
-            self.cluster.warning_sources.append(partial(disk_warnings, name, folder))
+            attention.watch_texts("storage", partial(disk_warnings, name, folder))
 
     async def run(self, service: Service) -> "Node":
         """Start all partitions of a service, and then its companions. A shared companion runs once."""
@@ -335,6 +340,9 @@ class _Process:
             yield self.cluster.leave_to_older_for_ever()
         if self.cluster.mover is not None or (self._has_shared_logs and self.cluster.worker is not None):
             yield self.replicas.watch_remote_leaders()
+        # With a clock of their own, tests let years pass.
+        if isinstance(self._now_ns, GuardedClock) and not self.is_apart:
+            yield self.cluster.attention.refresh_for_ever()
         for growth in self._growths:
             yield from growth.tasks()
         for node in self.nodes.values():
@@ -356,7 +364,7 @@ class _Process:
             self._watches_clock = True
             # By the node's name: its workers have one clock, and must not outvote other machines.
             watch = ClockWatch(self.cluster.node_name, self._now_ns, self._switchboard)
-            self.cluster.warning_sources.append(watch.warnings)
+            self.cluster.attention.watch_texts("clock", watch.warnings)
             await self._stack.enter_async_context(watch.running(logs=not self.is_apart))
 
     def _machine_warnings(self) -> list[str]:

@@ -13,8 +13,10 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import Program
 from ropewalk.core.replica_moves import Moves
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
+from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import Tasks, background_tasks, is_set_within, open_tasks
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.observability.attention import AttentionList
 from ropewalk.runtime.cluster.backup_sources import BackupSources
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer, LogPlacer
 from ropewalk.runtime.cluster.home_regions import check_home
@@ -72,8 +74,10 @@ class Cluster:
         self.region = ""
         self.server: Callable[[], str] = str
         """A function that returns the name of the engine's server on this machine, or "" if unknown."""
-        self.warning_sources: list[Callable[[], Iterable[str]]] = []
-        """Non-blocking functions that return the current warnings: see `warnings`."""
+        self.attention = AttentionList(self.name, now_ns)
+        """The list of what needs attention, to which every background task reports."""
+        self.warning_sources = self.attention.sources
+        """A backward-compatible alias of `attention.sources`."""
         self.archive_lag_s: Callable[[], float] | None = None
         """A function that returns how far the archive is behind, if this node has one."""
         self.stored_access = "open"
@@ -120,12 +124,8 @@ class Cluster:
 
     @property
     def warnings(self) -> list[str]:
-        """The problems of this node and its engine, for `ropewalk status`, `/health` and the console.
-
-        The first sentence of a warning names the problem, and the others say what to do. A text that several nodes
-        report is shown once.
-        """
-        return list(dict.fromkeys(warning for source in self.warning_sources for warning in source()))
+        """The texts of the entries in `attention`."""
+        return [each.text for each in self.attention.entries()]
 
     @property
     def is_drained(self) -> bool:
@@ -259,11 +259,12 @@ class Cluster:
         """Take part in the placement of replicas. Call it before any service starts."""
         self._replicas = replicas
         self.mover = mover = ReplicaMover(engine, replicas, settings, self._membership, self._rpc, self._balancer)
-        self.warning_sources.append(
-            lambda: [f"{self.name} can't add a replica of {log}. {why}" for log, why in mover.failures.items()]
+        self.attention.watch_texts(
+            "replicas",
+            lambda: [f"{self.name} can't add a replica of {log}. {why}" for log, why in mover.failures.items()],
         )
         self.homes.store = engine if isinstance(engine, HomeRegionStore) else None
-        self.warning_sources.append(self._home_warnings)
+        self.attention.watch_texts("regions", self._home_warnings)
         self.purger.pausing_moves = mover.paused
         await mover.load()
 
@@ -401,6 +402,7 @@ class Cluster:
             )
             for log, each in own.items()
         ]
+        attention = self.attention.entries()
         return Member(
             self.name,
             self.url,
@@ -409,13 +411,14 @@ class Cluster:
             self.unverified,
             self.region,
             self.server(),
-            self.warnings,
+            [each.text for each in attention],
             [log for log in moves.missing if log not in own],
             self.mover is not None and self.mover.is_emptied,
             () if self.mover is None else self.mover.dropping,
             node="" if self.worker is None else self.node_name,
             workers=1 if self.worker is None else self.worker.count,
             home_regions_version=self.homes.version,
+            attention=attention,
         )
 
     def _set_drained(self, drained: bool) -> None:

@@ -15,6 +15,7 @@ import msgspec
 from ropewalk.core.machine import Program
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.observability.attention import AttentionEntry, distinct_entries
 from ropewalk.runtime.cluster.rpc import GATHER_S, ClusterRpc
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.log import LocatedLog
@@ -79,6 +80,8 @@ class Member(msgspec.Struct, frozen=True):
     """Its node's number of workers."""
     home_regions_version: int | None = None
     """The version of the home regions that it has read, or None if its release has none."""
+    attention: Sequence[AttentionEntry] = ()
+    """The entries behind `warnings`. Releases up to 0.4.0 send only the texts."""
 
     @property
     def leading(self) -> list[str]:
@@ -217,6 +220,7 @@ def _merged(name: str, workers: Sequence[Member]) -> Member:
         drained=all(each.drained for each in workers),
         partitions=sorted(partitions, key=lambda each: (each.log.rpartition("/")[0], len(each.log), each.log)),
         warnings=warnings,
+        attention=distinct_entries(entry for each in workers for entry in each.attention),
         adding=[log for each in workers for log in each.adding],
         dropping=[log for each in workers for log in each.dropping],
         emptied=all(each.emptied for each in workers),

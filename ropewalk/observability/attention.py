@@ -1,0 +1,212 @@
+"""The list of what needs attention on a node. `/health`, `ropewalk status`, the console and a metric show it.
+
+    attention.watch(queues.findings)                      a source that is asked for its present findings
+    with attention.reporting() as reporter:               a task that says when it fails and recovers
+        reporter.report(Finding("subscriber", …))
+        reporter.clear()
+
+Nothing is stored: an entry leaves the list when its source no longer reports it.
+
+Checked by: tests/observability/test_attention.py, tests/app/test_attention.py
+"""
+
+import asyncio
+import logging
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from datetime import UTC, datetime
+from threading import get_ident
+from typing import Final, NoReturn
+
+import msgspec
+from prometheus_client.core import GaugeMetricFamily
+from prometheus_client.registry import Collector
+
+from ropewalk.core.attention import Finding
+from ropewalk.observability.metrics import REGISTRY
+
+LOG = logging.getLogger("ropewalk")
+
+_REFRESH_S: Final = 5.0
+
+_ENTRIES_PER_KIND_MAX: Final = 100
+"""The list travels in messages between nodes. One further entry counts the rest."""
+
+_NUMBERS: Final = re.compile(r"[\d,.]+")
+
+FindingSource = Callable[[], Iterable[Finding | str]]
+"""A cheap function that doesn't block. It runs on the event loop."""
+
+
+class AttentionEntry(msgspec.Struct, frozen=True):
+    """Something that needs an operator: the `problem`, `since` when, its `reason`, and the `action` to take.
+
+    `kind` is the type of task, such as `jobs` or `archive`, and `subject` names the task. Where the data doesn't say
+    when a problem began, `since` is when this process first saw it.
+    """
+
+    kind: str
+    subject: str
+    since: datetime
+    problem: str
+    reason: str = ""
+    action: str = ""
+
+    @property
+    def text(self) -> str:
+        """The entry as it appears in `warnings`."""
+        return " ".join(filter(None, (self.problem, self.reason, self.action)))
+
+
+class FindingReporter:
+    """The present finding of one task, if it has one."""
+
+    def __init__(self, now_ns: Callable[[], int]) -> None:
+        self._now_ns = now_ns
+        self._finding: Finding | None = None
+
+    def report(self, finding: Finding) -> None:
+        """Replace the finding. Unless it says otherwise, it dates from the first report since `clear`."""
+        last = self._finding
+        since_ns = last.since_ns if last and last.progress == finding.progress else self._now_ns()
+        self._finding = msgspec.structs.replace(finding, since_ns=finding.since_ns or since_ns)
+
+    def clear(self) -> None:
+        """Take note that the task works again."""
+        self._finding = None
+
+    def findings(self) -> list[Finding]:
+        """Return the finding, if there is one."""
+        return [self._finding] if self._finding else []
+
+
+class AttentionList:
+    """The findings of all sources in the process `node`."""
+
+    def __init__(self, node: str, now_ns: Callable[[], int]) -> None:
+        self._node, self.now_ns = node, now_ns
+        self.sources: list[FindingSource] = []
+        self._first_seen: dict[tuple[str, str, str], tuple[object, int]] = {}
+        self._failed: list[FindingSource] = []
+        self._counts = Counter[str]()
+        self._thread = get_ident()
+
+    def watch(self, source: FindingSource) -> None:
+        """Ask a source for as long as the node runs."""
+        self.sources.append(source)
+
+    def watch_texts(self, kind: str, source: Callable[[], Iterable[str]]) -> None:
+        """Ask a source of texts about the node itself: see `Finding.from_text`."""
+        self.watch(lambda: [Finding.from_text(kind, self._node, text) for text in source()])
+
+    @contextmanager
+    def watching(self, source: FindingSource) -> Iterator[None]:
+        """Ask a source until the block ends."""
+        self.watch(source)
+        try:
+            yield
+        finally:
+            self.sources.remove(source)
+
+    @contextmanager
+    def reporting(self) -> Iterator[FindingReporter]:
+        """Yield a task's reporter. Its finding leaves the list when the block ends."""
+        reporter = FindingReporter(self.now_ns)
+        with self.watching(reporter.findings):
+            yield reporter
+
+    def entries(self) -> list[AttentionEntry]:
+        """Ask all sources, and return the list."""
+        now_ns, entries = self.now_ns(), []
+        seen_before, self._first_seen = self._first_seen, {}
+        for each in self._findings():
+            # A problem stays the same one while its figures change.
+            key = each.kind, each.subject, _NUMBERS.sub("", each.problem)
+            seen = seen_before.get(key)
+            seen = self._first_seen[key] = seen if seen and seen[0] == each.progress else (each.progress, now_ns)
+            since_ns = min(now_ns, seen[1] if each.since_ns is None else each.since_ns)
+            if now_ns - since_ns >= each.patience_s * 1e9:
+                entries.append(entry_of(each, since_ns))
+        entries = distinct_entries(entries)
+        self._counts = Counter(each.kind for each in entries)
+        return list(self._shortened(entries))
+
+    def _findings(self) -> Iterator[Finding]:
+        failed_before, self._failed = self._failed, []
+        for source in self.sources:
+            try:
+                for each in source():
+                    yield Finding.from_text("node", self._node, each) if isinstance(each, str) else each
+            except Exception as error:
+                # Damaged data must not take /health and the cluster's membership down with it.
+                self._failed.append(source)
+                if source not in failed_before:
+                    LOG.exception("A health check failed.")
+                problem, reason = "This list is incomplete.", f"A check has raised {type(error).__name__}."
+                yield Finding("node", self._node, problem, reason, "See the node's log.")
+
+    def _shortened(self, entries: Sequence[AttentionEntry]) -> Iterator[AttentionEntry]:
+        passed = Counter[str]()
+        for each in entries:
+            if passed[each.kind] < _ENTRIES_PER_KIND_MAX:
+                yield each
+            elif passed[each.kind] == _ENTRIES_PER_KIND_MAX:
+                more = self._counts[each.kind] - _ENTRIES_PER_KIND_MAX
+                yield AttentionEntry(each.kind, self._node, each.since, f"Entries of this kind not shown: {more:,}.")
+            passed[each.kind] += 1
+
+    def counts(self) -> Counter[str]:
+        """Return the number of entries of each kind. An exporter's thread gets those of the last refresh."""
+        if get_ident() == self._thread:
+            self.entries()
+        return self._counts
+
+    @contextmanager
+    def exported(self) -> Iterator[None]:
+        """Count the entries in this process's metrics until the block ends."""
+        _COLLECTOR.lists.append(self)
+        try:
+            yield
+        finally:
+            _COLLECTOR.lists.remove(self)
+
+    async def refresh_for_ever(self) -> NoReturn:
+        """Notice when problems begin and end, also while nobody asks."""
+        while True:
+            await asyncio.sleep(_REFRESH_S)
+            self.entries()
+
+
+def entry_of(finding: Finding, since_ns: int) -> AttentionEntry:
+    """Return the entry of a finding that began at this time."""
+    since = datetime.fromtimestamp(since_ns // 10**9, UTC)
+    return AttentionEntry(finding.kind, finding.subject, since, finding.problem, finding.reason, finding.action)
+
+
+def distinct_entries(entries: Iterable[AttentionEntry]) -> list[AttentionEntry]:
+    """Return the oldest entry with each text, in the order of their first appearance."""
+    oldest: dict[str, AttentionEntry] = {}
+    for entry in entries:
+        oldest[entry.text] = min(oldest.get(entry.text, entry), entry, key=lambda each: each.since)
+    return list(oldest.values())
+
+
+class _AttentionCollector(Collector):
+    def __init__(self) -> None:
+        self.lists: list[AttentionList] = []
+
+    def collect(self) -> list[GaugeMetricFamily]:
+        text = "Entries of each `kind` on the list of what needs attention, which `/health` shows."
+        family = GaugeMetricFamily("ropewalk_attention_entries", text, labels=["kind"])
+        # One series always exists, so that an empty list differs from a missing metric.
+        counts = Counter(node=0)
+        for each in list(self.lists):
+            counts.update(each.counts())
+        for kind, count in counts.items():
+            family.add_metric([kind], count)
+        return [family]
+
+
+REGISTRY.register(_COLLECTOR := _AttentionCollector())
