@@ -61,6 +61,7 @@ from ropewalk.cli_toolkit.terminal import error_console, reporting, say
 from ropewalk.console.cli import open_admin_client
 from ropewalk.core.codec import checksum
 
+_PATH: Final = "/console/repair"
 _PATIENCE_S: Final = 60.0
 """How long one step is retried, through overload or a failover."""
 
@@ -138,7 +139,8 @@ def repair(
     """
     _check_usage(click.get_current_context())
     with open_admin_client(url, who) as client, reporting(), _plain_refusals():
-        send = _sender(client, url, app or "", reason or (f"Undo of repair {undone}" if undone else ""))
+        path, app = _locate(client, url, app)
+        send = partial(_send, client, path, app or "", reason or (f"Undo of repair {undone}" if undone else ""))
         if lists:
             _list(send, as_json=as_json)
             return
@@ -192,15 +194,14 @@ def _plain_refusals() -> Iterator[None]:
         raise click.ClickException(refusal.detail) from None
 
 
-def _sender(client: CommandClient, url: str, app: str, reason: str) -> SendStep:
-    """Return a function that sends steps. A URL may end with one of several apps, whose console is above them."""
-    send = partial(_send, client, "/console/repair", app, reason)
+def _locate(client: CommandClient, url: str, app: str | None) -> tuple[str, str | None]:
+    """Return the path for steps, and the app. A URL may end with one of several apps, whose console is above them."""
     if name := urlsplit(url).path.rstrip("/").rpartition("/")[2]:
         try:
-            send(ListRepairs(""))
+            _send(client, _PATH, app or "", "", ListRepairs(""))
         except WrongService:
-            return partial(_send, client, "/../console/repair", app or name, reason)
-    return send
+            return f"/..{_PATH}", app or name
+    return _PATH, app
 
 
 def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairStep) -> StepReply:
