@@ -17,6 +17,8 @@ from ropewalk.core import Event
 from ropewalk.events.webhooks import with_webhooks
 from ropewalk.http import operations_of, with_companions
 from ropewalk.replication.caches import Cached, with_edges
+from ropewalk.runtime import Companion
+from ropewalk.systems.commerce.catalogue.availability import copy_availability
 from ropewalk.systems.commerce.catalogue.csv_routes import FILE_OPERATIONS
 from ropewalk.systems.commerce.catalogue.messages import Changed
 from ropewalk.systems.commerce.catalogue.routes import CATALOGUE_OFFERS
@@ -55,9 +57,9 @@ CACHED: Final = Cached(
 
 def commerce_with(*, partitions: int = 1, kept_s: int = COMPLETED_KEPT_S) -> Service:
     """Return a shop whose stock has `partitions` partitions. Checkout sagas are retained for `kept_s`."""
-    companions = [
+    companions: list[Service | Companion] = [
         stock_of(partitions),
-        catalogue,
+        Companion(catalogue, copy_availability),
         ledger_with(),
         keys,
     ]

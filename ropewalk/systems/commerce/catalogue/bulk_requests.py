@@ -25,6 +25,7 @@ from ropewalk.systems.commerce.stock.messages import (
     Preview,
     Reservation,
     ReservationState,
+    Sales,
     Stock,
 )
 
@@ -147,14 +148,15 @@ async def sales_of(stock: ServiceHandle, skus: Iterable[str]) -> dict[str, tuple
 
 
 async def sales_and_claims(
-    stock: ServiceHandle, partition: int, skus: Iterable[str], ids: Iterable[str]
-) -> tuple[dict[str, int], list[Reservation]]:
-    """Return the units ever claimed of SKUs, and the claimed reservations among `ids`, from one state."""
-    sales, *replies = await _read(stock, partition, [GetSales(list(skus)), *map(GetReservation, ids)], STRONG)
-    totals = msgspec.msgpack.decode(sales, type=dict[str, tuple[int, str]])
+    stock: ServiceHandle, partition: int, skus: Iterable[str], ids: Iterable[str], counted_ns: int
+) -> tuple[dict[str, Sales], list[Reservation]]:
+    """Return the totals of SKUs, and the claimed reservations among `ids`, from one state."""
+    queries = [GetSales(list(skus), counted_ns), *map(GetReservation, ids)]
+    sales, *replies = await _read(stock, partition, queries, STRONG)
+    totals = msgspec.msgpack.decode(sales, type=dict[str, Sales])
     held = [msgspec.msgpack.decode(each, type=Reservation | Refused | None) for each in replies]
     claims = [each for each in held if isinstance(each, Reservation) and each.state is ReservationState.CLAIMED]
-    return {sku: claimed for sku, (claimed, _) in totals.items()}, claims
+    return totals, claims
 
 
 async def _read(

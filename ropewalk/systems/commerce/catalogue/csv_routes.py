@@ -9,6 +9,7 @@ import csv
 import io
 import re
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from datetime import datetime
 from itertools import zip_longest
 from typing import Final, cast
 
@@ -124,6 +125,7 @@ def _variant_cells(handle: str, variant: VariantRow, units: int) -> Mapping[str,
 
 _DRY_RUN: Final = Parameter("dry_run", "Only show what the file would change.", bool)
 _LOCATION: Final = Parameter("location", "The location whose counts to use. By default all are added up.")
+_COUNTED_AT: Final = Parameter("counted_at", "When the shelf was counted, in ISO 8601 with a zone. By default now.")
 
 
 class _FileOptions(msgspec.Struct, frozen=True):
@@ -131,6 +133,7 @@ class _FileOptions(msgspec.Struct, frozen=True):
 
     dry_run: bool = False
     location: str = ""
+    counted_at: datetime | None = None
 
 
 async def _import(node: ServiceHandle, http: HttpRequest) -> Response:
@@ -147,7 +150,14 @@ async def _take_stock(node: ServiceHandle, http: HttpRequest) -> Response:
     options = query_of(http, _FileOptions)
     async with receive_upload(http, bytes_max=FILE_BYTES_MAX, part_bytes=_PART_BYTES) as upload:
         upload.kept.seek(0)
-        taken = await take_stock(node, upload.kept, terms, location=options.location, dry_run=options.dry_run)
+        taken = await take_stock(
+            node,
+            upload.kept,
+            terms,
+            location=options.location,
+            counted_at=options.counted_at,
+            dry_run=options.dry_run,
+        )
     return json_response(taken.value, token=taken.token)
 
 
@@ -190,7 +200,7 @@ FILE_OPERATIONS: Final = (
         handler=_take_stock,
         body={CSV: bytes, BYTES: bytes},
         answer={JSON: Stocktake},
-        parameters=(*WRITE_PARAMETERS, _DRY_RUN, _LOCATION),
+        parameters=(*WRITE_PARAMETERS, _DRY_RUN, _LOCATION, _COUNTED_AT),
         needs="operate",
         group="stock",
     ),

@@ -28,6 +28,7 @@ from ropewalk.systems.commerce.catalogue.state import (
     Names,
     Retired,
     Sold,
+    SoldOut,
     Value,
     Values,
     decimals_in,
@@ -36,6 +37,7 @@ from ropewalk.systems.commerce.catalogue.state import (
     option_key,
     options_of,
     product_key,
+    sold_out_key,
     variant_key,
 )
 from ropewalk.systems.commerce.catalogue.updates import Putting, Updating
@@ -49,9 +51,11 @@ def apply(state: Values, entry: Entry[messages.Command]) -> Applied[Value]:
     """Apply one command."""
     match entry.command:
         case messages.PutProducts() as command:
-            return (Updating if entry.version >= messages.RULES else Putting)(state, command).result()
+            return (Updating if entry.version >= messages.HAS_VARIANT_IDS else Putting)(state, command).result()
         case messages.PatchVariant() as command:
             return _patch(state, command, entry.version)
+        case messages.SetAvailability(skus):
+            return _set_availability(state, skus)
         case messages.NoteFile(checksum):
             return Applied(messages.Noted(), {_FILE: Names([checksum])})
 
@@ -71,6 +75,8 @@ def answer(state: Values, query: messages.Query) -> object:
             return _find(state, find)
         case messages.SaveProducts(after, limit):
             return _save(state, after, limit)
+        case messages.GetSoldOut(skus):
+            return [sku for sku in skus if sold_out_key(sku) in state]
         case messages.GetColumns():
             return names_at(state, COLUMNS_KEY)
         case messages.GetFile():
@@ -119,8 +125,10 @@ def _patch(state: Values, command: messages.PatchVariant, version: int) -> Appli
         cells = messages.encoded({**cells_of(cells), "variant_title": title})
     kept = _kept(state, sold.product)
     patched = Sold(sold.product, sold.price if price is None else price, cells, sold.barcode)
-    variant = _variant(sku, patched, kept, cells_of(kept.cells))
-    if version < messages.RULES:
+    variant = _variant(state, sku, patched, kept, cells_of(kept.cells))
+    if version < messages.HAS_AVAILABILITY:
+        variant = msgspec.structs.replace(variant, available=None)
+    if version < messages.HAS_VARIANT_IDS:
         variant = msgspec.structs.replace(variant, requires_shipping=True)
     reply = messages.Patched(variant)
     if patched == sold:
@@ -129,23 +137,31 @@ def _patch(state: Values, command: messages.PatchVariant, version: int) -> Appli
     return Applied(reply, {variant_key(sku): patched}, [Publish(messages.CHANGED, messages.SUBJECT, changed)])
 
 
+def _set_availability(state: Values, skus: Mapping[str, bool]) -> Applied[Value]:
+    writes: dict[str, Value | None] = {sold_out_key(sku): None if skus[sku] else SoldOut() for sku in skus}
+    handles = {sold.product for sku in skus if isinstance(sold := state.get(variant_key(sku)), Sold)}
+    changed = messages.Changed(sorted(handles), list(skus))
+    return Applied(messages.Noted(), writes, [Publish(messages.CHANGED, messages.SUBJECT, changed)])
+
+
 def _on_sale(state: Values, sku: str) -> messages.Variant | None:
     sold = state.get(variant_key(sku))
     if not isinstance(sold, Sold):
         return None
     kept = _kept(state, sold.product)
     about = cells_of(kept.cells)
-    return _variant(sku, sold, kept, about) if is_on_sale(about) else None
+    return _variant(state, sku, sold, kept, about) if is_on_sale(about) else None
 
 
 def _product(state: Values, handle: str, kept: Kept, about: Mapping[str, str]) -> messages.Product:
     tags = [tag for each in about.get("tags", "").split(",") if (tag := each.strip())]
-    variants = [_variant(sku, _sold(state, sku), kept, about) for sku in kept.skus]
+    variants = [_variant(state, sku, _sold(state, sku), kept, about) for sku in kept.skus]
     description, vendor, kind = [about.get(name, "") for name in ("description", "vendor", "type")]
-    return messages.Product(handle, kept.title, variants, description, vendor, kind, tags, kept.pictures)
+    available = any(each.available for each in variants)
+    return messages.Product(handle, kept.title, variants, description, vendor, kind, tags, kept.pictures, available)
 
 
-def _variant(sku: str, sold: Sold, kept: Kept, about: Mapping[str, str]) -> messages.Variant:
+def _variant(state: Values, sku: str, sold: Sold, kept: Kept, about: Mapping[str, str]) -> messages.Variant:
     """Build a variant's response. `about` has its product's cells."""
     cells = cells_of(sold.cells)
     options = {
@@ -166,6 +182,7 @@ def _variant(sku: str, sold: Sold, kept: Kept, about: Mapping[str, str]) -> mess
         image=cells.get("variant_image") or (kept.pictures[0].url if kept.pictures else ""),
         requires_shipping=not is_false(cells.get("requires_shipping", "")),
         decimals=decimals,
+        available=sold_out_key(sku) not in state,
     )  # fmt: skip
 
 

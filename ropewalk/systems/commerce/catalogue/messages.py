@@ -18,8 +18,14 @@ from ropewalk.core import ROWS_DEFAULT, Refused, encode_value
 from ropewalk.systems.commerce.currencies import USUAL_DECIMALS
 from ropewalk.systems.commerce.stock.messages import Policy
 
-RULES: Final = 2
-"""The machine's version. Version 2 identifies a variant by its handle and options, and takes no SKU from another."""
+RULES: Final = 3
+"""The machine's version.
+
+Version 2 identifies a variant by its handle and options, and takes no SKU from another. Version 3 has availability.
+"""
+
+HAS_VARIANT_IDS: Final = 2
+HAS_AVAILABILITY: Final = 3
 
 CHANGED: Final = "changed"
 SUBJECT: Final = "products"
@@ -159,6 +165,18 @@ class NoteFile(msgspec.Struct, frozen=True, tag=True):
     checksum: str
 
 
+class SetAvailability(msgspec.Struct, frozen=True, tag=True):
+    """Record whether each of these SKUs can be bought, as the stock reports it."""
+
+    skus: dict[str, bool]
+
+
+class GetSoldOut(msgspec.Struct, frozen=True, tag=True):
+    """Get those of these SKUs that the catalogue shows as sold out."""
+
+    skus: list[str]
+
+
 class GetProduct(msgspec.Struct, frozen=True, tag=True):
     """Get a product that is on sale."""
 
@@ -201,7 +219,10 @@ class GetFile(msgspec.Struct, frozen=True, tag=True):
 
 
 class Variant(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A product variant: one sellable item with its own SKU. Amounts are in minor units, with `decimals` places."""
+    """A product variant: one sellable item with its own SKU. Amounts are in minor units, with `decimals` places.
+
+    `available` is false while it is sold out.
+    """
 
     sku: str
     title: str
@@ -213,10 +234,11 @@ class Variant(msgspec.Struct, frozen=True, omit_defaults=True):
     image: str = ""
     requires_shipping: bool = True
     decimals: int = USUAL_DECIMALS
+    available: bool | None = None
 
 
 class Product(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A product with its variants."""
+    """A product with its variants. It is `available` if any of them is."""
 
     handle: str
     title: str
@@ -226,6 +248,7 @@ class Product(msgspec.Struct, frozen=True, omit_defaults=True):
     type: str = ""
     tags: list[str] = []
     images: list[Picture] = []
+    available: bool | None = None
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -296,7 +319,7 @@ class Updated(msgspec.Struct, frozen=True, tag=True):
 
 
 class Noted(msgspec.Struct, frozen=True, tag=True):
-    """The reply to `NoteFile`."""
+    """The reply to `NoteFile` and `SetAvailability`."""
 
 
 class Patched(msgspec.Struct, frozen=True, tag=True):
@@ -305,9 +328,9 @@ class Patched(msgspec.Struct, frozen=True, tag=True):
     variant: Variant
 
 
-Command = PutProducts | PatchVariant | NoteFile
+Command = PutProducts | PatchVariant | NoteFile | SetAvailability
 Query = (
     GetProduct | GetVariant | GetVariants | FindProducts | SaveProducts | GetColumns | GetFile | PreviewProducts
-    | Identify | GetOwners | GetMispriced
+    | Identify | GetOwners | GetMispriced | GetSoldOut
 )  # fmt: skip
 Answer = Put | Updated | Patched | Noted | Refused

@@ -53,7 +53,11 @@ class Retired(msgspec.Struct, frozen=True, array_like=True, tag="r", gc=False):
     product: str
 
 
-Value = Kept | Sold | Names | Retired
+class SoldOut(msgspec.Struct, frozen=True, array_like=True, tag="o", gc=False):
+    """The mark of a SKU that is sold out."""
+
+
+Value = Kept | Sold | Names | Retired | SoldOut
 Values = Mapping[str, Value]
 
 
@@ -65,6 +69,11 @@ def product_key(handle: str) -> str:
 def variant_key(sku: str) -> str:
     """Return the key of a variant in the state."""
     return f"v{sku}"
+
+
+def sold_out_key(sku: str) -> str:
+    """Return the key of a SKU's `SoldOut` mark."""
+    return f"o{sku}"
 
 
 def is_on_sale(cells: Mapping[str, str]) -> bool:

@@ -8,7 +8,7 @@
 
 The rows of a variant are added up, since the shop has one stock for all locations. Reserved units are still on the
 shelf, so they are a part of the count. So are the shop's sold but unsent units, which are subtracted from `On hand`
-unless `Committed` covers them.
+unless `Committed` covers them. Shipments, refunds and movements after the time of the count are applied to it.
 
 Beside `On hand (new)`, `On hand (current)` is what the file's author took the stock to be. If the stock differs,
 units have moved since, and the count would undo that. Such a variant is reported and not counted.
@@ -19,11 +19,13 @@ Checked by: tests/systems/commerce/catalogue/test_stocktake.py
 
 import asyncio
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from typing import IO, Final
 
 import msgspec
 
 from ropewalk.core import checksum
+from ropewalk.host import now_ns
 from ropewalk.http import CallOptions, ask_as, bad_request
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.systems.commerce.catalogue import service as catalogue
@@ -93,14 +95,25 @@ class _Row(msgspec.Struct, frozen=True, gc=False):
 
 
 async def take_stock(
-    node: ServiceHandle, file: IO[bytes], terms: CallOptions, *, location: str = "", dry_run: bool = False
+    node: ServiceHandle,
+    file: IO[bytes],
+    terms: CallOptions,
+    *,
+    location: str = "",
+    dry_run: bool = False,
+    counted_at: datetime | None = None,
 ) -> Reply:
     """Set the stock of the shop that `node` runs to a file's counts. With `location`, use only its counts.
 
     Raises Problem (400) if it is not an inventory file, and OutcomeUnknown if only a part was written.
     """
+    counted_ns = now_ns() if counted_at is None else round(counted_at.timestamp() * 10**6) * 1_000
+    if counted_at is not None and (counted_at.tzinfo is None or not 0 < counted_ns <= now_ns()):
+        raise bad_request(f"Invalid counted_at {counted_at}. Use a past time with a zone, like 2026-03-02T18:00:00Z.")
     inventory = _Inventory(Table(lines_of(file), kind="inventory file", needs="On hand"), location)
     rows = await inventory.read()
+    if counted_at is not None and any(row.units is not None and row.committed is None for row in rows):
+        raise bad_request("counted_at needs a count of the shelf. Name its column On hand.")
     by_sku: dict[str, list[_Row]] = {}
     for at in range(0, len(rows), _REFERENCES):
         some = rows[at : at + _REFERENCES]
@@ -117,11 +130,14 @@ async def take_stock(
     counts = list(inventory.totals(by_sku))
     writer, service = BulkWriter(terms, dry_run=dry_run), node.companions[stock.NAME]
     changes: list[Correction] = []
-    untracked, skipped, tally = 0, 0, UnsentTally(node, terms)
+    untracked, skipped, tally = 0, 0, UnsentTally(node, terms, counted_ns)
     for at in range(0, len(counts), BATCH_ROWS):
         for partition, part in by_partition(service, dict(counts[at : at + BATCH_ROWS])).items():
             committed = {sku: [row.committed for row in by_sku[sku] if row.committed is not None] for sku in part}
             owed = await tally.owed(partition, {sku: sum(units) for sku, units in committed.items() if units})
+            for sku in sorted(tally.outdated & part.keys()):
+                inventory.note(by_sku[sku][0].line, "", f"{sku!r} has had too many movements since. Count it again.")
+                del part[sku]
             expected = {sku: units for sku in part if (units := _expected(by_sku[sku])) is not None}
             outdated = await _outdated(service, partition, part, expected, owed)
             for sku, excess in outdated.items():
@@ -146,14 +162,15 @@ async def take_stock(
                 if each.problem:
                     inventory.note(by_sku[each.sku][0].line, "", each.problem)
                 if each.before != each.after:
-                    unsent = max(0, part[each.sku] - each.after)
+                    unsent = max(0, part[each.sku] + (owed[each.sku].moved if each.sku in owed else 0) - each.after)
                     changes.append(Correction(each.sku, each.before, each.after, unsent))
     for sku, units in tally.uncertain.items():
         problem = f"{sku!r} sold too fast for an exact count. Its stock may be up to {units} too low. Count it again."
         inventory.note(by_sku[sku][0].line, "", problem)
     result = Stocktake(
-        len(counts) - untracked - skipped, len(changes), untracked, sorted({row.location for row in rows} - {""}),
-        changes[:CHANGES_MAX], sorted(inventory.errors, key=lambda error: error.line), inventory.unlisted,
+        len(counts) - untracked - skipped - len(tally.outdated), len(changes), untracked,
+        sorted({row.location for row in rows} - {""}), changes[:CHANGES_MAX],
+        sorted(inventory.errors, key=lambda error: error.line), inventory.unlisted,
     )  # fmt: skip
     return Reply(result, writer.token)
 

@@ -39,6 +39,13 @@ def sent_units(events: Sequence[Mapping[str, Any]], *, counts_reversals: bool = 
     return Counter({line: _sent(parcels.values()) for line, parcels in lines.items()})
 
 
+def sent_since(events: Sequence[Mapping[str, Any]], time: datetime) -> Counter[str]:
+    """Return the units that have left from a time on, less those that have come back, by line id."""
+    units = sent_units(events)
+    units.subtract(sent_units([each for each in events if _time_of(each) < time]))
+    return units
+
+
 def _time_of(event: Mapping[str, Any]) -> datetime:
     time = msgspec.convert(event["occurred_at"], datetime)
     return time if time.tzinfo else time.replace(tzinfo=UTC)

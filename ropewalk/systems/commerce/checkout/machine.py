@@ -62,6 +62,7 @@ from ropewalk.systems.commerce.checkout.state import (
     Value,
     Writes,
     answer_key,
+    changed_key,
     count_in,
     customer_key,
     hour_key,
@@ -80,16 +81,19 @@ IN_PROGRESS: Final = "complete_in_progress"
 COMPLETED: Final = "completed"
 CANCELED: Final = "canceled"
 
-RULES: Final = 3
+RULES: Final = 4
 """The machine's version.
 
 From 2, uses of discount codes are counted, and refunds can't exceed a payment. From 3, orders have their time and
-buyer and are indexed, and canceled shipments and returned units are counted.
+buyer and are indexed, and canceled shipments and returned units are counted. From 4, shipments and refunds are
+indexed by time.
 """
 
 _LIMITS_HOLD: Final = 2
 _HAS_RECORDS: Final = 3
+_INDEXES_CHANGES: Final = 4
 _OPEN: Final = (INCOMPLETE, READY)
+_MOVE_UNITS: Final = (messages.PutNotes, messages.Ship, messages.CloseRefund)
 _S: Final = 10**9
 _TAG_BYTES: Final = 8
 
@@ -101,7 +105,16 @@ _PRICING: Final = "pricing"
 
 
 def apply(state: State, entry: Entry[messages.Command | messages.Message]) -> Applied[Value]:
-    """Apply one command."""
+    """Apply one command, and index the order if its units may have left the shelf or come back."""
+    applied = _apply(state, entry)
+    if entry.version < _INDEXES_CHANGES or not isinstance(entry.command, _MOVE_UNITS):
+        return applied
+    numbers = [each.payment_number for each in applied.writes.values() if isinstance(each, OrderKept)]
+    indexed = {changed_key(entry.time_ns, number): Unsent(number) for number in numbers}
+    return Applied(applied.reply, {**applied.writes, **indexed}, applied.effects)
+
+
+def _apply(state: State, entry: Entry[messages.Command | messages.Message]) -> Applied[Value]:
     match entry.command:
         case messages.PutShop(shop):
             return _put_shop(state, shop)
@@ -188,8 +201,8 @@ def answer(state: State, query: messages.Query) -> object:
             return kept and order_records.record_of(state, kept)
         case messages.ListNewestUnsent(limit):
             return order_records.newest_unsent(state, limit)
-        case CountUnsent(after):
-            return order_records.count_unsent(state, after)
+        case CountUnsent():
+            return order_records.count_unsent(state, query)
 
 
 def order_id(checkout_id: str) -> str:

@@ -9,6 +9,7 @@ Checked by: tests/systems/commerce/checkout/test_order_records.py, tests/systems
 
 from collections import Counter
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from itertools import chain, islice
 from typing import Final, cast
 
@@ -18,7 +19,7 @@ from msgspec.structs import replace
 from ropewalk import Applied
 from ropewalk.core import Page, Refused, items_with_prefix, utc
 from ropewalk.systems.commerce.checkout.documents import Address, Buyer
-from ropewalk.systems.commerce.checkout.fulfillment import status_of
+from ropewalk.systems.commerce.checkout.fulfillment import sent_since, status_of
 from ropewalk.systems.commerce.checkout.limits import SCANNED_MAX
 from ropewalk.systems.commerce.checkout.messages import (
     Done,
@@ -29,6 +30,7 @@ from ropewalk.systems.commerce.checkout.messages import (
 )
 from ropewalk.systems.commerce.checkout.refunds import refunded_in
 from ropewalk.systems.commerce.checkout.state import (
+    CHANGED,
     HOUR_NS,
     HOURS,
     UNSENT,
@@ -38,6 +40,7 @@ from ropewalk.systems.commerce.checkout.state import (
     Unsent,
     Value,
     Writes,
+    changed_key,
     count_in,
     customer_key,
     hour_key,
@@ -48,7 +51,7 @@ from ropewalk.systems.commerce.checkout.state import (
     unsent_key,
     without_session,
 )
-from ropewalk.systems.commerce.unsent_units import UnsentUnits
+from ropewalk.systems.commerce.unsent_units import CountUnsent, UnsentUnits
 
 _RECENT_PAYMENTS: Final = 10_000
 """How far back the console looks for unsent orders."""
@@ -110,10 +113,10 @@ def record_of(state: State, kept: OrderKept) -> OrderRecord:
     )
 
 
-def count_unsent(state: State, after: int) -> UnsentUnits:
-    """Add up the units to send, over one page of the payments after the number `after`."""
-    numbers = list(islice(_numbers(state, after, unsent=True), SCANNED_MAX))
-    units, undecided, first_indexed = Counter[str](), [], count_in(state).first_indexed
+def count_unsent(state: State, query: CountUnsent) -> UnsentUnits:
+    """Add up the units to send, over one page of the payments."""
+    numbers = list(islice(_numbers(state, query.after, unsent=True), SCANNED_MAX))
+    orders, undecided, first_indexed = {}, [], count_in(state).first_indexed
     for number in numbers:
         payment, kept = _numbered(state, number)
         if payment is None:
@@ -126,9 +129,45 @@ def count_unsent(state: State, after: int) -> UnsentUnits:
             # Its saga is being compensated, and has yet to restock the units.
             undecided.append(payment.id)
         else:
-            for line in kept.order.line_items:
-                units[line.item.id] += line.quantity.total - line.quantity.fulfilled
-    return UnsentUnits(dict(+units), undecided, max(numbers, default=after), len(numbers) == SCANNED_MAX)
+            orders[payment.id] = _unsent(kept)
+    through, has_more = max(numbers, default=query.after), len(numbers) == SCANNED_MAX
+    if query.counted_ns is None:
+        units = Counter[str]()
+        for each in orders.values():
+            units.update(each)
+        return UnsentUnits(dict(+units), undecided, through, has_more)
+    cursor = query.changed_after or changed_key(query.counted_ns, 0)
+    page = list(islice(items_with_prefix(state, CHANGED, after=cursor), SCANNED_MAX))
+    # Refunds, and most events, are timed to the second.
+    counted_at, changed = datetime.fromtimestamp(query.counted_ns // 10**9, UTC), {}
+    for _, entry in page:
+        payment, kept = _numbered(state, cast(Unsent, entry).number)
+        if payment is not None and kept is not None:
+            changed[payment.id] = _owed_since(kept, payment, counted_at)
+    has_more |= len(page) == SCANNED_MAX
+    return UnsentUnits({}, undecided, through, has_more, orders, changed, page[-1][0] if page else cursor)
+
+
+def _unsent(kept: OrderKept) -> dict[str, int]:
+    units = Counter[str]()
+    for line in kept.order.line_items:
+        units[line.item.id] += line.quantity.total - line.quantity.fulfilled
+    return dict(+units)
+
+
+def _owed_since(kept: OrderKept, payment: PaymentRow, counted_at: datetime) -> dict[str, int]:
+    """Return an order's units that a count at this time includes, less its returns that were restocked since."""
+    units, sent = Counter(_unsent(kept)), sent_since(kept.order.fulfillment.events, counted_at)
+    skus = {line.id: line.item.id for line in kept.order.line_items}
+    for line, sku in skus.items():
+        units[sku] += sent[line]
+    for refund in payment.refunds or ():
+        if refund.refunded_at and datetime.fromisoformat(refund.refunded_at) >= counted_at:
+            restocked, returned = Counter(dict(refund.restocked)), dict(refund.returned or ())
+            for line, quantity in refund.units:
+                restocked[skus[line]] -= quantity - returned.get(line, 0)
+            units.subtract(+restocked)
+    return dict(units)
 
 
 def erase_buyer(state: State, id_: str) -> Applied[Value]:

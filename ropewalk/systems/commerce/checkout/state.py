@@ -4,6 +4,7 @@
     order/ID, payment/NUMBER    for ever; payments are numbered in the order in which they began
     hour/HOUR                   the number of that hour's first payment
     unsent/NUMBER               a payment that is in progress, or whose order has units to send
+    changed/TIME/NUMBER         for ever; a payment whose order got fulfillment events or a refund at that time
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/systems/commerce/checkout/test_stored.py, test_order_records.py
@@ -22,6 +23,7 @@ from ropewalk.systems.commerce.checkout.settings import Customer, Shop
 PAYMENTS: Final = "payments"
 HOURS: Final = "hour/"
 UNSENT: Final = "unsent/"
+CHANGED: Final = "changed/"
 HOUR_NS: Final = 3_600 * 10**9
 
 
@@ -67,7 +69,7 @@ class HourStart(msgspec.Struct, frozen=True, tag="hour", gc=False):
 
 
 class Unsent(msgspec.Struct, frozen=True, tag="unsent", gc=False):
-    """An entry in the index of unsent orders: a payment's number."""
+    """An entry in the index of unsent or of changed orders: a payment's number."""
 
     number: int
 
@@ -154,6 +156,11 @@ def hour_key(hour: int) -> str:
 def unsent_key(number: int) -> str:
     """Return a payment's key in the index of unsent orders."""
     return f"{UNSENT}{number:012}"
+
+
+def changed_key(time_ns: int, number: int) -> str:
+    """Return a payment's key in the index of changed orders."""
+    return f"{CHANGED}{time_ns:019}/{number}"
 
 
 def without_session(session: Session) -> Writes:

@@ -5,6 +5,7 @@ Checked by: tests/systems/commerce/cli/test_commerce_files.py
 
 import codecs
 from collections.abc import Awaitable, Callable, Sequence
+from datetime import datetime
 from operator import itemgetter
 from pathlib import Path
 from typing import IO, Final, NotRequired, cast
@@ -79,15 +80,24 @@ def import_(client: CommandClient, file: Path, *, dry_run: bool, as_json: bool) 
 @click.command()
 @click.argument("file", type=INPUT_FILE)
 @click.option("--location", default="", help="Use only this location's counts. By default all are added up.")
+@click.option(
+    "--counted-at",
+    metavar="TIME",
+    type=datetime.fromisoformat,
+    help="When the shelf was counted, like 2026-03-02T18:00; local time without a zone.  [default: now]",
+)
 @_DRY_RUN
 @with_client
-def stocktake(client: CommandClient, file: Path, *, location: str, dry_run: bool, as_json: bool) -> None:
+def stocktake(
+    client: CommandClient, file: Path, *, location: str, counted_at: datetime | None, dry_run: bool, as_json: bool
+) -> None:
     """Set the units on hand to the counts in FILE, an inventory file of Shopify.
 
     Reservations and unsent orders keep their units. Variants that FILE lacks stay as they are.
     Exits with 1 if a row was not applied.
     """
-    path = f"/stocktake?{urlencode({'location': location, 'dry_run': str(dry_run).lower()})}"
+    timed = {} if counted_at is None else {"counted_at": counted_at.astimezone().isoformat()}
+    path = f"/stocktake?{urlencode({'location': location, 'dry_run': str(dry_run).lower(), **timed})}"
     try:
         result = client.upload(path, lambda: read_chunks(file), _STOCKTAKE, key=uuid4().hex)
     except READ_ERRORS as error:

@@ -124,8 +124,8 @@ def count_all(state: Values, units: Mapping[str, int], owed: Mapping[str, Owed])
     """Apply a stocktake: set each SKU's units on hand to its counted quantity, less those that are `owed`."""
     writes: Changes = {}
     recounts, untracked = [], []
-    for sku, count in units.items():
-        item = state.get(key_of_item(sku))
+    for sku, counted in units.items():
+        item, count = state.get(key_of_item(sku)), counted
         if not isinstance(item, Item) or successor_of(item):
             recounts.append(Recount(sku, 0, 0, f"The stock has no SKU {sku!r}. Import its product again."))
         elif policy_of(item) is Policy.UNTRACKED:
@@ -135,6 +135,8 @@ def count_all(state: Values, units: Mapping[str, int], owed: Mapping[str, Owed])
             recounts.append(Recount(sku, item.on_hand, item.on_hand, problem))
         else:
             unsent = max(0, owed[sku].units + item.claimed - owed[sku].claimed) if sku in owed else 0
+            if sku in owed and (inflow := owed[sku].inflow) is not None:
+                count += owed[sku].moved + item.received + item.returned - inflow
             on_hand, problem = count - unsent, ""
             if policy_of(item) is Policy.DENY and unsent and on_hand < item.reserved:
                 # The shortfall stays in the books, so that a delivery or a refund covers it first.

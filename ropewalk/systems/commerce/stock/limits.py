@@ -28,3 +28,6 @@ ENDED_KEPT_S: Final = 3_600
 
 CLAIMED_KEPT_S: Final = 3_653 * 86_400
 """How long a claimed reservation is retained after its expiry time: ten years, since a refund needs it."""
+
+MOVEMENTS_KEPT: Final = 100
+"""How many of a SKU's newest movements are kept for stocktakes. Sales and refunds are no movements."""

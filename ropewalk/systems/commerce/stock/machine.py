@@ -16,12 +16,13 @@ Checked by: tests/systems/commerce/stock/test_stories.py, test_partitions.py, te
 """
 
 from collections.abc import Sequence
-from typing import Final
+from itertools import islice
+from typing import Final, cast
 
 import msgspec
 
-from ropewalk import Applied, At, Entry, Replied
-from ropewalk.core import Effect, PartitionId, Refused
+from ropewalk import Applied, At, Entry, Publish, Replied
+from ropewalk.core import Effect, PartitionId, Refused, items_with_prefix
 from ropewalk.errors import invariant
 from ropewalk.systems.commerce.stock import messages
 from ropewalk.systems.commerce.stock.bulk import bad_quantity, count_all, deliver, new_item, rename_all, supply_all
@@ -30,6 +31,7 @@ from ropewalk.systems.commerce.stock.limits import (
     ENDED_KEPT_S,
     ID_CHARS_MAX,
     LINES_MAX,
+    MOVEMENTS_KEPT,
     TTL_MAX_S,
     UNITS_MAX,
 )
@@ -39,17 +41,23 @@ from ropewalk.systems.commerce.stock.state import (
     Changes,
     Hold,
     Item,
+    Movements,
     OwedNote,
     SpecialItem,
     Value,
     Values,
     changed,
     hold_of,
+    is_available,
     is_here,
     key_of_hold,
     key_of_item,
+    key_of_movements,
+    movements_of,
+    name_in,
     policy_of,
     reservation,
+    sales_since,
     settled,
     successor_of,
     totals_of,
@@ -67,7 +75,21 @@ _HOLD: Final = Change.HOLD
 
 
 def apply(state: Values, entry: Entry[messages.Command | messages.Message], *, place: PartitionId) -> Applied[Value]:
-    """Apply one command."""
+    """Apply one command, and publish which SKUs it has sold out or made available again."""
+    applied = _apply(state, entry, place)
+    crossed = {}
+    for key, item in applied.writes.items():
+        if isinstance(item, Item):
+            before = state.get(key)
+            if is_available(item) != (not isinstance(before, Item) or is_available(before)):
+                crossed[name_in(key)] = is_available(item)
+    if not crossed or entry.version < messages.HAS_HISTORY:
+        return applied
+    event = Publish(messages.AVAILABILITY, messages.AVAILABILITY, crossed)
+    return Applied(applied.reply, applied.writes, (*applied.effects, event))
+
+
+def _apply(state: Values, entry: Entry[messages.Command | messages.Message], place: PartitionId) -> Applied[Value]:
     command = entry.command
     match command:
         case messages.Reserve():
@@ -85,7 +107,10 @@ def apply(state: Values, entry: Entry[messages.Command | messages.Message], *, p
         case messages.PutBack(id_, lines):
             return _restock(state, id_, place, lines)
         case messages.Move():
-            return _move(state, command)
+            moved = _move(state, command)
+            if not moved.writes or entry.version < messages.HAS_HISTORY:
+                return moved
+            return Applied(moved.reply, {**moved.writes, **_noted(state, command, entry.time_ns)})
         case messages.Supply(sku, quantity):
             return _supply(state, sku, quantity)
         case messages.SupplyAll(units, policies):
@@ -107,10 +132,14 @@ def apply(state: Values, entry: Entry[messages.Command | messages.Message], *, p
             note = state.get(OWED_KEY)
             if not isinstance(note, OwedNote):
                 return count_all(state, units, {})
-            counted = count_all(state, units, note.owed if note.position == entry.position else {})
+            noted = note.owed if note.position == entry.position else {}
+            counted = count_all(state, units, {sku: messages.Owed(*row) for sku, row in noted.items()})
             return Applied(counted.reply, {**counted.writes, OWED_KEY: None})
         case messages.NoteOwed(owed):
-            return Applied(messages.Counted([], []), {OWED_KEY: OwedNote(entry.position, dict(sorted(owed.items())))})
+            # Earlier versions stored two numbers for a SKU, and a replay must store the same bytes.
+            width = None if entry.version >= messages.HAS_HISTORY else 2
+            rows = {sku: msgspec.structs.astuple(owed[sku])[:width] for sku in sorted(owed)}
+            return Applied(messages.Counted([], []), {OWED_KEY: OwedNote(entry.position, rows)})
 
 
 def answer(state: Values, query: messages.Query) -> object:
@@ -126,9 +155,14 @@ def answer(state: Values, query: messages.Query) -> object:
             if hold is None or hold.state is State.PENDING:
                 return refusal_of(state, id_) or (hold and reservation(id_, hold))
             return reservation(id_, hold)
-        case messages.GetSales(skus):
-            items = {sku: state.get(key_of_item(sku)) for sku in skus}
-            return {sku: (each.claimed, successor_of(each)) for sku, each in items.items() if isinstance(each, Item)}
+        case messages.GetSales(skus, counted_ns):
+            items = {sku: each for sku in skus if isinstance(each := state.get(key_of_item(sku)), Item)}
+            if counted_ns is None:
+                return {sku: (each.claimed, successor_of(each)) for sku, each in items.items()}
+            return {sku: sales_since(each, movements_of(state, sku), counted_ns) for sku, each in items.items()}
+        case messages.ListAvailability(after, limit):
+            stored = islice(items_with_prefix(state, key_of_item(""), after=key_of_item(after)), limit)
+            return {name_in(key): is_available(cast(Item, each)) for key, each in stored}
         case messages.Preview(command, owed):
             if isinstance(command, messages.CountAll):
                 return count_all(state, command.units, owed).reply
@@ -280,6 +314,13 @@ def _move(state: Values, command: messages.Move) -> Applied[Value]:
     total = {Kind.RECEIVE: "received", Kind.RETURN: "returned", Kind.ADJUST: "adjusted"}[kind]
     moved = msgspec.structs.replace(item, on_hand=on_hand, **{total: getattr(item, total) + quantity})
     return Applied(_stock(sku, moved), {key_of_item(sku): moved})
+
+
+def _noted(state: Values, command: messages.Move, time_ns: int) -> Changes:
+    before = movements_of(state, command.sku)
+    newest = (*before.newest, (time_ns, command.quantity))
+    after_ns = newest[0][0] if len(newest) > MOVEMENTS_KEPT else before.after_ns
+    return {key_of_movements(command.sku): Movements(newest[-MOVEMENTS_KEPT:], after_ns)}
 
 
 def _supply(state: Values, sku: str, quantity: int) -> Applied[Value]:

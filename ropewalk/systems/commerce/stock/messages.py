@@ -55,11 +55,19 @@ class Policy(StrEnum):
     UNTRACKED = "untracked"
 
 
-RULES: Final = 4
-"""The machine's version. Version 2 has policies, renames and stocktakes, 3 has `NoteOwed`, and 4 keeps sales."""
+RULES: Final = 5
+"""The machine's version.
+
+Version 2 has policies, renames and stocktakes, 3 has `NoteOwed`, and 4 keeps sales. Version 5 keeps the times of
+movements, and publishes `AVAILABILITY`.
+"""
+
+AVAILABILITY: Final = "availability"
+"""The kind and subject of the event that maps SKUs to whether they can be bought, when that changes."""
 
 HAS_POLICIES: Final = 2
 KEEPS_SALES: Final = 4
+HAS_HISTORY: Final = 5
 
 TTL_DEFAULT_S: Final = 600
 
@@ -139,10 +147,24 @@ class CountAll(msgspec.Struct, frozen=True, tag=True, gc=False):
 
 
 class Owed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A SKU's sold but unsent units, as of when `claimed` units had been sold in all. Later sales add to them."""
+    """A SKU's sold but unsent units, as of when `claimed` units had been sold in all. Later sales add to them.
+
+    `moved` are the units that came in between the count and then, when `inflow` had been received and returned.
+    """
 
     units: int
     claimed: int
+    inflow: int | None = None
+    moved: int = 0
+
+
+class Sales(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A SKU's totals, as in `Owed`. `moved` is None if its movements since the count are no longer all kept."""
+
+    claimed: int
+    successor: str
+    inflow: int | None = None
+    moved: int | None = 0
 
 
 class NoteOwed(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -155,9 +177,20 @@ class NoteOwed(msgspec.Struct, frozen=True, tag=True, gc=False):
 
 
 class GetSales(msgspec.Struct, frozen=True, tag=True, gc=False):
-    """Get the units ever claimed, and the successor if it was renamed, of many SKUs of one partition."""
+    """Get the units ever claimed, and the successor if it was renamed, of many SKUs of one partition.
+
+    With the time of a count, the answer has whole `Sales`.
+    """
 
     skus: list[str]
+    counted_ns: int | None = None
+
+
+class ListAvailability(msgspec.Struct, frozen=True, tag=True, gc=False):
+    """Map a page of a partition's SKUs, after the SKU `after`, to whether they can be bought."""
+
+    after: str
+    limit: int
 
 
 class Deliver(msgspec.Struct, frozen=True, tag=True, gc=False):
@@ -299,5 +332,5 @@ class Reservation(msgspec.Struct, frozen=True, tag=True, gc=False):
 
 Command = Reserve | Claim | Release | Restock | Move | Supply | SupplyAll | RenameAll | CountAll | NoteOwed
 Message = Wake | Forget | Take | Settle | PutBack | Deliver | Replied
-Query = GetStock | GetReservation | GetTotals | Preview | GetSales
+Query = GetStock | GetReservation | GetTotals | Preview | GetSales | ListAvailability
 Answer = Stock | Supplied | Counted | Reservation | Refused

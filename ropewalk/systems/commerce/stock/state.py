@@ -5,7 +5,7 @@ Checked by: tests/systems/commerce/stock/test_stories.py, ropewalk.systems.comme
 
 from collections.abc import Mapping, Sequence
 from heapq import nsmallest
-from typing import Final, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -16,9 +16,9 @@ from ropewalk.systems.commerce.stock.messages import (
     Change,
     Deliver,
     Line,
-    Owed,
     Policy,
     Reservation,
+    Sales,
     Settle,
     State,
     Totals,
@@ -70,12 +70,20 @@ class OwedNote(msgspec.Struct, frozen=True, array_like=True, tag="o", gc=False):
     """The content of a `NoteOwed`, which holds only in the record at `position`."""
 
     position: int
-    owed: dict[str, Owed]
+    owed: dict[str, tuple[Any, ...]]
+    """The fields of each `Owed`."""
+
+
+class Movements(msgspec.Struct, frozen=True, array_like=True, tag="m", gc=False):
+    """The times and quantities of a SKU's newest movements. They are complete after `after_ns`."""
+
+    newest: tuple[tuple[int, int], ...] = ()
+    after_ns: int = 0
 
 
 OWED_KEY: Final = "o"
 
-Value = Item | SpecialItem | Hold | Gathering | OwedNote
+Value = Item | SpecialItem | Hold | Gathering | OwedNote | Movements
 Values = Mapping[str, Value]
 Changes = dict[str, Value | None]
 
@@ -83,6 +91,11 @@ Changes = dict[str, Value | None]
 def key_of_item(sku: str) -> str:
     """Return the state key of a SKU's units."""
     return f"i{sku}"
+
+
+def key_of_movements(sku: str) -> str:
+    """Return the state key of a SKU's movements."""
+    return f"m{sku}"
 
 
 def key_of_hold(id_: str) -> str:
@@ -141,6 +154,23 @@ def policy_of(item: Item) -> Policy:
 def successor_of(item: Item) -> str:
     """Return the SKU that an item was renamed to, or an empty string."""
     return item.successor if isinstance(item, SpecialItem) else ""
+
+
+def is_available(item: Item) -> bool:
+    """Return True if a unit of an item can be bought."""
+    return item.on_hand > item.reserved or policy_of(item) is not Policy.DENY
+
+
+def movements_of(state: Values, sku: str) -> Movements:
+    """Return a SKU's newest movements."""
+    return cast(Movements, state.get(key_of_movements(sku)) or Movements())
+
+
+def sales_since(item: Item, movements: Movements, counted_ns: int) -> Sales:
+    """Return a SKU's totals for a count at this time."""
+    moved = sum(quantity for time_ns, quantity in movements.newest if time_ns > counted_ns)
+    is_complete = counted_ns >= movements.after_ns
+    return Sales(item.claimed, successor_of(item), item.received + item.returned, moved if is_complete else None)
 
 
 def with_policy(item: Item, policy: Policy, successor: str = "") -> Item:

@@ -28,7 +28,7 @@ def with_shop(check: Callable[[httpx.AsyncClient], Awaitable[None]], *, products
 def test_a_new_price_is_read_at_once() -> None:
     async def check(client: httpx.AsyncClient) -> None:
         patched = await client.patch("/variants/T/1", json={"price": 1500})
-        variant = {"sku": "T/1", "title": "T-shirt 1", "price": 1500, "product": "tee-00001"}
+        variant = {"sku": "T/1", "title": "T-shirt 1", "price": 1500, "product": "tee-00001", "available": True}
         assert (patched.status_code, patched.json()) == (HTTPStatus.OK, variant)
         assert (await client.get("/variants/T%2F1")).json() == variant
         assert (await client.get("/products/tee-00001")).json()["variants"] == [variant]

@@ -1,6 +1,7 @@
 """Stocktakes from the layouts of Shopify's inventory file."""
 
 import asyncio
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -117,7 +118,7 @@ def test_stocktakes_during_checkouts_and_refunds_free_no_sold_unit(monkeypatch: 
             assert await shop.available("rose") == 19
             payment = (await shop.get("/payments"))["items"][-1]["id"]
             await asyncio.gather(shop.client.post(f"/payments/{payment}/refund", json={}), count(number))
-            assert await shop.available("rose") in (19, 20)
+            assert await shop.available("rose") == 20
 
     run(check)
 
@@ -174,3 +175,37 @@ def test_a_new_count_is_refused_if_the_stock_is_not_what_the_file_expects() -> N
         assert await shop.available("hat-m") == 8
 
     run(check)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_what_happened_after_the_count_is_applied_to_it(partitions: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
+
+    async def check(shop: Merchant) -> None:
+        async def buy(units: int) -> str:
+            done = await shop.client.post(f"{await begin(shop.client, rose=units)}/complete", json=paying())
+            return f"/testing/simulate-shipping/{done.json()['order']['id']}"
+
+        await open_shop(shop.client)
+        shop.client.headers["simulation-secret"] = "s3cret"
+        await shop.client.post(await buy(1))
+        parcels = [await buy(2), await buy(1)]
+        path = f"/stocktake?counted_at={datetime.now(UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
+        for parcel in (*parcels, await buy(3)):
+            await shop.client.post(parcel)
+        await buy(1)
+        await shop.client.post("/stock/rose/movements", json={"kind": "receive", "quantity": 20})
+        returned = (await shop.get("/payments"))["items"][1]["id"]
+        assert (await shop.client.post(f"/payments/{returned}/refund", json={"restock": True})).is_success
+        booked = await shop.available("rose")
+        for _ in range(2):
+            # The books had 8 on the shelf at the count.
+            assert errors(await shop.upload(path, "SKU,On hand", "rose,7")) == []
+            assert await shop.available("rose") == booked - 1
+        assert "On hand" in (await shop.upload(path, "SKU,Available", "rose,7"))["detail"]
+        for _ in range(100):
+            await shop.client.post("/stock/rose/movements", json={"kind": "receive", "quantity": 1})
+        assert (await shop.upload(path, "SKU,On hand", "rose,7"))["counted"] == 0
+
+    run(check, partitions=partitions)

@@ -6,7 +6,7 @@ import pytest
 
 from ropewalk.core import PartitionId, decode_value, encode_value
 from ropewalk.storage.memory import MemorySegmentStore
-from ropewalk.systems.commerce.stock.messages import Claim, GetReservation, Line, Owed, Reserve, Supply
+from ropewalk.systems.commerce.stock.messages import Claim, GetReservation, Line, Reserve, Supply
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.commerce.stock.state import Item, OwedNote, Value
 from tests.stored import replay
@@ -27,7 +27,7 @@ def test_a_stored_sale_of_version_4_is_kept_after_200_days() -> None:
 
 
 def test_a_stored_note_is_read_whole() -> None:
-    assert decode_value(bytes.fromhex("93a16f0781a4726f7365920102"), Value) == OwedNote(7, {"rose": Owed(1, 2)})
+    assert decode_value(bytes.fromhex("93a16f0781a4726f7365920102"), Value) == OwedNote(7, {"rose": (1, 2)})
 
 
 @pytest.mark.parametrize("version", [3, 4])
