@@ -4,6 +4,7 @@ Checked by: tests/systems/logistics/test_stages.py, tests/systems/logistics/devi
 """
 
 from collections.abc import Collection, Mapping
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -22,6 +23,7 @@ from ropewalk.systems.logistics.places.limits import BORDER_M
 from ropewalk.systems.logistics.places.service import NAME as PLACES
 from ropewalk.systems.logistics.places.service import places_with
 from ropewalk.systems.logistics.shipments.service import SHIPMENTS
+from ropewalk.systems.logistics.shipments.upkeep import keep_up
 from ropewalk.systems.logistics.stages import EVENTS_KEPT, NOBODY, joined
 from ropewalk.systems.logistics.tracks.plausibility import THRESHOLDS, Thresholds
 from ropewalk.systems.logistics.tracks.service import NAME as TRACKS
@@ -46,17 +48,19 @@ def logistics_with(
     tiles: Tiles | None = None,
     keep_tracks_days: int | None = None,
     keep_visits_days: int | None = None,
+    keep_shipments_days: int | None = None,
 ) -> Service:
     """Return the logistics service with the given `stages`, or all, and devices spread over `partitions`.
 
     `elsewhere` maps stages that run on other nodes to their URLs. If `mqtt` is set, reports are also read from that
     MQTT server. `events_kept` and `accept_missed` are passed to `joined`. `thresholds` decide which fixes
     are suspect, and a visit ends with a fix that is more than `border_m` outside. `tiles` are the streets of the map.
-    Fixes expire after `keep_tracks_days`, and visits `keep_visits_days` after their end; by default never.
+    Fixes expire after `keep_tracks_days`, visits `keep_visits_days` after their end, and shipments
+    `keep_shipments_days` after their last change; by default never.
 
     Raises Rejected if a name or URL is invalid, or if a stage subscribes to one that runs nowhere.
     """
-    for days in (keep_tracks_days, keep_visits_days):
+    for days in (keep_tracks_days, keep_visits_days, keep_shipments_days):
         if days is not None and (type(days) is not int or not 1 <= days <= _KEPT_DAYS_MAX):
             raise Rejected(f"Invalid retention period {days!r}. Use 1 to {_KEPT_DAYS_MAX} whole days, or None.")
     known = {
@@ -71,7 +75,7 @@ def logistics_with(
                 retention_days=keep_tracks_days,
             ),
             places_with(partitions, border_m=border_m, retention_days=keep_visits_days),
-            SHIPMENTS,
+            msgspec.structs.replace(SHIPMENTS, runs=partial(keep_up, retention_days=keep_shipments_days)),
             ARRIVALS,
             NOTICES,
         )

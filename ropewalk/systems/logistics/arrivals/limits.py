@@ -36,3 +36,9 @@ ERRORS_KEPT: Final = 200
 
 PACES_KEPT: Final = 50
 """How many past trips are retained per distance class. More would hide changes in traffic."""
+
+SILENT_MS: Final = 900_000
+"""The age of a device's last fix at which its estimates are stale. A moving tracker reports every few minutes."""
+
+CLOCK_ERROR_MS: Final = 60_000
+"""How long before a shipment was planned a fix may seem to be, because of its device's clock."""

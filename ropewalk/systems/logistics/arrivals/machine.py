@@ -14,6 +14,7 @@ Checked by: tests/systems/logistics/arrivals/test_service.py
 
 from collections import ChainMap
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import cache, partial
 from itertools import chain, islice
 from typing import Final, cast
 
@@ -35,6 +36,7 @@ from ropewalk.systems.logistics.arrivals.estimates import (
     unlearnt,
 )
 from ropewalk.systems.logistics.arrivals.limits import (
+    CLOCK_ERROR_MS,
     FOLLOWED_MAX,
     PROGRESS_M_MIN,
     STANDING_MS_MIN,
@@ -53,9 +55,15 @@ WITHDRAWN: Final = "shipment.arrival_withdrawn"
 AWAITED: Final = "shipment.awaited"
 """The kind of internal event published once a shipment's arrival can be queried. Webhooks omit it."""
 
-VERSION: Final = 2
-"""The version of the rules. In version 1, suspect fixes and standing time counted, and late fixes did not."""
+VERSION: Final = 3
+"""The version of the rules.
 
+In version 1, suspect fixes and standing time counted, and late fixes did not. Up to version 2, buffered fixes from
+before a shipment's departure counted.
+"""
+
+_SCREENS: Final = 2
+_HAS_DEPARTURES: Final = 3
 _PAST: Final = "past"
 
 
@@ -88,6 +96,8 @@ class Arrival(msgspec.Struct, frozen=True):
     is_waiting: bool
     estimate: Estimate | None
     arrived_ms: int | None
+    fix_ms: int | None = None
+    """The time of the GPS fix that the estimate is from."""
 
 
 class Trip(msgspec.Struct, frozen=True, tag="t"):
@@ -104,6 +114,8 @@ class Trip(msgspec.Struct, frozen=True, tag="t"):
     """The time of the trip's first GPS fix. The time in `start` is later, by the time spent standing still."""
     checked: Point | None = None
     """The trip's last point that was checked for standing still."""
+    departs_ms: int | msgspec.UnsetType = msgspec.UNSET
+    """The time before which GPS fixes are ignored."""
 
 
 class Followed(msgspec.Struct, frozen=True, tag="d"):
@@ -126,12 +138,15 @@ Advance = Callable[[Trip, Past, Sequence[tuple[int, float]]], Trip]
 
 def apply(state: State, entry: Entry[ReceivedEvent | WithdrawArrival]) -> Applied[Value]:
     """Withdraw an arrival, or apply an event from another stage: a planned or deleted shipment, or new GPS fixes."""
-    heard, is_current = entry.command, entry.version >= VERSION
+    heard, is_current = entry.command, entry.version >= _SCREENS
     if isinstance(heard, WithdrawArrival):
         return _withdraw(state, heard.id, entry.time_ns)
     match heard.kind:
         case kind if kind == PLANNED:
-            return _plan(state, heard.subject, msgspec.convert(heard.data, Shipment), heard.time_ns)
+            shipment = msgspec.convert(heard.data, Shipment)
+            if entry.version < _HAS_DEPARTURES:
+                shipment = msgspec.structs.replace(shipment, departs=msgspec.UNSET)
+            return _plan(state, heard.subject, shipment, heard.time_ns)
         case kind if kind == DELETED and is_current:
             return _delete(state, heard.subject)
         case kind if kind == FIXES or (kind == LATE_FIXES and is_current):
@@ -141,7 +156,10 @@ def apply(state: State, entry: Entry[ReceivedEvent | WithdrawArrival]) -> Applie
                 told = msgspec.convert(heard.data, Told)
                 if not is_current:
                     return _follow(state, msgspec.structs.replace(told, suspect=()), heard.time_ns, _forward)
-                return _follow(state, told, heard.time_ns, _drive if kind == FIXES else _look_back)
+                advance: Advance = _drive if kind == FIXES else _look_back
+                if entry.version >= _HAS_DEPARTURES:
+                    advance = partial(_after_departure, advance)
+                return _follow(state, told, heard.time_ns, advance)
     return Applied(None)
 
 
@@ -150,11 +168,12 @@ def answer(state: State, query: GetArrival | GetRecords | ListOpen) -> object:
     past = cast(Past, state.get(_PAST, Past()))
     if isinstance(query, GetRecords):
         return past.records
+    is_on_round = cache(partial(_has_several_destinations, state))
     if isinstance(query, ListOpen):
         trips = islice(_open_trips(state, query.after), query.limit)
-        return [(id_, each.device, each.to, _arrival_of(each, past)) for id_, each in trips]
+        return [(id_, each.device, each.to, _arrival_of(each, past, is_on_round)) for id_, each in trips]
     trip = cast(Trip | None, state.get(_key_of_trip(query.id)))
-    return None if trip is None else _arrival_of(trip, past)
+    return None if trip is None else _arrival_of(trip, past, is_on_round)
 
 
 def _open_trips(state: State, after: tuple[str, str]) -> Iterator[tuple[str, Trip]]:
@@ -166,18 +185,30 @@ def _open_trips(state: State, after: tuple[str, str]) -> Iterator[tuple[str, Tri
                 yield id_, cast(Trip, state[_key_of_trip(id_)])
 
 
-def _arrival_of(trip: Trip, past: Past) -> Arrival:
+def _arrival_of(trip: Trip, past: Past, is_on_round: Callable[[str], bool]) -> Arrival:
     if trip.start is None or trip.now is None or trip.arrived_ms is not None:
         return Arrival(trip.start is None and trip.arrived_ms is None, None, trip.arrived_ms)
-    return Arrival(False, estimate(past, trip.start, trip.now), None)
+    if is_on_round(trip.device):
+        # The order of its stops is unknown, so the straight distance says little.
+        return Arrival(False, None, None)
+    return Arrival(False, estimate(past, trip.start, trip.now), None, trip.now.time_ms)
+
+
+def _has_several_destinations(state: State, device: str) -> bool:
+    followed = cast(Followed, state.get(_key_of_device(device), Followed(())))
+    places = (cast(Trip, state[_key_of_trip(id_)]).to for id_ in followed.shipments)
+    first = next(places, None)
+    return first is not None and any((each.lat, each.lon) != (first.lat, first.lon) for each in places)
 
 
 def _plan(state: State, id_: str, shipment: Shipment, planned_ns: int) -> Applied[Value]:
-    """Start following a shipment, or restart if its device or destination has changed."""
+    """Start following a shipment, or restart if its device, destination or departure has changed."""
     before = cast(Trip | None, state.get(_key_of_trip(id_)))
-    if before is not None and (before.device, before.to) == (shipment.device, shipment.to):
+    departs_ms = msgspec.UNSET if shipment.departs is msgspec.UNSET else int(shipment.departs.timestamp() * 1_000)
+    trip = Trip(shipment.device, shipment.to, planned_ns, departs_ms=departs_ms)
+    if before is not None and (before.device, before.to, before.departs_ms) == (trip.device, trip.to, departs_ms):
         return Applied(None)
-    writes: dict[str, Value | None] = {_key_of_trip(id_): Trip(shipment.device, shipment.to, planned_ns)}
+    writes: dict[str, Value | None] = {_key_of_trip(id_): trip}
     if before is not None:
         writes[_key_of_device(before.device)] = _without(state, before.device, id_)
     key = _key_of_device(shipment.device)
@@ -205,7 +236,7 @@ def _withdraw(state: State, id_: str, now_ns: int) -> Applied[Value]:
         )
     followed = cast(Followed, state.get(_key_of_device(trip.device), Followed(())))
     writes: dict[str, Value | None] = {
-        _key_of_trip(id_): Trip(trip.device, trip.to, now_ns),
+        _key_of_trip(id_): Trip(trip.device, trip.to, now_ns, departs_ms=trip.departs_ms),
         _key_of_device(trip.device): Followed((*followed.shipments, id_)[-FOLLOWED_MAX:]),
         _PAST: unlearnt(cast(Past, state.get(_PAST, Past())), trip.made, trip.arrived_ms),
     }
@@ -247,6 +278,18 @@ def _follow(state: State, told: Told, received_ns: int, advance: Advance) -> App
             writes[_key_of_device(trip.device)] = _without(ChainMap(writes, state), trip.device, id_)  # type: ignore[arg-type]
             events.append(Publish(ARRIVAL, id_, _told(id_, trip.device, trip.arrived_ms)))
     return Applied(None, writes, events)
+
+
+def _after_departure(advance: Advance, trip: Trip, past: Past, fixes: Sequence[tuple[int, float]]) -> Trip:
+    """Advance a trip, but not by the fixes that its device had buffered before it."""
+    if trip.departs_ms is not msgspec.UNSET:
+        return advance(trip, past, [fix for fix in fixes if fix[0] >= trip.departs_ms])
+    planned_ms = trip.planned_ns // 1_000_000 - CLOCK_ERROR_MS
+    # An upload that ends before the plan may be a recorded trip. One that reaches it is a live device's buffer.
+    if fixes and fixes[0][0] < planned_ms <= fixes[-1][0]:
+        visits = [place for place, fix in enumerate(fixes) if fix[0] < planned_ms and fix[1] <= trip.to.metres]
+        fixes = fixes[max(visits, default=-1) + 1 :]
+    return advance(trip, past, fixes)
 
 
 def _drive(trip: Trip, past: Past, fixes: Sequence[tuple[int, float]]) -> Trip:

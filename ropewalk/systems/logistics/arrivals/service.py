@@ -17,10 +17,11 @@ from ropewalk import Service
 from ropewalk.core import Page, Paged, Refused, page_type
 from ropewalk.errors import NotAccepted
 from ropewalk.events import ReceivedEvent
+from ropewalk.host import now_ns
 from ropewalk.http import CallOptions, Router, check_page, not_found, operations_of
 from ropewalk.runtime import Reply, ServiceHandle
 from ropewalk.systems.logistics.arrivals.estimates import Record
-from ropewalk.systems.logistics.arrivals.limits import AHEAD_S
+from ropewalk.systems.logistics.arrivals.limits import AHEAD_S, SILENT_MS
 from ropewalk.systems.logistics.arrivals.machine import (
     VERSION,
     Arrival,
@@ -62,13 +63,18 @@ class Progress(StrEnum):
 
 
 class ArrivalView(msgspec.Struct, frozen=True):
-    """A shipment's estimated arrival (`eta`, likely from `early` to `late`), or the time it `arrived`."""
+    """A shipment's estimated arrival (`eta`, likely from `early` to `late`), or the time it `arrived`.
+
+    An estimate is as of the fix at `estimated_at`. It `is_stale` if that is 15 minutes old, or `eta` has passed.
+    """
 
     status: Progress
     early: datetime | None = None
     eta: datetime | None = None
     late: datetime | None = None
     arrived: datetime | None = None
+    estimated_at: datetime | msgspec.UnsetType = msgspec.UNSET
+    is_stale: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class OpenShipmentsPage(Paged, frozen=True):
@@ -116,7 +122,11 @@ def _view_of(arrival: Arrival) -> ArrivalView:
     if arrival.is_waiting or arrival.estimate is None:
         return ArrivalView(Progress.WAITING if arrival.is_waiting else Progress.UNDER_WAY)
     times = (arrival.estimate.early_ms, arrival.estimate.at_ms, arrival.estimate.late_ms)
-    return ArrivalView(Progress.UNDER_WAY, *[None if each is None else time_of(each) for each in times])
+    early, eta, late = [None if each is None else time_of(each) for each in times]
+    if arrival.fix_ms is None:
+        return ArrivalView(Progress.UNDER_WAY, early, eta, late)
+    is_stale = now_ns() // 1_000_000 > min(arrival.fix_ms + SILENT_MS, arrival.estimate.at_ms)
+    return ArrivalView(Progress.UNDER_WAY, early, eta, late, None, time_of(arrival.fix_ms), is_stale)
 
 
 async def _list_open(arrivals: ServiceHandle, asked: OpenShipmentsPage, terms: CallOptions) -> Reply:

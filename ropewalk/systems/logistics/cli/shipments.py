@@ -8,7 +8,7 @@ from urllib.parse import quote
 
 import click
 
-from ropewalk.cli import CommandClient, default_limit_option, json_with, print_rows, with_client
+from ropewalk.cli import CommandClient, default_limit_option, json_with, print_rows, say, with_client
 
 _ARRIVAL: Final = {
     "id": "shipment", "status": "status", "early": "earliest", "eta": "expected", "late": "latest",
@@ -34,6 +34,8 @@ def arrival(client: CommandClient, id_: str, *, as_json: bool) -> None:
     """Show when the shipment with this ID arrives."""
     found = client.get(f"/arrivals/{quote(id_, safe='')}", json_with(status=str, eta=str | None, arrived=str | None))
     print_rows(_ARRIVAL, [found if as_json else {"id": id_, **found}], as_json=as_json)
+    if found.get("is_stale") and not as_json:
+        say(f"This estimate is stale. It is from {found['estimated_at']}.", err=True)
 
 
 @click.command()

@@ -45,6 +45,11 @@ from ropewalk.errors import Rejected
     help="Delete visits so many days after their end.  [default: never]",
 )
 @click.option(
+    "--keep-shipments-days",
+    type=click.IntRange(1, 36_500),
+    help="Delete shipments, with their arrivals, so many days after their last change.  [default: never]",
+)
+@click.option(
     "--accept-missed",
     is_flag=True,
     help="Go on without events that are no longer kept. Use it only if a line of the log says so.",
@@ -83,7 +88,7 @@ from ropewalk.errors import Rejected
 def logistics(
     *, partitions: int, mqtt: str | None, stages: str | None, elsewhere: tuple[str, ...],
     keep_days: int, keep_gb: int, accept_missed: bool, max_accuracy: int, max_speed: int, border: int,
-    keep_tracks_days: int | None, keep_visits_days: int | None,
+    keep_tracks_days: int | None, keep_visits_days: int | None, keep_shipments_days: int | None,
     map_tiles: str | None, map_attribution: str | None, place: ServeOptions, as_json: bool,
 ) -> None:  # fmt: skip
     """Run logistics: where vehicles and goods are."""
@@ -110,5 +115,6 @@ def logistics(
             border_m=border,
             keep_tracks_days=keep_tracks_days,
             keep_visits_days=keep_visits_days,
+            keep_shipments_days=keep_shipments_days,
         )
     run_services([service], place, as_json=as_json)

@@ -1,7 +1,7 @@
 """Ingestion of OwnTracks messages over MQTT, from the topics `owntracks/#`.
 
-Promise:    a message is acknowledged once its fix is durable. An unreadable one is logged and acknowledged too, since
-            it would otherwise be redelivered forever.
+Promise:    a message is acknowledged once its fix is durable. An unreadable one is set aside and acknowledged too,
+            since it would otherwise be redelivered forever.
 Checked by: tests/systems/logistics/devices/test_mqtt.py
 """
 
@@ -17,7 +17,9 @@ from ropewalk.runtime import ServiceHandle
 from ropewalk.systems.logistics.devices.owntracks import fixes_in_message
 from ropewalk.systems.logistics.devices.owntracks_keys import configured_keys
 from ropewalk.systems.logistics.stages import Runs
-from ropewalk.systems.logistics.tracks.ingest import add_fixes
+from ropewalk.systems.logistics.tracks.ingest import add_fixes, discard_fixes
+from ropewalk.systems.logistics.tracks.limits import DEVICE_CHARACTERS_MAX, MESSAGE_BYTES_KEPT
+from ropewalk.systems.logistics.tracks.messages import SetAsideMessage
 
 LOG = logging.getLogger("ropewalk")
 
@@ -56,10 +58,14 @@ def keep_in(tracks: ServiceHandle) -> MqttHandler:
             try:
                 fixes += fixes_in_message(message.payload, now_ms=now_ms, topic=message.topic)
             except Problem as error:
-                unreadable.append(f"{message.topic}: {error}")
+                text = message.payload[:MESSAGE_BYTES_KEPT].decode(errors="replace")
+                device, time_ms = message.topic[:DEVICE_CHARACTERS_MAX], now_ms + len(unreadable)
+                unreadable.append(SetAsideMessage(device, time_ms, str(error)[:MESSAGE_BYTES_KEPT], text))
         if unreadable:
             more = f" So are {len(unreadable) - 1} more." if len(unreadable) > 1 else ""
-            LOG.warning("A message of MQTT can't be read and is passed over. %s%s", unreadable[-1], more)
+            last = unreadable[-1]
+            LOG.warning("A message of MQTT can't be read and is set aside. %s: %s%s", last.device, last.reason, more)
+            await discard_fixes(tracks, unreadable)
         if fixes:
             await add_fixes(tracks, fixes)
 

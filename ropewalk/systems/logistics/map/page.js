@@ -352,8 +352,9 @@ let shipments = new Map();  // by id, the earliest estimate first
 // Shows the date only if it differs from that of `known`.
 const minute = (time, known = new Date().toISOString()) => time.slice(time.startsWith(known.slice(0, 10)) ? 11 : 0, 16).replace("T", " ");
 
-function due({status, early, eta, late}) {
+function due({status, early, eta, late, is_stale}) {
   if (!eta) return status === "waiting" ? "waiting for a fix" : "no estimate yet";
+  if (is_stale) return `${minute(eta)} (stale)`;
   return early ? `${minute(eta)} (${minute(early, eta)} to ${minute(late, eta)})` : minute(eta);
 }
 

@@ -39,3 +39,9 @@ SHIPMENT_EPCS_MAX: Final = 10_000
 
 TEXT_CHARS_MAX: Final = 512
 """The maximum length of an EPC, a device name or a shipment id, in characters. GS1's longest keys have 60."""
+
+NOTATIONS_MAX: Final = 100
+"""The most notations of one item. Each is read for its status, and gets its events."""
+
+UPKEEP_ROWS: Final = 200
+"""The items or shipments in one step of an upgrade or expiry, which takes some tens of milliseconds."""

@@ -6,7 +6,7 @@
 An item's status comes from the newest event about it or its container, by event time: see `timelines`. So it does not
 depend on the order in which events arrive, or on duplicates.
 
-Version 2 follows aggregations and `void_shipping`.
+Version 2 follows aggregations and `void_shipping`. Version 3 merges an item's `notations`, and knows returns.
 
 Pure:       no I/O, clock or randomness.
 Promise:    the events of a document are captured together or not at all; a withdrawn event stays withdrawn.
@@ -18,20 +18,30 @@ from collections import deque
 from collections.abc import Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from functools import cache
-from typing import Any, Final, TypeVar
+from itertools import islice
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 
 from ropewalk import Applied, At, Entry, Publish
-from ropewalk.core import Effect, Refused
+from ropewalk.core import Effect, Refused, items_with_prefix
 from ropewalk.systems.logistics.shipments import messages
 from ropewalk.systems.logistics.shipments.epcis.documents import EVENTS
 from ropewalk.systems.logistics.shipments.epcis.timestamps import text_of, time_us
-from ropewalk.systems.logistics.shipments.epcis.vocabulary import STEPS
-from ropewalk.systems.logistics.shipments.limits import CONTENTS_MAX, EPC_EVENTS_MAX, JOB_KEPT_S
+from ropewalk.systems.logistics.shipments.epcis.vocabulary import DISPOSITIONS, STEPS
+from ropewalk.systems.logistics.shipments.limits import (
+    CONTENTS_MAX,
+    EPC_EVENTS_MAX,
+    JOB_KEPT_S,
+    NOTATIONS_MAX,
+    UPKEEP_ROWS,
+)
+from ropewalk.systems.logistics.shipments.notations import indexed, notations_of
 from ropewalk.systems.logistics.shipments.state import (
     LAST,
     RANKS,
+    RETURNED,
+    UPGRADE,
     VOID,
     Change,
     Ended,
@@ -43,6 +53,7 @@ from ropewalk.systems.logistics.shipments.state import (
     Nesting,
     Planned,
     Step,
+    Upgrade,
     Value,
     Values,
     key_of_event,
@@ -55,7 +66,13 @@ from ropewalk.systems.logistics.shipments.state import (
 )
 from ropewalk.systems.logistics.shipments.timelines import Timelines
 
+VERSION: Final = 3
+
+_MERGES_NOTATIONS: Final = 3
 _S: Final = 10**9
+_DAY_NS: Final = 86_400 * _S
+
+_DELIVERED: Final = RANKS.index(messages.Status.DELIVERED)
 
 _T = TypeVar("_T", Step, Link)
 
@@ -76,8 +93,10 @@ def apply(state: Values, entry: Entry[messages.Command | messages.Message]) -> A
         case messages.Capture(events):
             return _capture(state, events, entry.time_ns, entry.version)
         case messages.PutShipment(id_, shipment):
-            planned = Planned(shipment)
-            if state.get(key_of_shipment(id_)) == planned:
+            planned = Planned(shipment, entry.time_ns)
+            if entry.version < _MERGES_NOTATIONS:
+                planned = Planned(shipment := msgspec.structs.replace(shipment, departs=msgspec.UNSET))
+            if isinstance(stored := state.get(key_of_shipment(id_)), Planned) and stored.shipment == shipment:
                 return Applied(None)
             return Applied(None, {key_of_shipment(id_): planned}, (Publish(messages.PLANNED, id_, shipment),))
         case messages.DeleteShipment(id_):
@@ -86,6 +105,25 @@ def apply(state: Values, entry: Entry[messages.Command | messages.Message]) -> A
             return Applied(None, {key_of_shipment(id_): None}, (Publish(messages.DELETED, id_),))
         case messages.ForgetJob(id_):
             return Applied(None, {key_of_job(id_): None})
+        case messages.UpgradeItems():
+            return Applied(None, _Capturing(state, last_of(state), entry.time_ns, entry.version).upgraded(state))
+        case messages.ExpireShipments(ids, days):
+            return _expire(state, ids, entry.time_ns, days)
+
+
+def _expire(state: Values, ids: Iterable[str], now_ns: int, days: int) -> Applied[Value]:
+    """Delete expired shipments. One that an earlier version stored has no time, and begins its period now."""
+    writes: dict[str, Value | None] = {}
+    events = []
+    for id_ in ids:
+        if not isinstance(planned := state.get(key := key_of_shipment(id_)), Planned):
+            continue
+        if planned.changed_ns is msgspec.UNSET:
+            writes[key] = Planned(planned.shipment, now_ns)
+        elif planned.changed_ns < now_ns - days * _DAY_NS:
+            writes[key] = None
+            events.append(Publish(messages.DELETED, id_))
+    return Applied(None, writes, events)
 
 
 def standing_of(epc: str, item: Item) -> messages.Standing:
@@ -102,6 +140,7 @@ class Said(msgspec.Struct, frozen=True, rename="camel"):
     type: str
     event_time: str
     biz_step: str = ""
+    disposition: Any = None
     action: Any = None
     child_quantity_list: Any = None
     error_declaration: dict[str, Any] | None = None
@@ -163,6 +202,8 @@ def _capture(state: Values, events: Iterable[messages.Written], now_ns: int, ver
     if errors or news is None:
         return Applied(job, {LAST: Last(last.event, number), key_of_job(job.id): Ended(job)}, (forget,))
     writes = {**capturing.writes, LAST: Last(capturing.last.event, number), key_of_job(job.id): Ended(job)}
+    if version >= _MERGES_NOTATIONS and not last.event:
+        writes[UPGRADE] = Upgrade(None)
     return Applied(job, writes, (forget, *news))
 
 
@@ -196,9 +237,16 @@ class _Capturing:
         self.writes[key_of_id(written.id)] = msgspec.structs.replace(known, **{field: number})
         counts = not is_declaration and not known.declaration
         withdrawn = written.id if is_declaration else None
-        rank = self._rank_of(said.step) if counts else None
+        rank = self._rank_of(said) if counts else None
         step = None if rank is None else Step(us, rank, written.id)
         error = self._tell_items(said, number, step, withdrawn=withdrawn)
+        if is_declaration and self._version >= _MERGES_NOTATIONS and (original := self._said(written.id)):
+            # The event's steps and links are stored under its own notations.
+            said = original
+            for epc in said.items():
+                item = self._item(epc)
+                self.writes[key_of_item(epc)] = Item(item.events, _updated(item.steps, None, withdrawn))
+                self._named[epc] = None
         if error or self._version < 2 or (change := said.change) is None:
             return error
         if change is Change.EMPTIED:
@@ -207,14 +255,20 @@ class _Capturing:
 
     def news(self) -> list[Effect] | None:
         """Return an event for each item whose status has changed, or None if containers hold too many items."""
-        before, after = Timelines(self._stored), Timelines(self._get)
+        merges = self._version >= _MERGES_NOTATIONS
+        before, after = (Timelines(get, merges_notations=merges) for get in (self._stored, self._get))
+        announced: set[str] = set()
         news: list[Effect] = []
         pending, seen = deque(self._named), set(self._named)
         while pending:
             epc = pending.popleft()
             standing = standing_of(epc, after.effective(epc))
             if standing.status != standing_of(epc, before.effective(epc)).status:
-                news.append(Publish(messages.STATUS, epc, standing))
+                # Each partner waits for the notation that it has used.
+                for each in after.notations(epc):
+                    if each not in announced and self._get(key_of_item(each)):
+                        announced.add(each)
+                        news.append(Publish(messages.STATUS, each, msgspec.structs.replace(standing, epc=each)))
             if not (links := after.nesting(epc).contents):
                 continue
             changed_us = [step.time_us for step, _ in {*before.timeline(epc)} ^ {*after.timeline(epc)}]
@@ -227,6 +281,23 @@ class _Capturing:
             if len(seen) - len(self._named) > CONTENTS_MAX:
                 return None
         return news
+
+    def upgraded(self, state: Values) -> dict[str, Value]:
+        """Return the writes that index a page of stored items by notation, and mark their returns as such."""
+        after = cast(Upgrade, state.get(UPGRADE, Upgrade(""))).after
+        page = [] if after is None else [*islice(items_with_prefix(state, key_of_item(""), after=after), UPKEEP_ROWS)]
+        rank_of = cache(lambda id_: (said := self._said(id_)) and self._rank_of(said))
+        for key, item in cast("list[tuple[str, Item]]", page):
+            self.writes |= indexed(self._get, key.removeprefix(key_of_item("")))
+            steps = [
+                Step(each.time_us, RETURNED, each.event)
+                if each.rank == _DELIVERED and rank_of(each.event) == RETURNED
+                else each
+                for each in item.steps
+            ]
+            if tuple(steps) != item.steps:
+                self.writes[key] = Item(item.events, tuple(sorted(steps)))
+        return {**self.writes, UPGRADE: Upgrade(page[-1][0] if len(page) == UPKEEP_ROWS else None)}
 
     def _contents_since(self, links: tuple[Link, ...], since_us: int) -> Iterable[str]:
         """Return the items that may have been in a container at `since_us` or later."""
@@ -241,11 +312,17 @@ class _Capturing:
         return inside
 
     def _children_of(self, link: Link) -> tuple[str, ...]:
-        known = self._get(key_of_id(link.event))
-        event = self._get(key_of_event(known.event)) if isinstance(known, Known) else None
-        return said_by(event.json).children if isinstance(event, Event) else ()
+        return said.children if (said := self._said(link.event)) else ()
 
-    def _rank_of(self, step: str) -> int | None:
+    def _said(self, id_: str) -> Said | None:
+        known = self._get(key_of_id(id_))
+        event = self._get(key_of_event(known.event)) if isinstance(known, Known) else None
+        return said_by(event.json) if isinstance(event, Event) else None
+
+    def _rank_of(self, said: Said) -> int | None:
+        step, is_return = said.step, DISPOSITIONS.word_of(said.disposition or "") == "returned"
+        if is_return and GIVEN_BY.get(step) is messages.Status.DELIVERED and self._version >= _MERGES_NOTATIONS:
+            return RETURNED
         if step == "void_shipping" and self._version >= 2:
             return VOID
         return RANKS.index(GIVEN_BY[step]) if step in GIVEN_BY else None
@@ -274,6 +351,10 @@ class _Capturing:
             item = self._item(epc)
             if max(len(item.events), len(item.steps)) >= EPC_EVENTS_MAX:
                 return f"There are already {EPC_EVENTS_MAX} events about {epc}."
+            if self._version >= _MERGES_NOTATIONS and (write := indexed(self._get, epc)):
+                if len(notations_of(self._get, epc)) > NOTATIONS_MAX:
+                    return f"{epc} has {NOTATIONS_MAX} notations already. Use one of them."
+                self.writes |= write
             self._named[epc] = None
             events = (*item.events, number) if epc in listed else item.events
             self.writes[key_of_item(epc)] = Item(events, _updated(item.steps, step, withdrawn))

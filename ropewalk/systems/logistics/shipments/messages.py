@@ -3,6 +3,7 @@
 Checked by: tests/systems/logistics/shipments/test_machine.py
 """
 
+from datetime import datetime
 from enum import StrEnum
 from typing import Final
 
@@ -27,6 +28,7 @@ class Status(StrEnum):
     PACKED = "packed"
     IN_TRANSIT = "in_transit"
     DELIVERED = "delivered"
+    RETURNED = "returned"
 
 
 class Standing(msgspec.Struct, frozen=True):
@@ -50,11 +52,15 @@ class Place(msgspec.Struct, frozen=True):
 
 
 class Shipment(msgspec.Struct, frozen=True):
-    """Goods that travel together: their EPCs, the device that goes with them, and where they go."""
+    """Goods that travel together: their EPCs, the device that goes with them, and where they go.
+
+    The device's fixes from before `departs` are ignored.
+    """
 
     epcs: tuple[str, ...]
     device: str
     to: Place
+    departs: datetime | msgspec.UnsetType = msgspec.UNSET
 
 
 class Written(msgspec.Struct, frozen=True, array_like=True):
@@ -88,6 +94,21 @@ class ForgetJob(msgspec.Struct, frozen=True, tag=True):
     """A timer that deletes a capture's result."""
 
     id: str
+
+
+class UpgradeItems(msgspec.Struct, frozen=True, tag=True):
+    """Bring the next page of the items that earlier versions stored up to date."""
+
+
+class IsUpgraded(msgspec.Struct, frozen=True, tag=True):
+    """Ask whether `UpgradeItems` has nothing left to do."""
+
+
+class ExpireShipments(msgspec.Struct, frozen=True, tag=True):
+    """Delete those of these shipments that have not changed for `days`."""
+
+    ids: tuple[str, ...]
+    days: int
 
 
 class GetJob(msgspec.Struct, frozen=True, tag=True):
@@ -160,7 +181,7 @@ class Found(msgspec.Struct, frozen=True):
     through: int | None
 
 
-Command = Capture | PutShipment | DeleteShipment
+Command = Capture | PutShipment | DeleteShipment | UpgradeItems | ExpireShipments
 Message = ForgetJob
-Query = GetJob | GetStatus | GetShipment | ListShipments | FindEvents
+Query = GetJob | GetStatus | GetShipment | ListShipments | FindEvents | IsUpgraded
 Answer = Job | Refused | None

@@ -18,21 +18,23 @@ from ropewalk.systems.logistics.shipments.messages import (
     GetJob,
     GetShipment,
     GetStatus,
+    IsUpgraded,
     ListShipments,
     Query,
     Row,
     ShipmentRow,
 )
+from ropewalk.systems.logistics.shipments.notations import merged_item, notations_of
 from ropewalk.systems.logistics.shipments.state import (
+    UPGRADE,
     Ended,
     Event,
-    Item,
     Known,
     Planned,
+    Upgrade,
     Values,
     key_of_event,
     key_of_id,
-    key_of_item,
     key_of_job,
     key_of_shipment,
     last_of,
@@ -54,6 +56,8 @@ def answer(state: Values, query: Query) -> object:
         case GetStatus(epc):
             item = Timelines(state.get).effective(epc)
             return standing_of(epc, item) if item.steps else None
+        case IsUpgraded():
+            return not last_of(state).event or state.get(UPGRADE) == Upgrade(None)
         case FindEvents():
             return _find(state, query)
 
@@ -77,9 +81,13 @@ def _find(state: Values, asked: FindEvents) -> Found:
         event = state[key_of_event(number)]
         if isinstance(event, Event) and _fits(event, asked):
             size += len(event.json)
-            if not epcs.prefixes or any(map(epcs.matches, said_by(event.json).listed)):
+            if not epcs.prefixes or _lists_any(state, event, epcs):
                 rows.append(Row(number, event.captured_ns, event.json))
     return Found(rows, None)
+
+
+def _lists_any(state: Values, event: Event, epcs: EpcFilter) -> bool:
+    return any(epcs.matches(each) for epc in said_by(event.json).listed for each in notations_of(state.get, epc))
 
 
 def _numbers(state: Values, asked: FindEvents, epcs: Collection[str]) -> Iterable[int]:
@@ -93,9 +101,7 @@ def _numbers(state: Values, asked: FindEvents, epcs: Collection[str]) -> Iterabl
             named |= {known.event, known.declaration}
     about: set[int] = set()
     for epc in epcs:
-        item = state.get(key_of_item(epc))
-        if isinstance(item, Item):
-            about.update(item.events)
+        about.update(merged_item(state.get, notations_of(state.get, epc)).events)
     both = named & about if asked.ids and epcs else named | about
     return sorted([number for number in both if number > asked.after])
 

@@ -6,6 +6,7 @@
 Checked by: tests/systems/logistics/shipments/test_shipments.py
 """
 
+from datetime import datetime
 from typing import Annotated, Any, Final
 
 import msgspec
@@ -51,6 +52,7 @@ class _Given(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     device: _Text
     to: _To
     epcs: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=SHIPMENT_EPCS_MAX)] = ()
+    departs: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
 
 
 class ShipmentAsked(msgspec.Struct, frozen=True):
@@ -79,7 +81,9 @@ async def _put(shipments: ServiceHandle, asked: ShipmentAsked, terms: CallOption
         given = msgspec.convert(asked.shipment, _Given)
     except msgspec.ValidationError as error:
         raise bad_request(f"Invalid shipment: {error}") from error
-    shipment = Shipment(given.epcs, given.device, Place(given.to.lat, given.to.lon, given.to.metres))
+    shipment = Shipment(
+        given.epcs, given.device, Place(given.to.lat, given.to.lon, given.to.metres), given.departs or msgspec.UNSET
+    )
     return Reply(shipment, (await _ROUTER.submit(shipments, PutShipment(asked.id, shipment), terms)).token)
 
 

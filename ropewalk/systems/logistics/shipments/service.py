@@ -8,7 +8,7 @@ from typing import Final
 from ropewalk import Service
 from ropewalk.http import operation_of
 from ropewalk.systems.logistics.shipments.capture_routes import CAPTURE, GET_JOB
-from ropewalk.systems.logistics.shipments.machine import apply
+from ropewalk.systems.logistics.shipments.machine import VERSION, apply
 from ropewalk.systems.logistics.shipments.messages import Answer, Command, Message, Query
 from ropewalk.systems.logistics.shipments.queries import answer
 from ropewalk.systems.logistics.shipments.query_routes import FIND_EVENTS
@@ -29,7 +29,7 @@ SHIPMENTS: Final = Stage(
         apply=apply,
         answer=answer,
         on_disk=True,
-        version=2,
+        version=VERSION,
     ),
     (CAPTURE, operation_of(GET_JOB), FIND_EVENTS, *SHIPMENT_OPERATIONS),
 )

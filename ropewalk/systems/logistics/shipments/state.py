@@ -4,6 +4,8 @@
     e/urn:uuid:…        the numbers of the event with that id, and of the declaration that withdraws it
     i/urn:epc:id:…      an item's history
     n/urn:epc:id:…      the aggregation events of an item
+    a/https://id.gs1…   the other notations of the item with this canonical Digital Link
+    upgrade             how far the items of earlier versions are brought up to date
     s/order-7           a shipment
     j/3                 the result of the third capture
     last                the newest numbers
@@ -20,6 +22,7 @@ import msgspec
 from ropewalk.systems.logistics.shipments.messages import Job, Shipment, Status
 
 LAST: Final = "last"
+UPGRADE: Final = "upgrade"
 
 
 class Last(msgspec.Struct, frozen=True, tag=True):
@@ -51,7 +54,7 @@ class Known(msgspec.Struct, frozen=True, tag=True):
 class Step(msgspec.Struct, frozen=True, array_like=True, order=True):
     """An event that gives an item a status. The greatest step wins: the newest, or in a tie the most advanced.
 
-    `rank` is an index into `RANKS`, or `VOID`.
+    `rank` is an index into `RANKS`, `VOID` or `RETURNED`.
     """
 
     time_us: int
@@ -61,7 +64,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True, order=True):
     @property
     def status(self) -> Status:
         """Return the status that the event gives."""
-        return RANKS[self.rank]
+        return Status.RETURNED if self.rank == RETURNED else RANKS[self.rank]
 
 
 class Item(msgspec.Struct, frozen=True, tag=True):
@@ -96,9 +99,22 @@ class Nesting(msgspec.Struct, frozen=True, tag=True):
 
 
 class Planned(msgspec.Struct, frozen=True, tag=True):
-    """A stored shipment."""
+    """A stored shipment, and when it was last changed."""
 
     shipment: Shipment
+    changed_ns: int | msgspec.UnsetType = msgspec.UNSET
+
+
+class Notations(msgspec.Struct, frozen=True, tag=True):
+    """The notations in which events have named one item, except the canonical one."""
+
+    epcs: tuple[str, ...] = ()
+
+
+class Upgrade(msgspec.Struct, frozen=True, tag=True):
+    """The key of the last item that is up to date, or None if all are."""
+
+    after: str | None
 
 
 class Ended(msgspec.Struct, frozen=True, tag=True):
@@ -107,13 +123,15 @@ class Ended(msgspec.Struct, frozen=True, tag=True):
     job: Job
 
 
-Value = Last | Event | Known | Item | Nesting | Planned | Ended
+Value = Last | Event | Known | Item | Nesting | Planned | Ended | Notations | Upgrade
 Values = Mapping[str, Value]
 
-RANKS: Final = tuple(Status)
+RANKS: Final = (Status.CREATED, Status.PACKED, Status.IN_TRANSIT, Status.DELIVERED)
 
 VOID: Final = len(RANKS)
 """The rank of a `void_shipping`, which gives no status. It sorts after the simultaneous steps that it cancels."""
+
+RETURNED: Final = VOID + 1
 
 
 def last_of(state: Values) -> Last:

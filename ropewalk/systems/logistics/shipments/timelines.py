@@ -13,22 +13,21 @@ Checked by: tests/systems/logistics/shipments/test_timelines.py
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from collections.abc import Set as AbstractSet
 from typing import Final
 
 from ropewalk.systems.logistics.shipments.limits import NESTING_MAX
 from ropewalk.systems.logistics.shipments.messages import Status
+from ropewalk.systems.logistics.shipments.notations import Get, merged_item, merged_nesting, notations_of
 from ropewalk.systems.logistics.shipments.state import (
     RANKS,
+    RETURNED,
     VOID,
     Change,
     Item,
     Nesting,
     Step,
-    Value,
-    key_of_item,
-    key_of_nesting,
 )
 
 Timeline = Sequence[tuple[Step, bool]]
@@ -36,7 +35,7 @@ Timeline = Sequence[tuple[Step, bool]]
 
 _CREATED: Final = RANKS.index(Status.CREATED)
 _IN_TRANSIT: Final = RANKS.index(Status.IN_TRANSIT)
-_DELIVERED: Final = RANKS.index(Status.DELIVERED)
+_RECEIVED: Final = (RANKS.index(Status.DELIVERED), RETURNED)
 
 _FOREVER_US: Final = 2**63
 
@@ -44,11 +43,19 @@ _FOREVER_US: Final = 2**63
 class Timelines:
     """The timelines of items in the state that `get` reads. They are cached, so the state must not change."""
 
-    def __init__(self, get: Callable[[str], Value | None]) -> None:
+    def __init__(self, get: Get, *, merges_notations: bool = True) -> None:
+        self._merges_notations = merges_notations
+        self._notations: dict[str, Sequence[str]] = {}
         self._get = get
         self._nestings: dict[str, Nesting] = {}
         self._emptied_us: dict[str, Sequence[int]] = {}
         self._timelines: dict[tuple[str, int], Timeline] = {}
+
+    def notations(self, epc: str) -> Sequence[str]:
+        """Return the notations that count as the same item."""
+        if epc not in self._notations:
+            self._notations[epc] = notations_of(self._get, epc) if self._merges_notations else (epc,)
+        return self._notations[epc]
 
     def effective(self, epc: str) -> Item:
         """Return an item's history reduced to the one event that decides its status, or to none."""
@@ -63,8 +70,7 @@ class Timelines:
     def nesting(self, epc: str) -> Nesting:
         """Return the EPCIS aggregation events in which an item is packed, or is the container."""
         if epc not in self._nestings:
-            stored = self._get(key_of_nesting(epc))
-            self._nestings[epc] = stored if isinstance(stored, Nesting) else Nesting()
+            self._nestings[epc] = merged_nesting(self._get, self.notations(epc))
         return self._nestings[epc]
 
     def timeline(self, epc: str, levels: int = NESTING_MAX) -> Timeline:
@@ -84,8 +90,7 @@ class Timelines:
         return self._timelines[epc, levels]
 
     def _item(self, epc: str) -> Item:
-        item = self._get(key_of_item(epc))
-        return item if isinstance(item, Item) else Item()
+        return merged_item(self._get, self.notations(epc))
 
     def _stays(self, epc: str) -> Iterator[tuple[str, int, int]]:
         """Yield each container that an item was in, with the first and the last time."""
@@ -94,7 +99,8 @@ class Timelines:
             if link.change is not Change.ADDED:
                 continue
             later = (links[each] for each in range(index + 1, len(links)))
-            moved = (each.time_us for each in later if each.change is Change.ADDED or each.parent == link.parent)
+            parent = self.notations(link.parent)
+            moved = (each.time_us for each in later if each.change is Change.ADDED or each.parent in parent)
             emptyings = self._emptyings(link.parent)
             emptied_us = emptyings[bisect_right(emptyings, link.time_us)]
             yield link.parent, link.time_us, min(next(moved, _FOREVER_US), emptied_us)
@@ -120,7 +126,7 @@ def _until_left_behind(outer: Timeline, voids: Sequence[Step], last_us: int) -> 
         count = bisect_right(outer, (void, True))
         if count and void.time_us <= last_us:
             step, is_cancelled = outer[count - 1]
-            if step.rank in (_IN_TRANSIT, _DELIVERED) and not is_cancelled:
+            if step.rank in (_IN_TRANSIT, *_RECEIVED) and not is_cancelled:
                 return outer[:count]
     return outer
 
@@ -131,7 +137,7 @@ def _with_voids_applied(cancelled: dict[Step, bool], own: AbstractSet[Step]) -> 
         if void.rank != VOID:
             continue
         before = index - 1
-        while void in own and before >= 0 and steps[before].rank == _DELIVERED and steps[before] not in own:
+        while void in own and before >= 0 and steps[before].rank in _RECEIVED and steps[before] not in own:
             cancelled[steps[before]] = True
             before -= 1
         while before >= 0 and steps[before].rank == _IN_TRANSIT:

@@ -21,14 +21,22 @@ from ropewalk.net import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime import PartitionHandle, ServiceHandle, ask_each
 from ropewalk.systems.logistics.tracks.group_commit import Together
 from ropewalk.systems.logistics.tracks.limits import FIX_BYTES, FIXES_MAX
-from ropewalk.systems.logistics.tracks.messages import REPORTED, Added, AddFixes, DiscardFix, Fix, Table
+from ropewalk.systems.logistics.tracks.messages import (
+    REPORTED,
+    Added,
+    AddFixes,
+    DiscardFix,
+    Fix,
+    SetAsideMessage,
+    Table,
+)
 
 _ONE: Final = struct.Struct("<Qq6d")
 _UNKNOWN: Final = float("nan")
 _NAMES_BYTES_MAX: Final = COMMAND_BYTES_MAX - FIXES_MAX * FIX_BYTES - 65_536
 """The bytes left for device names in a command that is full of fixes, with room for their length prefixes."""
 
-_DISCARDED_AT_ONCE: Final = 500
+_DISCARDED_AT_ONCE: Final = 100
 
 _TOGETHER: Final[WeakKeyDictionary[PartitionHandle, Together]] = WeakKeyDictionary()
 
@@ -76,13 +84,17 @@ async def add_fixes(
 
 
 async def discard_fixes(
-    tracks: ServiceHandle, fixes: Sequence[Fix], *, deadline_s: float, priority: Priority
+    tracks: ServiceHandle,
+    fixes: Sequence[Fix | SetAsideMessage],
+    *,
+    deadline_s: float = DEADLINE_DEFAULT_S,
+    priority: Priority = DEFAULT_PRIORITY,
 ) -> Added:
-    """Record GPS fixes as rejected, because their devices have marked them as invalid."""
+    """Record unreadable messages, and GPS fixes that their devices have marked as invalid, as rejected."""
     requests: dict[int, list[Request]] = {}
     for fix in fixes:
         requests.setdefault(tracks.partition_of(fix.device), []).append(
-            Request(NO_ID, encode_message(DiscardFix(fix)))
+            Request(NO_ID, encode_message(DiscardFix(fix) if isinstance(fix, Fix) else fix))
         )
     for partition, own in requests.items():
         for start in range(0, len(own), _DISCARDED_AT_ONCE):

@@ -63,3 +63,6 @@ AGREEING_FIXES: Final = 3
 """After this many consecutive fixes at a distant place, or ahead of the clock, the device is believed."""
 
 invariant(FIXES_MAX * FIX_BYTES + 65_536 <= COMMAND_BYTES_MAX, "a command holds its fixes and some names")
+
+MESSAGE_BYTES_KEPT: Final = 2_048
+"""How much of an unreadable MQTT message is set aside. An encrypted location has under a thousand bytes."""

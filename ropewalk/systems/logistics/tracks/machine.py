@@ -67,7 +67,7 @@ class TracksMachine:
     """The state machine of one partition of tracks."""
 
     name = "tracks"
-    version = 3
+    version = 4
 
     def __init__(
         self,
@@ -131,7 +131,7 @@ class TracksMachine:
             elif kind is messages.DeleteDevice:
                 replies += [encode_value(self._delete(each.device, events)) for each in commands]
             else:
-                replies += [self._discard(each.fix, batch.time_ns // 1_000_000) for each in commands]
+                replies += [self._discard(each, batch.time_ns // 1_000_000) for each in commands]
         due_ms = self._sweeper.due_ms(keep_ms) if batch.version >= _SWEPT else None
         return Outcome(replies, None if due_ms is None else max(batch.time_ns + 1, due_ms * 1_000_000), events=events)
 
@@ -281,9 +281,15 @@ class TracksMachine:
         _trim(self._suspect)
         return is_suspect
 
-    def _discard(self, fix: messages.Fix, now_ms: int) -> bytes:
-        rejected = messages.SetAside(fix.device, fix.time_ms, fix.lat, fix.lon, _NOT_VALID, now_ms)
-        self._aside.setdefault((fix.device, fix.time_ms), rejected)
+    def _discard(self, command: messages.DiscardFix | messages.SetAsideMessage, now_ms: int) -> bytes:
+        match command:
+            case messages.DiscardFix(fix):
+                rejected = messages.SetAside(fix.device, fix.time_ms, fix.lat, fix.lon, _NOT_VALID, now_ms)
+            case messages.SetAsideMessage(device, time_ms, reason, message):
+                while (known := self._aside.get((device, time_ms))) and known.message != message:
+                    time_ms += 1
+                rejected = messages.SetAside(device, time_ms, *messages.NO_POSITION, reason, now_ms, message)
+        self._aside.setdefault((rejected.device, rejected.time_ms), rejected)
         _trim(self._aside)
         return _reply(0, 0, 1, 0)
 

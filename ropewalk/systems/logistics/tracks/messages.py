@@ -30,6 +30,8 @@ LATE_FIXES: Final = "fixes.late"
 DEVICE_DELETED: Final = "device.deleted"
 """The kind of the event published when a device is deleted. Its subject is the device."""
 
+NO_POSITION: Final = (0.0, 0.0)
+
 REPORTED: Final = np.dtype(
     [
         ("device", "<u8"),
@@ -132,13 +134,22 @@ class DiscardFix(msgspec.Struct, frozen=True, array_like=True, tag=True):
     fix: Fix
 
 
+class SetAsideMessage(msgspec.Struct, frozen=True, array_like=True, tag=True):
+    """List an unreadable message among the rejected fixes. The reply is `Added`."""
+
+    device: str
+    time_ms: int
+    reason: str
+    message: str
+
+
 class DeleteDevice(msgspec.Struct, frozen=True, array_like=True, tag=True):
     """Delete a device with its track. The reply says whether it existed."""
 
     device: str
 
 
-Command = AddFixes | DiscardFix | DeleteDevice
+Command = AddFixes | DiscardFix | SetAsideMessage | DeleteDevice
 
 
 class Added(msgspec.Struct, frozen=True):
@@ -218,6 +229,7 @@ class SetAside(msgspec.Struct, frozen=True):
     lon: float
     reason: str
     received_ms: int
+    message: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class GetSilent(msgspec.Struct, frozen=True, tag=True):

@@ -118,7 +118,10 @@ class Items(msgspec.Struct, frozen=True):
 
 
 class Aside(msgspec.Struct, frozen=True):
-    """A rejected fix, with the reason. `time` is as the device sent it, in milliseconds if it is not a valid date."""
+    """A rejected fix, with the reason. `time` is as the device sent it, in milliseconds if it is not a valid date.
+
+    An unreadable MQTT `message` has its topic as the device, and no position: 0, 0.
+    """
 
     device: str
     time: datetime | int
@@ -126,6 +129,7 @@ class Aside(msgspec.Struct, frozen=True):
     lon: float
     reason: str
     received: datetime
+    message: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class AsideItems(msgspec.Struct, frozen=True):
@@ -203,7 +207,15 @@ async def _list_with_reasons(tracks: ServiceHandle, asked: ListSetAside | ListSu
     found, token = await _ROUTER.ask(tracks, asked, terms, answer=list[SetAside])
     aside = sorted(found, key=lambda each: -each.received_ms)
     items = [
-        Aside(each.device, _calendar(each.time_ms), each.lat, each.lon, each.reason, time_of(each.received_ms))
+        Aside(
+            each.device,
+            _calendar(each.time_ms),
+            each.lat,
+            each.lon,
+            each.reason,
+            time_of(each.received_ms),
+            each.message,
+        )
         for each in aside[: asked.limit]
     ]
     return Reply(AsideItems(items), token)

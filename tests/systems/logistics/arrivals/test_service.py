@@ -4,6 +4,7 @@ import asyncio
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -79,7 +80,11 @@ def test_a_shipment_waits_is_under_way_and_arrives_once() -> None:
         await depot.plan()
         assert (await depot.client.get("/arrivals/order-7")).json() == {"status": "waiting", **NOTHING}
         await depot.send(fix(10, 0.2), fix(20, 0.1))
-        assert await depot.arrival() == {**NOTHING, "status": "under_way", "eta": "2026-01-01T09:30:00Z"}
+        assert await depot.arrival() == {"estimated_at": "2026-01-01T09:20:00Z", "is_stale": True} | {
+            **NOTHING,
+            "status": "under_way",
+            "eta": "2026-01-01T09:30:00Z",
+        }
         arrived = {**NOTHING, "status": "arrived", "arrived": "2026-01-01T09:31:00Z"}
         await depot.send(fix(31, 0.001), fix(32, 0.0), fix(33, 0.3))
         assert await depot.arrival() == arrived
@@ -224,5 +229,35 @@ def test_shipments_are_listed_and_a_deleted_one_never_arrives() -> None:
         await depot.arrival("order-8")
         told = (await depot.client.get("/arrivals/events/0")).json()["events"]
         assert [each["subject"] for each in told if each["kind"] == "shipment.arrival"] == ["order-8", "order-9"]
+
+    with_depot(check)
+
+
+def test_an_old_estimate_is_stale_and_a_round_has_none() -> None:
+    async def check(depot: Depot) -> None:
+        await depot.plan()
+        await depot.plan("same place")
+        await depot.send(fix(0, 0.3), fix(10, 0.2))
+        arrival = await depot.arrival()
+        assert (arrival["estimated_at"], arrival["is_stale"]) == ("2026-01-01T09:10:00Z", True)
+        await depot.client.put("/shipments/elsewhere", json={"device": "van", "to": GOAL | {"lon": 14}})
+        assert await depot.arrival() == {"status": "under_way", **NOTHING}
+
+    with_depot(check)
+
+
+def test_buffered_fixes_from_before_a_shipment_are_no_arrival() -> None:
+    async def check(depot: Depot) -> None:
+        def ago(minutes: int) -> str:
+            return (datetime.now(UTC) - timedelta(minutes=minutes)).isoformat()
+
+        await depot.client.put("/shipments/timed", json={"device": "van", "to": GOAL, "departs": ago(30)})
+        await depot.send(fix(0, 0) | {"time": ago(90)})
+        assert (await depot.arrival("timed"))["status"] == "waiting"
+        await depot.plan()
+        await depot.send(
+            *(fix(0, north) | {"time": ago(minutes)} for minutes, north in ((60, 0), (10, 0.3), (0, 0.2)))
+        )
+        assert [(await depot.arrival(each))["is_stale"] for each in ("timed", "order-7")] == [False, False]
 
     with_depot(check)

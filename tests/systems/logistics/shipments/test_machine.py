@@ -21,7 +21,7 @@ from tests.systems.logistics.shipments.events import PALLET, document, event, wi
 class Goods:
     """The machine with its state, and what it told."""
 
-    def __init__(self, version: int = 2) -> None:
+    def __init__(self, version: int = machine.VERSION) -> None:
         self.version = version
         self.state: dict[str, Value] = {}
         self.told: list[Standing] = []
