@@ -58,6 +58,7 @@ from ropewalk.systems.media.origin_client import Network
 from ropewalk.systems.media.origin_pull import Outside, OutsideTitles, is_other_server
 from ropewalk.systems.media.pending_uploads import Arriving
 from ropewalk.systems.media.playback_routes import Playing, for_all_pages
+from ropewalk.systems.media.publish_routes import sender_address
 from ropewalk.systems.media.replica_routes import Copies
 from ropewalk.systems.media.service import media_with, reserved_by
 from ropewalk.systems.media.store import Store
@@ -135,6 +136,8 @@ class MediaEdge:
             except Problem as problem:
                 await problem_response(problem)(scope, receive, send)
                 return
+        if all(name != b"x-forwarded-for" for name, _ in scope["headers"]):
+            scope["headers"] = [*scope["headers"], (b"x-forwarded-for", sender_address(Request(scope)).encode())]
         if media_type_of(path) != PLAYLIST:
             with self._arriving.file(title, path):
                 await self._passing_on(scope, _staying(receive), send)

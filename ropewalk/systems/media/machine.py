@@ -32,7 +32,7 @@ from ropewalk import Applied, At, Entry, Publish
 from ropewalk.core import Effect, Refused, checksum, items_with_prefix, keys_after
 from ropewalk.errors import Rejected, invariant
 from ropewalk.storage import BlobRef
-from ropewalk.systems.media import messages, recordings
+from ropewalk.systems.media import encoders, messages, recordings
 from ropewalk.systems.media.limits import KEYS_READ, RECORDED_MAX, UNNAMED_S
 from ropewalk.systems.media.messages import File, ForgetOld, MediaList, Named, Put, Removal, Segment, Value, files_in
 from ropewalk.systems.media.playlists.date_ranges import date_range_of, may_name
@@ -49,7 +49,7 @@ Command = (
 )
 Query = messages.GetTitle | messages.ListTitles | messages.GetBlobs | messages.GetValues | messages.GetLeftovers
 
-RULES: Final = 5
+RULES: Final = 6
 """The version of the machine's rules.
 
 Since version 2, live playlists obey RFC 8216, section 6.2.1: the target duration is fixed, a date is added only with
@@ -61,12 +61,15 @@ byte ranges must lie within their files.
 Since version 4, a long recording is stored in chunks (`recordings`), and may have more segments.
 
 Since version 5, a long broadcast can be removed in steps, so that other titles are served meanwhile.
+
+Since version 6, a live playlist follows one of several `encoders`.
 """
 
 _KEEPS_LINES: Final = 2
 _RESUMES: Final = 3
 _CHUNKS: Final = 4
 _REMOVES_IN_STEPS: Final = 5
+_FOLLOWS_ONE_ENCODER: Final = 6
 
 _REMOVED_AT_ONCE: Final = 500
 """The keys that one step of a removal writes, in some tens of milliseconds."""
@@ -129,7 +132,10 @@ def apply(state: State, entry: Entry[Command | ForgetOld]) -> Applied[Value]:
 
 
 def _applied(state: State, entry: Entry[Command | ForgetOld]) -> Applied[Value]:
-    match entry.command:
+    asked = entry.command
+    if entry.version < _FOLLOWS_ONE_ENCODER and isinstance(asked, messages.PutFile | messages.PutList):
+        asked = msgspec.structs.replace(asked, encoder="")
+    match asked:
         case messages.PutFile(title) | messages.PutList(title) | messages.PutVariants(title) if removal_of(
             state, title
         ):
@@ -137,7 +143,9 @@ def _applied(state: State, entry: Entry[Command | ForgetOld]) -> Applied[Value]:
                 Refused("being_removed", f"{title} is being removed. Retry, or repeat the removal to finish it.")
             )
         case messages.PutFile() as command:
-            return _put_file(state, command, entry.time_ns)
+            return _put_file(
+                state, msgspec.structs.replace(command, path=encoders.upload_path(state, command)), entry.time_ns
+            )
         case messages.PutList() as command:
             return _put_list(state, command, entry)
         case messages.PutVariants() as command:
@@ -201,7 +209,7 @@ def _put_file(state: State, command: messages.PutFile, time_ns: int) -> Applied[
     if versions and versions[-1].blob == command.blob and versions[-1].until_ns is None:
         if time_ns - versions[-1].put_ns < UNNAMED_S * 10**9 // 2:
             return Applied(Put(command.path, is_new=False))
-        again = File((*versions[:-1], messages.Version(command.blob, None, time_ns)))
+        again = File((*versions[:-1], messages.Version(command.blob, None, time_ns)), command.encoder)
         return Applied(Put(command.path, is_new=False), writes={key: again})
     if versions:
         newest = Named(command.path, version_of(versions[-1].blob))
@@ -214,7 +222,8 @@ def _put_file(state: State, command: messages.PutFile, time_ns: int) -> Applied[
             versions = versions[:-1]
     others = tuple(each for each in versions if each.blob != command.blob)
     return Applied(
-        Put(command.path, is_new=True), writes={key: File((*others, messages.Version(command.blob, None, time_ns)))}
+        Put(command.path, is_new=True),
+        writes={key: File((*others, messages.Version(command.blob, None, time_ns)), command.encoder)},
     )
 
 
@@ -252,7 +261,7 @@ def _forget_old(state: State, key: str, time_ns: int) -> Applied[Value]:
     if not isinstance(file, File):
         return Applied(None)
     left = tuple(each for each in file.versions if each.until_ns is None or each.until_ns > time_ns)
-    return Applied(None, writes={key: File(left) if left else None})
+    return Applied(None, writes={key: File(left, file.encoder) if left else None})
 
 
 # Lists.
@@ -275,6 +284,13 @@ def _put_list(state: State, command: messages.PutList, entry: Entry[Command | Fo
         return Applied(Refused("bad_range", f"{key} {detail}"))
     if keeps_lines and not (known is None and given.is_ended):
         given = msgspec.structs.replace(given, segments=_dated(given.segments))
+    if (
+        isinstance(known, MediaList)
+        and encoders.is_rival(known, given, command.encoder)
+        and not encoders.is_silent(known, entry.time_ns)
+    ):
+        detail = f"{key} follows another encoder. This one takes over if that is silent for {known.target_s} s."
+        return Applied(Refused("other_encoder", detail))
     if not (isinstance(known, MediaList) and _only_appends(known, given, command.skipped)):
         if command.skipped:
             return Applied(Refused(INCOMPLETE, f"{key} does not continue the stored playlist. Send all of it."))
@@ -283,6 +299,7 @@ def _put_list(state: State, command: messages.PutList, entry: Entry[Command | Fo
     if known is None:
         if keeps_lines and not given.is_ended:
             given = msgspec.structs.replace(given, target_s=_lasting_target(state, command.title, given))
+            given = _fed(given, command, entry.time_ns)
         return Applied(Put(command.path, is_new=True), writes={key: _measured(given, given.duration_us)})
     if not isinstance(known, MediaList):
         return Applied(Refused("other_kind", f"{key} is no list of segments. Remove {command.title} first."))
@@ -318,7 +335,13 @@ def _put_live(
     if known.is_ended and given.segments and known.segments and not _new_segments(roomy, given, leaves_out=True):
         # A playlist that was overtaken by the last one.
         return Applied(Put(command.path, is_new=False))
-    longer = _continued(roomy, given, keeps_lines=keeps_lines)
+    takes_over = encoders.is_rival(known, given, command.encoder)
+    news = encoders.unplayed(state, command.title, known, given) if takes_over else given
+    if takes_over and not news.segments:
+        return Applied(Put(command.path, is_new=False))
+    longer = _continued(roomy, news, keeps_lines=keeps_lines)
+    if longer.length > known.length:
+        longer = _fed(longer, command, entry.time_ns)
     recorded_max = RECORDED_MAX if entry.version >= _CHUNKS else _UNCHUNKED_MAX
     if resumes:
         is_event = known.playlist_type == "EVENT"
@@ -342,6 +365,12 @@ def _put_live(
     effects = _let_go(state, command.title, removed, shorter, entry.time_ns, writes, but=command.path)
     too_long = _too_long(roomy, given) if keeps_lines else ()
     return Applied(Put(command.path, shorter != known, too_long, new_target_s), writes=writes, effects=effects)
+
+
+def _fed(playlist: MediaList, command: messages.PutList, time_ns: int) -> MediaList:
+    """Note which encoder has just extended a playlist. The publisher of a folder is no encoder."""
+    encoder = "" if command.uploaded else command.encoder
+    return msgspec.structs.replace(playlist, encoder=encoder, fed_ns=time_ns if encoder else 0)
 
 
 def _is_final(playlist: MediaList) -> bool:
@@ -390,10 +419,11 @@ def _newest(state: State, command: messages.PutList, file: Named) -> Named | Non
     """Return a playlist's file reference with the newest uploaded version filled in, or None if there is none."""
     if file.url:
         return file
-    known = state.get(f"{command.title}/{file.path}")
+    path = encoders.stored_path(state, command, file.path)
+    known = state.get(f"{command.title}/{path}")
     if not isinstance(known, File) or known.versions[-1].until_ns is not None:
         return None
-    return Named(file.path, version_of(known.versions[-1].blob))
+    return Named(path, version_of(known.versions[-1].blob))
 
 
 def _with_versions(state: State, command: messages.PutList) -> MediaList:
@@ -640,7 +670,8 @@ def _ending(file: File, version: str, until_ns: int) -> File:
             if version_of(each.blob) == version
             else each
             for each in file.versions
-        )
+        ),
+        file.encoder,
     )
 
 

@@ -136,7 +136,8 @@ class MediaList(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     `playlist_type` is EXT-X-PLAYLIST-TYPE: EVENT, VOD or empty. `longest_us` is the longest duration that the
     playlist has had. `tags` apply to the whole playlist, and are passed to players unchanged. `files` are the paths
     that those tags may name. `was_live` marks a playlist that its encoder has ended, and may continue.
-    With `earlier`, it has only its newest segments, and the others are in chunks.
+    With `earlier`, it has only its newest segments, and the others are in chunks. `encoder` is the one that it
+    follows, and `fed_ns` when it got its last segment.
     """
 
     target_s: int
@@ -152,6 +153,8 @@ class MediaList(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     files: tuple[str, ...] = ()
     was_live: bool = False
     earlier: Earlier | None = None
+    encoder: str = ""
+    fed_ns: int = 0
 
     @property
     def length(self) -> int:
@@ -183,21 +186,23 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     put_ns: int = 0
 
 
-class File(msgspec.Struct, frozen=True, tag=True):
+class File(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A media file's versions, newest last. Old ones are retained while viewers may still play them."""
 
     versions: tuple[Version, ...]
+    encoder: str = ""
 
 
 Value = MediaList | Variants | File | Chunk | Recorded | TitleIndex
 
 
-class PutFile(msgspec.Struct, frozen=True, tag=True):
-    """Set the content of a file."""
+class PutFile(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
+    """Set the content of a file. `encoder` identifies the sender: see `encoders`."""
 
     title: str
     path: str
     blob: BlobRef
+    encoder: str = ""
 
 
 UPLOADED: Final = "uploaded"
@@ -216,6 +221,7 @@ class PutList(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     list: MediaList
     uploaded: str = ""
     skipped: int = 0
+    encoder: str = ""
 
 
 class PutVariants(msgspec.Struct, frozen=True, tag=True):

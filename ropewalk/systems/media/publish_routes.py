@@ -23,7 +23,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.access import verified_caller
-from ropewalk.core import Refused
+from ropewalk.core import Refused, checksum
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http import Problem, body_of, deadline_s_of, header, json_response, refusal, stream_of
 from ropewalk.runtime import BYTES, JSON, Operation, Parameter, Reply, ServiceHandle
@@ -77,6 +77,7 @@ STATUSES = {
     "ended": HTTPStatus.CONFLICT,
     "other_kind": HTTPStatus.CONFLICT,
     "not_a_file": HTTPStatus.CONFLICT,
+    "other_encoder": HTTPStatus.CONFLICT,
     "replaced": HTTPStatus.CONFLICT,
     "bad_range": HTTPStatus.CONFLICT,
     "recording_full": HTTPStatus.CONFLICT,
@@ -225,7 +226,7 @@ class Publishing:
     async def _put_file(self, node: ServiceHandle, title: str, path: str, http: Request) -> Response:
         stream = stream_of(http, bytes_max=SEGMENT_BYTES_MAX, advice=_TOO_LARGE)
         kept = await self._store.put(stream, bytes_max=SEGMENT_BYTES_MAX)
-        reply = await node.call(PutFile(title, path, kept.ref), deadline_s=deadline_s_of(http))
+        reply = await node.call(PutFile(title, path, kept.ref, _encoder_of(http)), deadline_s=deadline_s_of(http))
         return _told(reply, full=kept.full)
 
     def _tell_waiting(self) -> None:
@@ -242,6 +243,7 @@ class Publishing:
         now_s = asyncio.get_running_loop().time
         last_s = max(until_s, now_s() + deadline_s_of(http))
         if isinstance(command, PutList):
+            command = replace(command, encoder=_encoder_of(http))
             named = {each.path for each in files_in(command.list.segments)}
             await self._arriving.wait(command.title, named.__contains__, within_s=deadline_s_of(http))
         while True:
@@ -284,6 +286,23 @@ class Publishing:
             return Response(status_code=HTTPStatus.NO_CONTENT)
         reply = await remove(node, RemoveTitle(title, in_steps=True), deadline_s=deadline_s_of(http))
         return json_response(reply.value, token=reply.token)
+
+
+def _encoder_of(http: Request) -> str:
+    """Return a short id of an upload's sender."""
+    caller = verified_caller(http)
+    traits = (caller.name if caller else "", header(http, b"user-agent") or "", sender_address(http))
+    return checksum(msgspec.json.encode(traits))[:3].hex()
+
+
+def sender_address(http: Request) -> str:
+    """Return an encoder's address, or an empty string if a proxy hides it: it may use several proxies in turn."""
+    is_proxied = any(name.startswith((b"x-forwarded-", b"forwarded", b"via")) for name, _ in http.scope["headers"])
+    if not is_proxied and http.client is not None:
+        return http.client.host
+    address = (header(http, b"x-forwarded-for") or "").partition(",")[0]
+    has_port = address.count(":") == 1 or "]:" in address
+    return address.rpartition(":")[0] if has_port else address
 
 
 def _told(reply: Reply, *, left_out: Sequence[str] = (), full: Sequence[str] = ()) -> Response:

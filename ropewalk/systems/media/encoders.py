@@ -1,0 +1,68 @@
+"""Several encoders for one live playlist: it follows one until that falls silent, and then another.
+
+Encoders use the same file names for different bytes. The first upload of a name gets it, and another encoder's is
+stored in a folder of its own. So a spare's files, such as its initialization section, are there when it takes over.
+
+Pure:       no I/O, clock or randomness.
+Not given:  telling two encoders apart that have the same key, address and User-Agent.
+Checked by: tests/systems/media/test_encoders.py
+"""
+
+from itertools import takewhile
+
+from msgspec.structs import replace
+
+from ropewalk.systems.media.messages import File, MediaList, PutFile, PutList, Segment
+from ropewalk.systems.media.recordings import State, playlists_of
+
+
+def stored_path(state: State, command: PutFile | PutList, path: str) -> str:
+    """Return the path at which an encoder's file is stored."""
+    if not command.encoder:
+        return path
+    own = _own_path(command.encoder, path)
+    file = state.get(f"{command.title}/{own}")
+    return own if isinstance(file, File) and file.versions[-1].until_ns is None else path
+
+
+def upload_path(state: State, command: PutFile) -> str:
+    """Return the path at which to store an upload, so that it replaces no file of another encoder."""
+    path = stored_path(state, command, command.path)
+    file = state.get(f"{command.title}/{path}")
+    if not (command.encoder and isinstance(file, File) and file.encoder not in ("", command.encoder)):
+        return path
+    playlists = [each for _, each in playlists_of(state, command.title) if isinstance(each, MediaList)]
+    followed = {each.encoder for each in playlists if each.was_live or not each.is_ended}
+    is_contested = file.versions[-1].blob != command.blob and (
+        file.encoder in followed or command.encoder in followed
+    )
+    return _own_path(command.encoder, path) if is_contested else path
+
+
+def is_rival(known: MediaList, given: MediaList, encoder: str) -> bool:
+    """Return True if a playlist is another encoder's. One that continues the stored playlist is the same stream."""
+    if not (encoder and known.segments and given.segments) or known.encoder in ("", encoder):
+        return False
+    last = known.segments[-1]
+    return not any((each.source, each.file) == (last.source, last.file) for each in reversed(given.segments))
+
+
+def is_silent(playlist: MediaList, time_ns: int) -> bool:
+    """Return True if a playlist's encoder has ended it, or has sent no segment for a target duration."""
+    return playlist.is_ended or time_ns - playlist.fed_ns > playlist.target_s * 10**9
+
+
+def unplayed(state: State, title: str, known: MediaList, given: MediaList) -> MediaList:
+    """Cut a spare's playlist to the segments that came after the stored playlist's last, behind a discontinuity."""
+
+    def is_new(segment: Segment) -> bool:
+        file = state.get(f"{title}/{segment.file.path}")
+        return not isinstance(file, File) or file.versions[-1].put_ns > known.fed_ns
+
+    segments = [*takewhile(is_new, reversed(given.segments))][::-1]
+    segments[:1] = [replace(each, is_discontinuous=True) for each in segments[:1]]
+    return replace(given, segments=tuple(segments), number=given.number + len(given.segments) - len(segments))
+
+
+def _own_path(encoder: str, path: str) -> str:
+    return f"encoder-{encoder}/{path}"

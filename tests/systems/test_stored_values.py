@@ -1,0 +1,44 @@
+"""Values are read as first stored by stock 5, catalogue 3, shipments 3, arrivals 3, tracks 4 and media 6."""
+
+from datetime import UTC, datetime
+
+import msgspec
+
+from ropewalk.systems.commerce.catalogue.state import SoldOut
+from ropewalk.systems.commerce.stock.state import Movements, OwedNote
+from ropewalk.systems.logistics.arrivals.machine import Trip
+from ropewalk.systems.logistics.shipments.messages import Place, Shipment
+from ropewalk.systems.logistics.shipments.state import RETURNED, Notations, Planned, Step, Upgrade
+from ropewalk.systems.logistics.tracks.messages import SetAside
+from ropewalk.systems.media.messages import File, MediaList
+
+PLACE = Place(1.0, 2.0, 3.0)
+VALUES = (
+    Movements(((7, -2),), 5),
+    OwedNote(7, {"rose": (1, 2, 3, 4)}),
+    SoldOut(),
+    Notations(("urn:x",)),
+    Upgrade("i/x"),
+    Step(1, RETURNED, "e"),
+    Planned(Shipment((), "van", PLACE, datetime(2026, 1, 1, tzinfo=UTC)), 9),
+    Trip("van", PLACE, 1, departs_ms=2),
+    SetAside("van", 1, 0.0, 0.0, "why", 2, "text"),
+    File((), "ab12cd"),
+    MediaList(2, (), encoder="ab12cd", fed_ns=3),
+)
+STORED = bytes.fromhex(
+    "9b93a16d919207fe0593a16f0781a4726f7365940102030491a16f82a474797065a94e6f746174696f6e73a46570637391a575726e3a78"
+    "82a474797065a755706772616465a56166746572a3692f78930105a16583a474797065a7506c616e6e6564a8736869706d656e7484a465"
+    "70637390a6646576696365a376616ea2746f83a36c6174cb3ff0000000000000a36c6f6ecb4000000000000000a66d6574726573cb4008"
+    "000000000000a764657061727473d6ff6955b900aa6368616e6765645f6e73098ba474797065a174a6646576696365a376616ea2746f83"
+    "a36c6174cb3ff0000000000000a36c6f6ecb4000000000000000a66d6574726573cb4008000000000000aa706c616e6e65645f6e7301a5"
+    "7374617274c0a36e6f77c0a46d61646590aa617272697665645f6d73c0a866697273745f6d73c0a7636865636b6564c0aa646570617274"
+    "735f6d730287a6646576696365a376616ea774696d655f6d7301a36c6174cb0000000000000000a36c6f6ecb0000000000000000a67265"
+    "61736f6ea3776879ab72656365697665645f6d7302a76d657373616765a47465787483a474797065a446696c65a876657273696f6e7390"
+    "a7656e636f646572a6616231326364de0005a474797065a94d656469614c697374a87461726765745f7302a87365676d656e747390a765"
+    "6e636f646572a6616231326364a66665645f6e7303"
+)
+
+
+def test_stored_values_are_read_whole() -> None:
+    assert msgspec.msgpack.decode(STORED, type=tuple[*map(type, VALUES)]) == VALUES
