@@ -357,6 +357,8 @@ def _verdict(case: Case) -> str:
         return f"Don't distribute: one relational server{standby} can take all writes."
     if case.has_sites or case.workload.write_regions > 1:
         return "Distribute: several places must accept writes."
+    if case.is_stretched:
+        return "Distribute: writes must survive the loss of a region."
     return "Distribute: this is more than one relational server can take."
 
 
@@ -505,8 +507,15 @@ def _turns(case: Case, placement: Placement) -> Iterator[Turn]:
     """Yield each input that alone could flip the advice between centralised and distributed, nearest first."""
     is_harder = placement == "centralised"
     turned: Placement = "distributed" if is_harder else "centralised"
-    for key, at in boundaries(case, lambda other: placement_of(other) == turned, is_harder=is_harder).items():
-        is_near = key not in ("write_pause_s", "loss_s", "write_regions") and distance(case, key, at) <= NEAR
+    found = boundaries(case, lambda other: placement_of(other) == turned, is_harder=is_harder)
+    if is_harder:
+        # Nobody comes to need this by drifting.
+        found.pop("survive_region_loss", None)
+    for key, at in found.items():
+        is_near = (
+            key not in ("write_pause_s", "loss_s", "write_regions", "survive_region_loss")
+            and distance(case, key, at) <= NEAR
+        )
         yield Turn(key, at - 1 if is_harder and key in _EXCEEDED else at, turned, is_near)
 
 
@@ -516,7 +525,10 @@ def turning(workload: Workload, turns: Sequence[Turn]) -> str:
         return "No change of a single answer turns the decision whether to distribute."
     turn = turns[0]
     is_distributed = turn.placement == "distributed"
-    if turn.key in _EXCEEDED:
+    stated = amount(getattr(workload, turn.key))
+    if NUMBERS[turn.key].unit == "flag":
+        stated, to = quantity_text(not turn.at, "flag"), quantity_text(turn.at, "flag")
+    elif turn.key in _EXCEEDED:
         to = f"more than {turn.at:,.0f}" if is_distributed else f"{turn.at:,.0f} or less"
     else:
         to = f"{turn.at:,.3f}".rstrip("0").rstrip(".")
@@ -524,7 +536,7 @@ def turning(workload: Workload, turns: Sequence[Turn]) -> str:
     near = " That is less than 30 % away, so the decision is not clear: plan for both." if turn.is_near else ""
     return (
         f"The smallest change that turns the decision whether to distribute: {turn.key} "
-        f"from {amount(getattr(workload, turn.key))} to {to}. Then {then}.{near}"
+        f"from {stated} to {to}. Then {then}.{near}"
     )
 
 

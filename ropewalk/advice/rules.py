@@ -324,6 +324,14 @@ PLACEMENT: Final = (
         lambda _: 0,
     ),
     Rule(
+        "P9",
+        lambda case: case.is_stretched,
+        "distributed",
+        "The loss of a region may stop writes for {pause} and lose {loss} of them. No backup is that quick, so "
+        "servers in other regions must be ready to take over.",
+        _WHY_DISTRIBUTED,
+    ),
+    Rule(
         "P3",
         lambda case: case.workload.writes_per_s > RELATIONAL_WRITES_PER_S,
         "distributed",

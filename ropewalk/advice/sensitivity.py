@@ -30,6 +30,7 @@ HARDER: Final = {
 """The inputs that decide a design: 1 if a larger value demands more, and -1 if a smaller one does."""
 
 _SEARCHED_MAX: Final = 10**9
+_RATES: Final = ("writes_per_s", "reads_per_s")
 
 
 def changed(case: Case, values: Mapping[str, Any]) -> Case:
@@ -61,10 +62,23 @@ def relaxation(case: Case, test: Test) -> dict[str, float]:
         others = {other: value for other, value in values.items() if other != key}
         if test(changed(case, others)):
             values = others
-    for key in values:
+    shared = _RATES if values.keys() >= {*_RATES} else ()
+    if shared:
+        values = _scaled_together(case, values, test)
+    for key in [each for each in values if each not in shared]:
         others = {other: value for other, value in values.items() if other != key}
         values[key] = _boundary(changed(case, others), key, test, is_harder=False) or values[key]
     return values
+
+
+def _scaled_together(case: Case, values: dict[str, float], test: Test) -> dict[str, float]:
+    """Lower both rates by one factor. One after the other, the first would leave no capacity for the second."""
+
+    def scaled(step: int) -> dict[str, float]:
+        return values | {key: max(values[key], getattr(case.workload, key) * step // _SEARCHED_MAX) for key in _RATES}
+
+    steps = range(_SEARCHED_MAX, -1, -1)
+    return scaled(steps[bisect_left(steps, True, key=lambda step: test(changed(case, scaled(step))))])
 
 
 def distance(case: Case, key: str, at: float) -> float:

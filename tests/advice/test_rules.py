@@ -60,6 +60,7 @@ DECIDES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "X6": (STRONG, {"write_regions": 2}),
     "X7": (MERGED, {"write_regions": 2, "survive_region_loss": True, "loss_s": 0}),
     "X8": (STRONG, {"latency_ms": 1}),
+    "P9": (STRONG, {"survive_region_loss": True}),
     "F6": (STRONG, {"survive_region_loss": True}),
     "P8": (STRONG, {"writes_per_s": 9_000}),
     "E1": (STRONG, {"reads_per_s": 50_000}),
@@ -226,3 +227,14 @@ def test_each_level_is_read_with_a_class_that_there_is() -> None:
     for level in LEVELS.values():
         assert level.read in level.code
         assert hasattr(read_levels, level.read)
+
+
+def test_a_cluster_across_regions_is_called_distributed() -> None:
+    advice = advise(workload(STRONG, survive_region_loss=True), TYPICAL)
+    assert (advice.placement, advice.design.kind) == ("distributed", "stretched")
+    assert advice.decision.startswith("Distribute: writes must survive")
+
+
+def test_a_simpler_design_keeps_the_ratio_of_reads_to_writes() -> None:
+    at = advise(workload(STRONG, writes_per_s=300_000, reads_per_s=2_000_000), TYPICAL).simpler.at
+    assert at["reads_per_s"] / at["writes_per_s"] == pytest.approx(20 / 3, rel=0.01)

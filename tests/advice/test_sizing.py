@@ -158,4 +158,4 @@ def test_an_issuer_that_may_lose_nothing_gets_one_cluster_that_survives_a_region
 @pytest.mark.parametrize(("region_ms", "conflicts"), [("80 ms", ["X8"]), (10, [])])
 def test_a_bound_on_latency_allows_only_near_regions(region_ms: object, conflicts: list[str]) -> None:
     advice = advise(workload(PAY, survive_region_loss="yes", latency_ms="0.05 s", region_ms=region_ms), TYPICAL)
-    assert (advice.placement, [each.rule for each in advice.contradictions]) == ("centralised", conflicts)
+    assert (advice.placement, [each.rule for each in advice.contradictions]) == ("distributed", conflicts)
