@@ -11,8 +11,9 @@ from typing import Any
 import pytest
 from ach.parser import Parser
 
+from ropewalk.systems.payments.ach import samples
 from ropewalk.systems.payments.ach.builder import returned
-from ropewalk.systems.payments.ach.reader import read
+from ropewalk.systems.payments.ach.reader import read, write
 from ropewalk.systems.payments.service import payments_with
 from tests import patient_httpx as httpx
 from tests.access.secured import secured
@@ -20,6 +21,7 @@ from tests.cli.running import running
 from tests.runtime.served import client_of
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
 from tests.systems.payments.routes.test_access import BANKS, Network
+from tests.waiting import pause_up_to
 
 pytestmark = pytest.mark.slow
 
@@ -67,7 +69,7 @@ async def settle(client: httpx.AsyncClient) -> Any:
 async def closed(client: httpx.AsyncClient, number: int) -> Any:
     async with asyncio.timeout(120):
         while not (window := (await client.get(f"/windows/{number}")).json())["closed_ns"]:
-            await asyncio.sleep(0.02)
+            await pause_up_to(0.05)
     return window
 
 
@@ -160,6 +162,25 @@ def test_a_node_that_is_killed_in_mid_window_delivers_every_entry_once(tmp_path:
                 files = await fetch(client, window := await closed(client, number))
         assert window["closed_ns"] > killed_ns
         assert sum(read(each).entries for each in files) == 3 * 26 * 40
+        check_positions(files, window)
+
+    asyncio.run(main())
+
+
+def test_entries_and_addenda_of_every_sample_arrive_unchanged() -> None:
+    sent = [samples.payroll(), samples.utility(), samples.corporate(), samples.web(), samples.international()]
+    sent.append(write(samples.bulk(25_000)))
+
+    def records(files: list[bytes]) -> Counter[bytes]:
+        return Counter(line for content in files for line in content.splitlines() if line[:1] in b"67")
+
+    async def main() -> None:
+        async with client_of(payments_with(shards=2)) as (client, _):
+            await open_banks(client, {line[3:12].decode() for line in records(sent) if line[:1] == b"6"})
+            for content in sent:
+                (await client.post("/files", content=content)).raise_for_status()
+            files = await fetch(client, window := await settle(client))
+        assert records(files) == records(sent)
         check_positions(files, window)
 
     asyncio.run(main())
