@@ -181,8 +181,10 @@ class Column:
                 return value.decode()
             case "boolean", 0 | 1 if not self._is_open:
                 return bool(value)
-            case "duration", int() | float() | Decimal():
-                return timedelta(seconds=float(value))
+            case "duration", int() | float() | Decimal() | str() if type(value) is not str or _SECONDS.fullmatch(
+                value
+            ):
+                return timedelta(microseconds=round(Decimal(str(value)).scaleb(6)))
             case "array" | "object", str() if json := json_in(value):
                 return msgspec.Raw(json)
         return value

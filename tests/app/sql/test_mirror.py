@@ -1,7 +1,9 @@
 """A mirror has the app's rows in SQLite and PostgreSQL, whatever happens to either side."""
 
 import json
+import sqlite3
 import time
+from contextlib import closing
 from datetime import UTC, date, datetime, timedelta
 from datetime import time as clock
 from decimal import Decimal
@@ -13,6 +15,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from ropewalk.app.sql.decimals import compare
 from ropewalk.app.store.keys import decode_key, encode_key
 from ropewalk.core.limits import SNAPSHOTS_KEPT
 from ropewalk.errors import NotAccepted
@@ -231,3 +234,22 @@ def test_a_stored_mirror_of_the_first_format_opens(billing, file):
     billing.book("a")
     assert json.loads(billing.mirror(file, "--json").splitlines()[-1])["tables"] == ["Entry", "Sample"]
     assert amounts(file) == {"a": "0.10"}
+
+
+def test_a_column_that_the_first_format_has_widened_to_text_becomes_a_number_again(billing, file):
+    script = Path(__file__).with_name("mirror-1.sql").read_text()
+    script = script.replace('"amount" REAL', '"amount" TEXT COLLATE decimal').replace("'old'", "'a'")
+    script = script.replace('"amount":"decimal"', '"amount":"long decimal"')
+    with closing(sqlite3.connect(file.place)) as database:
+        database.create_collation("decimal", compare)
+        database.executescript(script.replace('"widenings":{}', '"widenings":{"Entry":["amount: decimal"]}'))
+    billing.book("a")
+    billing.mirror(file)
+    assert file("SELECT amount FROM Entry ORDER BY 1") == [(-0.1,), (0.1,)]
+
+
+def test_a_stored_mirror_of_the_second_format_has_its_digits_and_zones(file):
+    for statement in Path(__file__).with_name("mirror-2.sql").read_text().splitlines():
+        file(statement)
+    printed = run("sql", "--json", "--mirror", file.place, "SELECT price, at FROM Sample").output
+    assert json.loads(printed) == {"price": "0.3333333333333333333", "at": "2027-01-05 09:00:00+00:00"}
