@@ -19,6 +19,7 @@ import msgspec
 
 from ropewalk.app.calls.rerouting import ONE_MAP_S, Rerouter, under_one_map
 from ropewalk.app.deploys import migrations
+from ropewalk.app.deploys.replaced_values import all_replaced
 from ropewalk.app.execution.repairs import etag_of
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.rows.definitions import StoredTable
@@ -226,7 +227,9 @@ async def _rows(replica: LocalPartition, fetch: _Fetch) -> dict[bytes, bytes]:
         stored = machine.store.get(table.prefix + key) or b""
         version = StoredVersion(0, 0, row=stored)
         if fetch.is_deleted and table.history is not None:
-            version = next((each for each in table.history.versions(machine.store, key, stored) if each.row), version)
+            version = next(
+                (each for each, _ in table.history.versions(machine.store, key, stored) if each.row), version
+            )
         size += len(version.row)
         version = _as_json(table, key, version)
         rows[key] = b"null" if version.is_unreadable else table.codec.plain(version.row)
@@ -250,11 +253,13 @@ async def _history(replica: LocalPartition, question: tuple[str, bytes, int, int
     if table.history is None or not table.history.schema.since_ns:
         return RowHistory([_as_json(table, key, StoredVersion(0, 0, row=stored))] if stored else [], False, etag, 0)
     versions, size, has_more = [], 0, False
-    for version in table.history.versions(machine.store, key, stored, below=below):
-        versions.append(_as_json(table, key, version))
+    for version, shadows in table.history.versions(machine.store, key, stored, below=below):
+        shown = _as_json(table, key, version)
+        replaced = all_replaced(table, version, shadows, None if shown.is_unreadable else shown.row)
+        versions.append(msgspec.structs.replace(shown, before_upgrade=replaced))
         if has_more := len(versions) > limit or size > _PAGE_BYTES_MAX // 2:
             break
-        size += len(version.row)
+        size += len(version.row) + sum(map(len, replaced.values()))
     return RowHistory(versions, has_more, etag, table.history.schema.keep_ns)
 
 

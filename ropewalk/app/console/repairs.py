@@ -1,6 +1,6 @@
 """An admin's repairs of an app's row: the forms that edit, delete and revert it, and their actions.
 
-    GET, POST  /console/repair/APP/TABLE/KEY/edit?etag=…        also delete, and revert with &version=…
+    GET, POST  /console/repair/APP/TABLE/KEY/edit?etag=…   also delete, and revert with &version=… and &before=UPGRADE
 
 Promise:    only an admin repairs, also without access control. The list of actions gets no value but the masked key.
 Checked by: tests/console/test_rows.py
@@ -19,7 +19,7 @@ from ropewalk.app.admin.repair_calls import send_repair
 from ropewalk.app.admin.table_views import row_history
 from ropewalk.app.console import bulk_repairs
 from ropewalk.app.console.row_edits import unmasked
-from ropewalk.app.console.rows import RowView, is_admin, open_row
+from ropewalk.app.console.rows import RowView, before_upgrade, is_admin, open_row
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.repairs import Repair, row_changed
 from ropewalk.app.limits import REPAIR_UNDO_DAYS, ROW_BYTES_MAX
@@ -103,6 +103,7 @@ class _RepairForm:
         self.view, self.kind, self._sent, self._who = view, asked.path[3], sent, who
         self._asked, self._etag = asked, asked.get("etag")
         self._version = asked.number("version") if self.kind == "revert" else None
+        self._upgrade = asked.get("before")
         self.refusal: Refuse | None = None
         self.fields = {"title": view.title}
         button, _, explanation = _KINDS[self.kind]
@@ -135,8 +136,10 @@ class _RepairForm:
             history = await row_history(view.node, view.definition.name, view.key, below=self._version + 1)
             if not history.versions or history.versions[0].number != self._version:
                 raise not_found("This version is no longer kept.")
-            inputs.append(view.changes(view.latest, history.versions[0]))
-        to = link("repair", *view.path, self.kind, etag=self._etag, version=self._version)
+            inputs.append(view.changes(view.latest, before_upgrade(history.versions[0], self._upgrade)))
+        to = link(
+            "repair", *view.path, self.kind, etag=self._etag, version=self._version, before=self._upgrade or None
+        )
         page = confirmation(self.act, self.fields, to=to, who=self._who, inputs=inputs, why=self._sent.get("why", ""))
         return msgspec.structs.replace(page, place="tables", status=200 if refusal is None else refusal.status)
 
@@ -148,7 +151,9 @@ class _RepairForm:
             if self.kind == "delete":
                 return await run_suspendable(partial(self._delete, doing))
             row = self._edited() if self.kind == "edit" else None
-            repair = Repair(view.definition.name, view.key, self._etag, doing.who, doing.why, row, self._version)
+            repair = Repair(
+                view.definition.name, view.key, self._etag, doing.who, doing.why, row, self._version, self._upgrade
+            )
             await send_repair(view.node, repair, request_id=doing.terms.request_id, caller=doing.terms.caller)
         except Refuse as refusal:
             # A validator's message may quote the row, and viewers read the list of actions.

@@ -3,12 +3,13 @@
 Checked by: tests/console/test_rows.py
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from ropewalk.app.admin.table_views import RowHistory, row_history
+from ropewalk.app.deploys.replaced_values import fields_before
 from ropewalk.app.execution.repairs import REPAIR
 from ropewalk.app.registry import apps_among
 from ropewalk.app.rows.classes import RowClass
@@ -118,13 +119,16 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
     elif view.definition.history_ns:
         lead = "The history begins when the deploy has reached this row's leader."
     titles = ("Time (UTC)", "Command", "Caller", "Changed fields", "Version")
+    entries = []
+    for before, each in pairs:
+        entries += [*_upgrade_entries(view, asked, each), _entry(view, asked, before, each)]
     links = [
         el("a", "Newest", href=link("tables", *view.path), class_="button") if below else None,
         el("a", "Older", href=link("tables", *view.path, after=after), class_="button") if after else None,
     ]
     parts = [
         heading("History", lead=lead, level=2),
-        table(titles, [_entry(view, asked, *each) for each in pairs], caption="History") if pairs else None,
+        table(titles, entries, caption="History") if pairs else None,
         el("p", links, class_="pages") if any(links) else None,
     ]
     sections.append(Section("history", joined(parts), "whole"))
@@ -135,12 +139,21 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
             "caller": each.caller,
             "reason": each.reason,
             "row": view.shown(each) or None,
+            "before_upgrade": {name: view.shown(before_upgrade(each, name)) for name in each.before_upgrade},
             "changed": None if _lacks_predecessor(before, each) else _changed(before, each),
         }
         for before, each in pairs
     ]
     data = {"row": fields or None, "history": versions, "next": after}
     return Shown(view.title, data, sections, "tables", is_live=False)
+
+
+def before_upgrade(version: StoredVersion, upgrade: str) -> StoredVersion:
+    """Return a version with the values that an upgrade has replaced, if it has any. They may not fit its class."""
+    if not (fields := fields_before(upgrade, version.before_upgrade)):
+        return version
+    row = msgspec.json.encode(msgspec.json.decode(version.row) | fields)
+    return msgspec.structs.replace(version, row=row, is_unreadable=True)
 
 
 def cell(value: object, chars_max: int | None) -> Child:
@@ -173,6 +186,9 @@ def _entry(view: RowView, asked: Asked, before: StoredVersion | None, version: S
         version.command, version.command
     )
     note = el("small", "The whole row: earlier values are not kept.") if _lacks_predecessor(before, version) else None
+    # The command saw its predecessor as it was before the same upgrades.
+    first = next(iter(version.before_upgrade), "")
+    changes = view.changes(before and before_upgrade(before, first), before_upgrade(version, first))
     action: Child = None
     if version.number == view.latest.number:
         action = "Current"
@@ -185,13 +201,29 @@ def _entry(view: RowView, asked: Asked, before: StoredVersion | None, version: S
         el("time", f"{at:%Y-%m-%d %H:%M:%S}", datetime=at.isoformat(timespec="milliseconds")),
         [command, el("small", el("q", version.reason)) if version.reason else None],
         version.caller or DASH,
-        [note, view.changes(before, version)] if version.row else el("span", "Deleted", class_="state bad"),
+        [note, changes] if version.row else el("span", "Deleted", class_="state bad"),
         action,
     ]
 
 
+def _upgrade_entries(view: RowView, asked: Asked, version: StoredVersion) -> Iterator[list[Child]]:
+    after = version
+    for name in reversed(version.before_upgrade):
+        address = link("repair", *view.path, "revert", etag=view.history.etag, version=version.number, before=name)
+        action = ask_link("Revert to before", address) if is_admin(asked) and not version.is_unreadable else None
+        before = before_upgrade(version, name)
+        yield [
+            DASH,
+            [f"Upgrade {name}", el("small", "Of the version below.")],
+            DASH,
+            view.changes(before, after),
+            action,
+        ]
+        after = before
+
+
 def _lacks_predecessor(before: StoredVersion | None, version: StoredVersion) -> bool:
-    return before is None and (version.number > 0 or not version.command)
+    return before is None and (version.number > version.has_shadow or not version.command)
 
 
 def _fields_of(version: StoredVersion | None) -> dict[str, Any]:

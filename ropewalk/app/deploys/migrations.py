@@ -21,6 +21,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from ropewalk.app.deploys.earlier_rows import collected_differences, unconverted_entries, undecided_fields
+from ropewalk.app.deploys.replaced_values import keep_replaced, replaced_values
 from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
 from ropewalk.app.limits import BACKFILL_RETRY_S, BACKFILL_ROWS, CONFLICTS_MAX, RECORD_RESULT_BYTES, RECORD_RUN_S
 from ropewalk.app.registry import Registry
@@ -46,7 +47,7 @@ from ropewalk.app.store.schema import (
     TableSchema,
     prefix_of,
 )
-from ropewalk.app.store.version_store import VersionStore, decode_version, encode_version
+from ropewalk.app.store.version_store import VersionStore, decode_version
 from ropewalk.app.transactions import expiry
 from ropewalk.app.transactions.references import describe_dangling, referenced_key
 from ropewalk.core.codec import checksum
@@ -318,7 +319,7 @@ def _step(
             key = waiting.pop(0).key
             # A step's pages are local, and a split may have taken the row.
             for _, stored in store.page(table.prefix + key, table.prefix + key + b"\0", limit=1):
-                if found := _fill(table, key, stored, store, undecided, timeout_s):
+                if found := _fill(table, key, stored, store, undecided, time_ns, timeout_s):
                     left.append(found)
         left = waiting + left
         # The pass is repeated, since it may have met more obstacles than it lists.
@@ -334,11 +335,11 @@ def _step(
                 table.schema, backfill=replace(backfill, start=key, obstacles=obstacles, done=backfill.done + count)
             )
         written = len(store.writes)
-        found = _fill(table, key, stored, store, undecided, timeout_s)
+        found = _fill(table, key, stored, store, undecided, time_ns, timeout_s)
         size += len(stored) * copies
-        if table.element_encoders:
-            added = islice(reversed(store.writes), len(store.writes) - written)
-            size += sum(len(each) + len(key) for each in added) * copies
+        if table.element_encoders or (table.history and backfill.upgrade):
+            added = islice(reversed(store.writes.items()), len(store.writes) - written)
+            size += sum(len(each) + len(value) for each, value in added if each != stored_key) * copies
         if found and (len(obstacles) < CONFLICTS_MAX or all(each.indexes != found.indexes for each in obstacles)):
             obstacles.append(found)
     after = replace(backfill, obstacles=obstacles, retry_ns=retry_ns(), has_passed=True) if obstacles else None
@@ -377,12 +378,22 @@ def _migrate_versions(
         except BaseException:  # noqa: BLE001 - whatever the app's functions and validators raise
             json = None
         row = table.only_renamed(version.row) if json is None else table.generation + json
-        store.writes[key] = encode_version(replace(version, row=row, is_unreadable=json is None))
+        replaced = replaced_values(table, version, json)
+        size += sum(map(len, replaced.values())) * copies
+        store.writes |= history.writes_of(
+            key, replace(version, row=row, is_unreadable=json is None, before_upgrade=replaced)
+        )
     return END
 
 
 def _fill(
-    table: StoredTable, key: bytes, stored: bytes, store: Overlay, undecided: dict[str, str], timeout_s: float
+    table: StoredTable,
+    key: bytes,
+    stored: bytes,
+    store: Overlay,
+    undecided: dict[str, str],
+    time_ns: int,
+    timeout_s: float,
 ) -> Obstacle | None:
     """Migrate one row and add it to the indexes that lack it. Return what prevents that, if anything."""
     outdated: set[bytes] = set()
@@ -414,6 +425,7 @@ def _fill(
         )
     if current != stored:
         store.writes[table.prefix + key] = current
+        keep_replaced(table, store, key, stored, current.removeprefix(table.generation), time_ns)
     for entry in sorted(outdated.difference(each for _, each in entries)):
         if store.get(entry) == key:
             store.writes[entry] = b""

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ropewalk.app.deploys.deploy_checks import lost_paths
+from ropewalk.app.deploys.replaced_values import all_replaced, fields_before
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.imports import IMPORT, run_import
 from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
@@ -44,7 +45,8 @@ class Repair(msgspec.Struct, frozen=True):
     """A change of the row with an encoded `key`: to the JSON `row`, back to a `version`, or else its deletion.
 
     `etag` identifies the state that the admin has seen. `who` counts only without access control. A `step` of
-    `app.repairs` names its rows itself, and has no `table`.
+    `app.repairs` names its rows itself, and has no `table`. With `before_upgrade`, the version gets the values that
+    the upgrade of this name has replaced.
     """
 
     table: str
@@ -54,6 +56,7 @@ class Repair(msgspec.Struct, frozen=True):
     reason: str
     row: str | None = None
     version: int | None = None
+    before_upgrade: str = ""
     step: msgspec.Raw = msgspec.field(default_factory=lambda: msgspec.Raw(b"null"))
 
 
@@ -69,7 +72,9 @@ def etag_of(table: StoredTable, store: Readable, key: bytes) -> str:
     """Return a text that changes whenever a row does."""
     stored = store.get(table.prefix + key) or b""
     latest = table.history.latest(store, key, stored) if table.history and table.history.schema.since_ns else None
-    return checksum(table.prefix, table.generation, msgspec.msgpack.encode(latest or stored)).hex()
+    # Only the fields that release 0.4.0 has, so that its nodes agree.
+    state = msgspec.structs.astuple(latest)[:8] if latest else stored
+    return checksum(table.prefix, table.generation, msgspec.msgpack.encode(state)).hex()
 
 
 def row_changed() -> Refuse:
@@ -144,9 +149,18 @@ def _replacement(transaction: Transaction, table: StoredTable, repair: Repair, s
     elif repair.version is not None:
         history, store = table.history, transaction.store
         versions = history.versions(store, repair.key, stored, below=repair.version + 1) if history else iter(())
-        if (version := next(versions, None)) is None or version.number != repair.version or not version.row:
+        version, shadows = next(versions, (None, []))
+        if version is None or version.number != repair.version or not version.row:
             raise Refuse("not_found", "This version is no longer kept.", 404)
-        codec.check(row := row_in(table, version))
+        row = row_in(table, version)
+        if repair.before_upgrade:
+            json = table.json_of(version.row)
+            if not (fields := fields_before(repair.before_upgrade, all_replaced(table, version, shadows, json))):
+                raise Refuse("not_found", "The values from before this upgrade are no longer kept.", 404)
+            row = codec.load(codec.adopt(data := msgspec.json.decode(json) | fields, MARK))
+            for path in lost_paths(without_tags(data), msgspec.json.decode(codec.plain(codec.dump_stored(row))), ""):
+                raise ValueError(f"it no longer has the field `{path}`. Edit it instead")
+        codec.check(row)
     else:
         return None
     remember(row, origins, is_valid=True)
@@ -160,6 +174,7 @@ def _erase_deleted(transaction: Transaction, json: bytes, _: bool) -> bytes:
     for table in transaction.tables.values():
         if table.history is not None and not store.writes:
             store.update(table.history.erase_deleted(store, until_ns=until_ns, bytes_max=HISTORY_REMOVAL_BYTES))
+            store.update(table.history.erase_replaced(store, bytes_max=HISTORY_REMOVAL_BYTES))
     # Each record also removes a part of the tables and histories that were dropped.
     return b"%d" % (until_ns if store.writes or decode_schema(store.get(SCHEMA)).garbage else 0)
 

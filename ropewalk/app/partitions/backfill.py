@@ -106,6 +106,8 @@ def _run(
         return _StepRun(view, writes, table.schema, after)
     store, copies = Overlay(view), placement.partitions if is_replicated else 1
     after = migrations.backfilled(table, store, time_ns=time_ns, timeout_s=timeout_s, copies=copies)
+    if table.history is not None and (key := table.history.oldest) in store.writes:
+        coordinator.store.writes[key] = view.local_reads[key] = store.writes.pop(key)
     for key in () if is_replicated else list(store.writes):
         # Migrated rows are stored at once, so that a rerun finds the same random values.
         if placement.space_of(key).content in (Content.ROWS, Content.HISTORY):

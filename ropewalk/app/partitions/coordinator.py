@@ -73,6 +73,7 @@ class LockCoordinator:
         """Work on the record whose writes are in `store`."""
         self.store = self.participant.store = store
         self.placement = self.participant.placement = placement
+        self.participant.time_ns = time_ns
         self.leases.begin_record(position, time_ns)
         self.replicas.cache_clear()
 

@@ -12,6 +12,7 @@ from itertools import accumulate
 import msgspec
 
 from ropewalk.app.deploys import migrations
+from ropewalk.app.deploys.replaced_values import keep_replaced
 from ropewalk.app.limits import COMMAND_TIMEOUT_S, RECORD_RESULT_BYTES
 from ropewalk.app.locking.lock_messages import (
     COPY,
@@ -55,11 +56,10 @@ def write_commit(
     It runs no code of the app's. With the `tables` of those histories, it marks versions that can't be migrated.
     """
     if commit.change == MIGRATION:
-        # This copy of a replicated table's version may have expired.
-        versions = tuple(each.earlier for each in histories.values())
-        store.writes |= {
-            key: each for key, each in commit.writes.items() if not key.startswith(versions) or store.get(key)
-        }
+        writes = commit.writes
+        for each in histories.values():
+            writes = each.of_migration(store, writes)
+        store.writes.update(writes)
         return 0
     if commit.change == COPY:
         for each in histories.values():
@@ -95,6 +95,7 @@ class LockParticipant:
     store: Overlay
     placement: Placement
     rules: RuleHistory
+    time_ns: int
 
     def __init__(self, applied: Readable, outgoing: Outgoing) -> None:
         self._outgoing = outgoing
@@ -237,6 +238,7 @@ class LockParticipant:
         except BaseException:  # noqa: BLE001 - whatever the app's functions and validators raise
             return _unreadable(table, stored)
         self.store.writes[key] = table.generation + json
+        self._room -= keep_replaced(table, self.store, key[PREFIX_BYTES:], stored, json, self.time_ns)
         return table.generation + json
 
 

@@ -5,16 +5,19 @@
     v  key, number            an earlier version, with its row
     e  time, key, number      the earlier versions by the time at which they were replaced, for expiry
     d  time, key, number      the subset that a deletion replaced, for a purge
+    u  key, number            the earlier versions that have values from before an upgrade, for a purge
     o                         no time under `e` is older than this
 
 A version is kept for the table's period after it was replaced, so every state within that period can be read.
+An upgrade of a current row leaves a *shadow*: an earlier version with the values that it has replaced. So they expire
+and move as any version does. Readers get them as a part of the version after it.
 
 Checked by: tests/app/test_history.py
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
-from typing import Final
+from typing import Final, cast
 
 import msgspec
 
@@ -27,6 +30,9 @@ _TIME_BYTES: Final = 8
 PRESENT: Final = b"1"
 _EXPIRY_INTERVAL_NS: Final = 10**9
 """Expiry is rounded up to this, so that it adds at most one record a second to an idle log."""
+
+ReplacedValues = dict[str, bytes]
+"""By the name of each upgrade, oldest first: the JSON object of the fields that it has changed, as they were."""
 
 
 class StoredVersion(msgspec.Struct, frozen=True, array_like=True):
@@ -43,6 +49,9 @@ class StoredVersion(msgspec.Struct, frozen=True, array_like=True):
     row: bytes = b""
     is_unreadable: bool = False
     replaced_ns: int = 0
+    before_upgrade: ReplacedValues = {}
+    is_shadow: bool = False
+    has_shadow: bool = False
 
 
 decode_version: Final = msgspec.msgpack.Decoder(StoredVersion).decode
@@ -61,7 +70,8 @@ class VersionStore:
     def __init__(self, schema: HistorySchema) -> None:
         self.schema, prefix = schema, prefix_of(schema.number)
         self.current, self.deleted, self.earlier = prefix + b"c", prefix + b"g", prefix + b"v"
-        self._by_time, self._deletions, self._oldest = prefix + b"e", prefix + b"d", prefix + b"o"
+        self._by_time, self._deletions, self.oldest = prefix + b"e", prefix + b"d", prefix + b"o"
+        self._upgraded = prefix + b"u"
 
     def latest(self, store: Readable, key: bytes, row: bytes) -> StoredVersion | None:
         """Return the newest version of a key, whose value in the table is `row`."""
@@ -69,8 +79,19 @@ class VersionStore:
             return msgspec.structs.replace(decode_version(stored), row=row)
         return StoredVersion(0, self.schema.since_ns, row=row) if row else None
 
-    def versions(self, store: Readable, key: bytes, row: bytes, *, below: int = 0) -> Iterator[StoredVersion]:
-        """Yield a key's versions, newest first: all, or those with a number `below` a given one."""
+    def versions(
+        self, store: Readable, key: bytes, row: bytes, *, below: int = 0
+    ) -> Iterator[tuple[StoredVersion, list[StoredVersion]]]:
+        """Yield a key's versions with their shadows, newest first: all, or those `below` a number."""
+        stored = self._stored_versions(store, key, row, below)
+        for version in stored:
+            group = [version]
+            while group[0].has_shadow and (shadow := next(stored, None)):
+                group.insert(0, shadow)
+            if not version.is_shadow:
+                yield version, group[:-1]
+
+    def _stored_versions(self, store: Readable, key: bytes, row: bytes, below: int) -> Iterator[StoredVersion]:
         if (latest := self.latest(store, key, row)) is None:
             return
         if not below or latest.number < below:
@@ -82,27 +103,72 @@ class VersionStore:
             yield decode_version(stored)
 
     def record(
-        self, store: Readable, key: bytes, change: StoredVersion, *, before: bytes, is_unreadable: bool, deletes: bool
+        self,
+        store: Readable,
+        key: bytes,
+        change: StoredVersion,
+        *,
+        before: bytes,
+        is_unreadable: bool,
+        deletes: bool,
+        before_upgrade: ReplacedValues | None = None,
     ) -> dict[bytes, bytes]:
         """Return the writes for a `change` of the row that was stored as `before`."""
         writes = {}
         if (last := self.latest(store, key, before)) is not None:
             time_ns = max(change.time_ns, last.time_ns)
             place, time = key + last.number.to_bytes(_NUMBER_BYTES), time_ns.to_bytes(_TIME_BYTES)
-            last = msgspec.structs.replace(last, is_unreadable=is_unreadable, replaced_ns=time_ns)
-            writes = {self.earlier + place: encode_version(last), self._by_time + time + place: PRESENT}
+            last = msgspec.structs.replace(
+                last, is_unreadable=is_unreadable, replaced_ns=time_ns, before_upgrade=before_upgrade or {}
+            )
+            writes = self.writes_of(self.earlier + place, last)
+            writes[self._by_time + time + place] = PRESENT
             writes[(self.current if before else self.deleted) + key] = b""
             if deletes:
                 writes[self._deletions + time + place] = PRESENT
-            if time < (store.get(self._oldest) or END):
-                writes[self._oldest] = time
+            if time < (store.get(self.oldest) or END):
+                writes[self.oldest] = time
             change = msgspec.structs.replace(change, number=last.number + 1, time_ns=time_ns)
         writes[(self.deleted if deletes else self.current) + key] = encode_version(change)
         return writes
 
+    def record_upgrade(
+        self, store: Readable, key: bytes, row: bytes, values: ReplacedValues, time_ns: int
+    ) -> dict[bytes, bytes]:
+        """Return the writes of a shadow for the current version, whose `values` an upgrade has replaced."""
+        last = cast(StoredVersion, self.latest(store, key, row))
+        time_ns = max(time_ns, last.time_ns)
+        place, time = key + last.number.to_bytes(_NUMBER_BYTES), time_ns.to_bytes(_TIME_BYTES)
+        shadow = msgspec.structs.replace(last, replaced_ns=time_ns, before_upgrade=values, is_shadow=True)
+        current = msgspec.structs.replace(last, number=last.number + 1, row=b"", has_shadow=True)
+        writes = self.writes_of(self.earlier + place, shadow)
+        writes |= {self._by_time + time + place: PRESENT, self.current + key: encode_version(current)}
+        # Each partition has its own, and only the pages of a migration's step are local.
+        if all(time < oldest for _, oldest in store.page(self.oldest, self.oldest + END, limit=1)):
+            writes[self.oldest] = time
+        return writes
+
+    def writes_of(self, stored_key: bytes, version: StoredVersion) -> dict[bytes, bytes]:
+        """Return the writes that store an earlier version."""
+        writes = {stored_key: encode_version(version)}
+        if version.before_upgrade:
+            writes[self._upgraded + stored_key[len(self.earlier) :]] = PRESENT
+        return writes
+
+    def of_migration(self, store: Readable, writes: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+        """Return another partition's migration of a replicated table, without versions that have expired here."""
+        added = {self._parts(key)[1] for key in writes if key.startswith(self._by_time)}
+        return self.expiry_of_copies(store, writes) | {
+            key: value
+            for key, value in writes.items()
+            if not key.startswith((self.earlier, self._upgraded))
+            or (place := key[len(self.earlier) :]) in added
+            or store.get(self.earlier + place)
+        }
+
     def expiry_ns(self, store: Readable) -> int | None:
         """Return when `expire` has work, or None if there are no earlier versions."""
-        if (oldest := store.get(self._oldest)) is None:
+        if (oldest := store.get(self.oldest)) is None:
             return None
         due_ns = int.from_bytes(oldest) + self.schema.keep_ns
         return due_ns + -due_ns % _EXPIRY_INTERVAL_NS
@@ -111,11 +177,11 @@ class VersionStore:
         """Return about `bytes_max` of writes that remove the versions whose period has ended."""
         if (due_ns := self.expiry_ns(store)) is None or due_ns > time_ns:
             return {}
-        writes = {self._oldest: b""}
-        for entry, _ in scan(store, self._by_time + (store.get(self._oldest) or b""), self._by_time + END):
+        writes = {self.oldest: b""}
+        for entry, _ in scan(store, self._by_time + (store.get(self.oldest) or b""), self._by_time + END):
             time, place = self._parts(entry)
             if bytes_max <= 0 or int.from_bytes(time) + self.schema.keep_ns > time_ns:
-                writes[self._oldest] = time
+                writes[self.oldest] = time
                 break
             bytes_max -= self._remove(store, time, place, writes)
         return writes
@@ -130,6 +196,18 @@ class VersionStore:
                     return writes
                 time = decode_version(stored).replaced_ns.to_bytes(_TIME_BYTES)
                 bytes_max -= self._remove(store, time, key[len(self.earlier) :], writes)
+        return writes
+
+    def erase_replaced(self, store: Readable, *, bytes_max: int) -> dict[bytes, bytes]:
+        """Return writes that remove some values from before upgrades, or none if all are gone."""
+        writes: dict[bytes, bytes] = {}
+        for entry, _ in scan(store, self._upgraded, self._upgraded + END):
+            if bytes_max <= 0:
+                break
+            writes[entry] = b""
+            if stored := store.get(key := self.earlier + entry[len(self._upgraded) :]):
+                writes[key] = encode_version(msgspec.structs.replace(decode_version(stored), before_upgrade={}))
+            bytes_max -= len(entry) + len(stored or b"")
         return writes
 
     def keys_of_others(self, store: Readable, belongs: Callable[[str], bool]) -> Iterator[bytes]:
@@ -147,7 +225,7 @@ class VersionStore:
     def expiry_of_copies(self, store: Readable, keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Return the writes that make versions from another partition expire."""
         times = [self._parts(key)[0] for key in keys if key.startswith(self._by_time)]
-        return {self._oldest: min(*times, store.get(self._oldest) or END)} if times else {}
+        return {self.oldest: min(*times, store.get(self.oldest) or END)} if times else {}
 
     def row_key_of(self, stored_key: bytes) -> bytes:
         """Return the row's key in the store's key of an earlier version."""
@@ -160,6 +238,8 @@ class VersionStore:
     def _remove(self, store: Readable, time: bytes, place: bytes, writes: dict[bytes, bytes]) -> int:
         """Add the writes that remove a version, and return their size. A deleted row ends with its last version."""
         keys = [self.earlier + place, self._by_time + time + place]
+        if store.get(upgraded := self._upgraded + place):
+            keys.append(upgraded)
         if store.get(deletion := self._deletions + time + place):
             keys.append(deletion)
             stored = store.get(latest := self.deleted + place[:-_NUMBER_BYTES])

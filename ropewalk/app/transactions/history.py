@@ -5,15 +5,17 @@ Checked by: tests/app/test_history.py
 """
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
+from ropewalk.app.deploys.replaced_values import all_replaced, decoded, keep_replaced, replaced_values
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import HISTORY_BYTES_MAX
 from ropewalk.app.rows.definitions import StoredTable
+from ropewalk.app.rows.forms import without_tags
 from ropewalk.app.rows.origins import remember
-from ropewalk.app.store.schema import PREFIX_BYTES
+from ropewalk.app.store.schema import GENERATION_BYTES, PREFIX_BYTES
 from ropewalk.app.store.version_store import StoredVersion, VersionStore
 from ropewalk.app.transactions.queue import moment_of
 from ropewalk.app.transactions.transaction import Deferred, Transaction
@@ -35,23 +37,57 @@ class Version(Generic[R]):
     row: R | None
     reason: str = ""
 
+    @property
+    def before_upgrade(self) -> dict[str, dict[str, Any]]:
+        """By the name of each `upgrade` that has changed this version, oldest first: the JSON values it replaced.
+
+        It may have secrets that the row's class hides, so it is not a part of a query's result.
+        """
+        return cast("dict[str, dict[str, Any]]", vars(self).get("_before_upgrade", {}))
+
+    def __repr__(self) -> str:
+        members = {each.name: getattr(self, each.name) for each in fields(self)}
+        if self.before_upgrade:
+            public = vars(self)["_public_fields"]
+            members["before_upgrade"] = {
+                upgrade: {name: each if name in public else "***" for name, each in values.items()}
+                for upgrade, values in self.before_upgrade.items()
+            }
+        return f"Version({', '.join(f'{name}={value!r}' for name, value in members.items())})"
+
 
 def record_versions(transaction: Transaction, command: str, tables: Mapping[bytes, StoredTable]) -> int:
     """Add versions to a committed transaction, and return their size. `tables` are those with history, by prefix."""
-    store, change, size = transaction.store, change_of(transaction, command), 0
+    store, change, size, has_upgrades = transaction.store, change_of(transaction, command), 0, False
     for stored_key, after in list(store.writes.items()):
         if (table := tables.get(stored_key[:PREFIX_BYTES])) is None:
             continue
-        before = (transaction.migrated or {}).get(stored_key) or store.below.get(stored_key) or b""
-        if before == after:
-            continue
-        if is_unreadable := bool(before and table.missed_migrations(before)):
-            before = table.only_renamed(before)
         key, history = stored_key[PREFIX_BYTES:], cast(VersionStore, table.history)
-        writes = history.record(store, key, change, before=before, is_unreadable=is_unreadable, deletes=not after)
-        store.writes.update(writes)
-        size += len(b"".join(writes)) + len(b"".join(writes.values()))
+        before = stored = store.below.get(stored_key) or b""
+        replaced = None
+        if (migrated := (transaction.migrated or {}).get(stored_key, stored)) != stored:
+            before, json = migrated, migrated[GENERATION_BYTES:]
+            if before == after:
+                size += keep_replaced(table, store, key, stored, json, transaction.time_ns)
+            replaced = replaced_values(table, StoredVersion(0, 0, row=stored), json)
+            has_upgrades |= bool(replaced)
+        if before != after:
+            if is_unreadable := bool(before and table.missed_migrations(before)):
+                before = table.only_renamed(before)
+            writes = history.record(
+                store,
+                key,
+                change,
+                before=before,
+                is_unreadable=is_unreadable,
+                deletes=not after,
+                before_upgrade=replaced,
+            )
+            store.writes.update(writes)
+            size += len(b"".join(writes)) + len(b"".join(writes.values()))
         if size > HISTORY_BYTES_MAX:
+            if has_upgrades:
+                raise Deferred(f"The rows that {command} changes are still being migrated.")
             raise history_too_large(transaction, command)
     return size
 
@@ -77,10 +113,10 @@ def read_versions(
     """Yield the versions of a row, newest first, without the running command's changes."""
     store = transaction.store.below
     _check_running(transaction)
-    for each in cast(VersionStore, table.history).versions(store, key, store.get(table.prefix + key) or b""):
+    for each, shadows in cast(VersionStore, table.history).versions(store, key, store.get(table.prefix + key) or b""):
         at = moment_of(each.time_ns or transaction.time_ns)
         try:
-            row = row_in(transaction.table_of_row(table, key), each)
+            row = row_in(owner := transaction.table_of_row(table, key), each)
         except Exception as error:
             if skip_unreadable:
                 continue
@@ -92,7 +128,13 @@ def read_versions(
         if transaction.id is not None and row is not None:
             # If the command puts it back, its validators must not transform its values again.
             remember(row, transaction.origins, is_valid=True)
-        yield Version(at, each.command, each.caller, row, each.reason)
+        version = Version(at, each.command, each.caller, row, each.reason)
+        if each.row and (replaced := all_replaced(owner, each, shadows, owner.json_of(each.row))):
+            values = {name: without_tags(table.codec.clear_data(data)) for name, data in decoded(replaced).items()}
+            names, private = table.schema.stored_names, table.schema.private or ()
+            public = {stored for name, stored in names.items() if name not in private}
+            vars(version).update(_before_upgrade=values, _public_fields=public)
+        yield version
         _check_running(transaction)
 
 
