@@ -155,6 +155,7 @@ class AppMachine(AppState):
         evaluation.is_routine = not new_terms and needed is self.schema and self._work_due_ns is None
         if not evaluation.is_routine and not is_frozen:
             evaluation.migrate(self.schema, needed)
+        is_paused |= time_ns < self.feed.readers.slowed_until_ns
         evaluation.run_due(new_terms=new_terms, is_paused=self.is_draining or is_paused)
         return evaluation
 

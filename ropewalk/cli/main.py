@@ -43,6 +43,7 @@ TASKS: Final[dict[str, CommandTable]] = {
         ),
         "saga": ("ropewalk.coordination.sagas.cli:saga", "Show the sagas of a service, and act on stuck ones."),
         "webhooks": ("ropewalk.events.webhooks.cli:webhooks", "Send the events of a service to URLs."),
+        "readers": ("ropewalk.cli.readers:readers", "List and forget the readers that events are kept for."),
         "dead-letters": (
             "ropewalk.cli.dead_letters:dead_letters",
             "List and retry dead letters: failed messages and timers.",

@@ -5,8 +5,8 @@ pace, recognizes duplicates, and can restart at any retained event.
 
 Promise:    events are numbered from 1 without a gap, in the order of what caused them; the same records give the same
             events in every replica.
-Not given:  that an event is kept for ever: the oldest go when there are more than `core.limits` allows, unless the
-            service keeps `older` ones (`ropewalk.storage.event_history`).
+Not given:  that an event is kept for ever: the oldest go when there are more than `core.limits` allows, unless a
+            reader needs them, or the service keeps `older` ones (`ropewalk.storage.event_history`).
 Checked by: tests/core/test_event_feed.py
 """
 
@@ -17,7 +17,8 @@ from typing import Final, Protocol
 
 import msgspec
 
-from ropewalk.core.limits import EVENTS_BYTES_KEPT, EVENTS_KEPT
+from ropewalk.core.event_readers import ReaderTable
+from ropewalk.core.limits import EVENTS_BACKLOG_BYTES_MAX, EVENTS_BYTES_KEPT, EVENTS_KEPT
 from ropewalk.core.machine import Event
 from ropewalk.errors import Rejected
 
@@ -51,6 +52,24 @@ class EventArchive(Protocol):
         """The names of the blobs that the archive references."""
         ...
 
+    @property
+    def follows_readers(self) -> bool:
+        """True if it holds only the events that readers need. Otherwise it gets all, and keeps them for a time."""
+        ...
+
+    @property
+    def size(self) -> int:
+        """The size of its blobs in bytes."""
+        ...
+
+    def size_between(self, after: int, through: int) -> int:
+        """Estimate the stored size of a range of events."""
+        ...
+
+    def release(self, through: int, *, bytes_max: int) -> None:
+        """Delete the blobs that end at or before an event, and the oldest beyond a size."""
+        ...
+
     def add(self, events: Sequence[NumberedEvent]) -> None:
         """Append the next events."""
         ...
@@ -79,7 +98,7 @@ class EventArchive(Protocol):
 class Feed:
     """One partition's events, oldest first. `older`, if set, archives those evicted from memory."""
 
-    def __init__(self, *, count_max: int = EVENTS_KEPT, bytes_max: int = EVENTS_BYTES_KEPT) -> None:
+    def __init__(self, *, count_max: int = EVENTS_KEPT, bytes_max: int = EVENTS_BYTES_KEPT, backlog_bytes_max: int = EVENTS_BACKLOG_BYTES_MAX) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._kept: deque[NumberedEvent] = deque()
@@ -87,6 +106,7 @@ class Feed:
         self._unstored = self._unstored_bytes = 0
         """Count and size of the events that are not archived yet."""
         self.older: EventArchive | None = None
+        self.readers = ReaderTable(self.backlog_bytes, bytes_max=backlog_bytes_max)
         self.last = 0
 
     @property
@@ -102,24 +122,56 @@ class Feed:
 
     def add(self, events: Sequence[Event], *, time_ns: int) -> None:
         """Number and append events, and evict the oldest beyond the limits."""
+        older = self.older
+        timed = None if older is None or older.follows_readers else older
         for event in events:
             self.last += 1
             self._kept.append(NumberedEvent(self.last, time_ns, event))
             size = event.size
             self._bytes += size
-            if self.older is not None:
+            if timed is not None:
                 self._unstored += 1
                 self._unstored_bytes += size
                 if (
                     self._unstored * _SHARE_STORED >= self._count_max
                     or self._unstored_bytes * _SHARE_STORED >= self._bytes_max
                 ):
-                    self.older.add(self._newest(self._unstored))
+                    timed.add(self._newest(self._unstored))
                     self._unstored = self._unstored_bytes = 0
-        if self.older is not None:
-            self.older.forget(now_ns=time_ns)
+        if timed is not None:
+            timed.forget(now_ns=time_ns)
+        elif older is not None and (self.readers.known or older.size):
+            self._evict_to(older, time_ns)
         while len(self._kept) > self._count_max or self._bytes > self._bytes_max:
             self._bytes -= self._kept.popleft().event.size
+
+    def _evict_to(self, older: EventArchive, time_ns: int) -> None:
+        """Evict the events beyond the limits, and archive those that a reader needs."""
+        kept, readers = self._kept, self.readers
+        released = readers.release(time_ns) if readers.known else self.last
+        # This comes first, or an event that is not archived would leave a gap.
+        older.release(released, bytes_max=readers.bytes_max)
+        safe = older.last if older.size else released
+        while len(kept) > self._count_max or self._bytes > self._bytes_max:
+            if kept[0].number > safe:
+                older.add(self._oldest_share())
+                older.release(released, bytes_max=readers.bytes_max)
+                safe = older.last
+            self._bytes -= kept.popleft().event.size
+        readers.measure(older.size, time_ns=time_ns)
+
+    def _oldest_share(self) -> list[NumberedEvent]:
+        share, size = [], 0
+        for each in islice(self._kept, max(1, self._count_max // _SHARE_STORED)):
+            share.append(each)
+            size += each.event.size
+            if size * _SHARE_STORED >= self._bytes_max:
+                break
+        return share
+
+    def backlog_bytes(self, after: int) -> int:
+        """Estimate the size of the events after a number that are only on disk."""
+        return 0 if self.older is None else self.older.size_between(after, self.oldest_in_memory - 1)
 
     def behind(self, after: int, *, limit: int) -> list[NumberedEvent]:
         """Return up to `limit` events after number `after`. Raises Rejected if they are no longer retained.
@@ -174,5 +226,6 @@ class Feed:
         self._bytes = len(texts.encode()) + sum([len(each.data) for each in events])
         if self.older is not None:
             self.older.load(older)
+        if self.older is not None and not self.older.follows_readers:
             unstored = [each.event.size for each in kept if each.number > self.older.last]
             self._unstored, self._unstored_bytes = len(unstored), sum(unstored)

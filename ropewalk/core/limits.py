@@ -114,10 +114,19 @@ OUTBOX_BYTES_MAX: Final = 64 * 1_048_576
 """Maximum total size of the undelivered messages in a partition's outbox."""
 
 EVENTS_KEPT: Final = 65_536
-"""Number of recent events that a partition retains for its subscribers."""
+"""Number of recent events that a partition retains in memory."""
 
 EVENTS_BYTES_KEPT: Final = 16 * 1_048_576
 """Total size of the events that a partition retains. They are in memory and in every snapshot."""
+
+EVENTS_BACKLOG_BYTES_MAX: Final = 1_024 * 1_048_576
+"""Maximum size of the older events that a partition keeps on disk for its readers, unless `events_kept` is set."""
+
+READER_ABSENT_S: Final = 10
+"""Time without progress after which a subscriber no longer slows its source."""
+
+READERS_MAX: Final = 256
+"""Maximum number of subscribers for which a partition retains events."""
 
 EVENTS_READ_MAX: Final = 1_024
 """Maximum number of events in one response."""

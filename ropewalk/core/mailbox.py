@@ -42,6 +42,9 @@ ANCHORS: Final = f"{EVENTS}anchor:"
 ANCHOR_BITS: Final = 20
 """Name prefix of senders whose number is an event's, followed by these bits: see `ropewalk.events.anchors`."""
 
+READERS: Final = f"{EVENTS}reader:"
+"""Name prefix of senders whose number is a cursor in the receiver's events: see `ropewalk.core.event_readers`."""
+
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A message in transit. With a `tag`, the receiver's reply comes back as another envelope."""

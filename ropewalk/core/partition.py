@@ -29,6 +29,7 @@ from ropewalk.core.codec import VERSION_MAX, Kind, Stored, checksum_in_steps, de
 from ropewalk.core.dead_letters import DeadLetter, DeadLetterQueue, error_text
 from ropewalk.core.deduplication import DeduplicationWindow, Reply
 from ropewalk.core.event_feed import Feed
+from ropewalk.core.event_readers import restarted_cursors
 from ropewalk.core.logged_callers import join_callers
 from ropewalk.core.machine import (
     LATER,
@@ -57,6 +58,7 @@ from ropewalk.core.machine import (
     Streaming,
 )
 from ropewalk.core.mailbox import (
+    READERS,
     Delivery,
     Envelope,
     Evaluated,
@@ -295,8 +297,10 @@ class Partition:
         }
         if traces := self.traces.save():
             parts["traces"] = traces
+        if self.feed.readers.known:
+            parts["readers"] = self.feed.readers.save()
         whole = Saved(parts).joined(machine, prefix="machine.").joined(self.replies.save())
-        if (older := self.feed.older) is not None:
+        if (older := self.feed.older) is not None and (older.size or not older.follows_readers):
             whole = whole.joined(Saved({"older": older.save()}, older.blobs))
         return whole if in_pieces else whole.finished()
 
@@ -332,6 +336,7 @@ class Partition:
         self.replies.load(parts)
         self.mailbox.load(parts["mailbox"])
         self.feed.load(parts["feed"], older=parts.get("older"))
+        self.feed.readers.load(self.mailbox.counts().accepted, parts.get("readers"), time_ns=saved.time_ns)
         self.aside.load(parts.get("aside"))
         self.traces.load(parts.get("traces"))
         self.results.forget()
@@ -375,6 +380,8 @@ class Partition:
             if older is not None:
                 older.load(None)
                 self.feed.older = older
+            cursors = restarted_cursors(self.mailbox.counts().accepted)
+            self._take_note([Delivery(sender, "", 1, (), through=number) for sender, number in cursors.items()])
 
     def digest(self) -> bytes:
         """Return a 16-byte digest that is equal for two replicas exactly when their states are."""
@@ -426,6 +433,8 @@ class Partition:
                 case Delivery():
                     messages.extend(self.mailbox.take_in(note))
                     self.traces.arrive(note.sender, note.traces)
+                    if note.sender.startswith(READERS):
+                        self.feed.readers.note(note.sender, self.mailbox.taken_in(note.sender), time_ns=self.time_ns)
                 case Receipt(receiver, through):
                     # What is only shown has not sent all that its receivers have.
                     if not self.only_shows or self.stores_results:

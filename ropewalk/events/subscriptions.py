@@ -18,7 +18,7 @@ Promise:    each event, identified by log and number, takes effect once, and in 
             whatever is killed and however many processes deliver it. A log that an online split has added comes
             after the earlier events of its keys.
 Not given:  other ordering between logs, except with `first`; events that are no longer retained
-            (`Service.events_kept`): the subscriber stops in that log, and reports it, until it may skip them.
+            (`core.event_readers`): the subscriber stops in that log, and reports it, until it may skip them.
 Checked by: tests/events/test_subscriptions.py
 """
 
@@ -40,6 +40,7 @@ from ropewalk.core.partitioning import log_name
 from ropewalk.core.trace_context import UNTRACED, runs_of
 from ropewalk.errors import Failed, NotAccepted, Rejected, RopewalkError, described
 from ropewalk.events.anchors import anchor_of, find_mismatch
+from ropewalk.events.commits import CursorCommitter
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, open_tasks
@@ -191,6 +192,7 @@ class Subscription:
     check: Callable[[int], None] = _any_number
     _stuck: dict[str, int] = field(default_factory=dict, init=False)
     """Stalled logs, each with the number of the last event received."""
+    committers: dict[str, CursorCommitter] = field(default_factory=dict, init=False)
 
     @property
     def receivers(self) -> int:
@@ -283,6 +285,7 @@ async def _follow(subscription: Subscription, client: ServiceClient) -> None:
                 await asyncio.sleep(ends_s - now_s())
             for feed in feeds[len(logs) :]:
                 logs.append(_Followed(subscription, client, feed, logs))
+                tasks.create_task(logs[-1].committer.run())
                 for number in range(subscription.receivers):
                     tasks.create_task(logs[-1].bring_all(number))
 
@@ -322,6 +325,8 @@ class _Followed:
         """The anchor of the newest event that was read."""
         self._metrics = SubscriberMetrics(own.name, log)
         self._read_through = [begins_after] * subscription.receivers
+        self.committer = CursorCommitter(client, own.name, log, receivers=subscription.receivers)
+        subscription.committers[log] = self.committer
         self._retry_loops: list[RetryLoop] = []
         self._pages: deque[_Page] = deque(maxlen=_PAGES_KEPT)
         self._newest = asyncio.Lock()
@@ -343,12 +348,13 @@ class _Followed:
 
     async def _bring(self, number: int, retries: RetryLoop) -> None:
         """Deliver events to a partition, starting at its own cursor."""
-        await self._subscription.processed()
         read = told = self._begins_after + await self._own.partitions[number].last_accepted(self._sender)
-        self._read_through[number], untold_bytes = read, 0
         anchor = await self._own.partitions[number].last_accepted(self._anchor_sender)
         if anchor >> ANCHOR_BITS <= read and await self._check_anchor(anchor):
             self._anchor = max(self._anchor, anchor)
+        self.committer.note(number, told)
+        await self._subscription.processed()
+        self._read_through[number], untold_bytes = read, 0
         while True:
             try:
                 page = await self._page_behind(read)
@@ -356,6 +362,7 @@ class _Followed:
                 if error.name != event_routes.GONE:
                     raise
                 read = told = await self._pass_missed(number, told=told, read=read)
+                self.committer.note(number, told)
                 continue
             if page.last < read:
                 raise self._replaced(read, f"its last event is {page.last}")
@@ -378,7 +385,9 @@ class _Followed:
                             tasks.create_task(self._store_anchor(number, anchor))
                         told = await self._deliver(number, parcel, page.traces)
                 if letters:
+                    self.committer.note(number, told, is_processed=False)
                     await self._subscription.processed()
+                self.committer.note(number, told)
                 read, untold_bytes = max(read, told), 0
             self._note(number, read)
             retries.failure = None

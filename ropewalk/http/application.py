@@ -51,6 +51,7 @@ from ropewalk.http.cors import ORIGINS, add_cors_headers, is_allowed, preflight_
 from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.dead_letter_routes import ASIDE_OPERATIONS
 from ropewalk.http.direct_commands import CommandHandler, DirectRoute
+from ropewalk.http.reader_routes import READER_OPERATIONS
 from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
 from ropewalk.http.health import Health
@@ -511,6 +512,7 @@ def all_operations_of(service: Service) -> Sequence[Operation]:
     return [
         *own,
         *ASIDE_OPERATIONS,
+        *READER_OPERATIONS,
         *CLUSTER_OPERATIONS,
         *SPLIT_OPERATIONS,
         *BACKUP_OPERATIONS,

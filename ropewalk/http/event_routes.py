@@ -2,6 +2,7 @@
 
     GET /events                               {"partitions": [{"partition": 0, "oldest": 1, "last": 42}, …]}
     GET /events/0?after=40&wait_s=30          {"events": [{"number": 41, "kind": …}, …], "last": 42}
+    POST /events/0/cursor                     {"reader": "points", "through": 42}: later events are retained
 
 A subscriber stores the number of the last event it has processed, and requests the events after it. With `wait_s` the
 request is a long poll. `ropewalk.events.subscriptions` does this for a service.
@@ -20,6 +21,8 @@ from typing import Annotated, Final
 import msgspec
 
 from ropewalk.core.event_feed import NumberedEvent
+from ropewalk.core.event_readers import ReaderMode
+from ropewalk.runtime.event_readers import commit_cursor
 from ropewalk.core.limits import DEADLINE_MAX_S, EVENTS_READ_BYTES, EVENTS_READ_MAX, PARTITIONS_MAX
 from ropewalk.core.trace_context import UNTRACED
 from ropewalk.errors import Rejected
@@ -51,6 +54,21 @@ class GetEvents(msgspec.Struct, frozen=True):
     after: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     limit: Annotated[int, msgspec.Meta(ge=0, le=EVENTS_READ_MAX)] = EVENTS_READ_MAX
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=DEADLINE_MAX_S)] = 0.0
+
+
+class CommitCursor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """Have a partition retain its events after `through` for a reader. Only with `rewinds` does a cursor go back."""
+
+    partition: int
+    reader: Annotated[str, msgspec.Meta(pattern=r"^\w[\w.-]*(?!\n)$", max_length=200)]
+    through: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+    rewinds: bool = True
+
+
+class CursorCommitted(msgspec.Struct, frozen=True):
+    """The reader's name at the source. Under access control it ends with `@` and the caller's name."""
+
+    reader: str
 
 
 class FeedState(msgspec.Struct, frozen=True):
@@ -128,6 +146,17 @@ async def _events(service: ServiceHandle, asked: GetEvents, _: CallOptions) -> E
     return Events(_views_of(page), page.last)
 
 
+async def _commit(service: ServiceHandle, asked: CommitCursor, options: CallOptions) -> CursorCommitted:
+    partition, caller = await find_partition(service, asked.partition), options.caller
+    if asked.through > (last := (await partition.read_events(None)).last):
+        raise Problem(HTTPStatus.CONFLICT, "not_yet", f"There is no event {asked.through}. The last is {last}.")
+    # A caller can't move another's cursor, and one that may only read can't hold up writers.
+    reader = asked.reader if caller is None else f"{asked.reader}@{caller.name}"
+    mode = ReaderMode.SLOWS if caller is None or caller.may("write") else ReaderMode.RETAINS
+    await commit_cursor(partition, reader, asked.through, mode=mode, rewinds=asked.rewinds)
+    return CursorCommitted(reader)
+
+
 def _views_of(page: FeedPage) -> list[EventView]:
     """Convert events to their JSON form, up to the response size limit but at least one."""
     views: list[EventView] = []
@@ -154,10 +183,13 @@ _MEANINGS: Final = {
     "wait_s": "How many seconds to wait if there is nothing new yet.",
     "more_than": "Number of partitions that the caller knows. Only an app can get more while it runs.",
 }
-_ROUTER: Final = Router(meanings=_MEANINGS, read_terms=(), read_needs="read")
+_ROUTER: Final = Router(meanings=_MEANINGS, read_terms=(), write_terms=(), read_needs="read", write_needs="read")
 FEEDS: Final = _ROUTER.endpoint("/events", "Which events of each partition are kept", handler=_feeds, waits=True)
 EVENTS: Final = _ROUTER.endpoint(
     "/events/{partition}", "List the events of a partition after a number, oldest first", handler=_events, waits=True
+)
+COMMIT: Final = _ROUTER.endpoint(
+    "/events/{partition}/cursor", "Keep the events after a number for a reader", handler=_commit, method="POST"
 )
 
 FOLLOWING_OPERATIONS: Final = operations_of(_ROUTER.endpoints)

@@ -64,14 +64,15 @@ class _Part(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class History:
-    """One partition's events in its segment store, oldest first."""
+    """One partition's events in its segment store, oldest first. Without `kept`, its readers decide."""
 
-    def __init__(self, shelf: SegmentStore, kept: EventsKept) -> None:
+    def __init__(self, shelf: SegmentStore, kept: EventsKept | None) -> None:
         self._shelf = shelf
         self._kept = kept
+        self.follows_readers = kept is None
         self._parts: deque[_Part] = deque()
         self._names: deque[str] = deque()
-        self._bytes = 0
+        self.size = 0
         self.last = 0
         """The number of the newest event that was added."""
 
@@ -96,7 +97,7 @@ class History:
         part = self._write(events)
         self._parts.append(part)
         self._names.append(part.name)
-        self._bytes += part.size
+        self.size += part.size
         self.last = part.last
 
     def _write(self, events: Sequence[NumberedEvent]) -> _Part:
@@ -112,7 +113,7 @@ class History:
         """
         parts = self._parts
         while parts and (parts[0].time_ns < before_ns or parts[0].last <= through):
-            self._bytes -= parts.popleft().size
+            self.size -= parts.popleft().size
             self._names.popleft()
         if parts:
             pages = msgspec.msgpack.decode(self._shelf.get(parts[0].name), type=list[_Page])
@@ -120,7 +121,7 @@ class History:
             rest = list(dropwhile(lambda each: each.time_ns < before_ns or each.number <= through, events))
             if rest[0].number > parts[0].first:
                 part = self._write(rest)
-                self._bytes += part.size - parts[0].size
+                self.size += part.size - parts[0].size
                 parts[0], self._names[0] = part, part.name
 
     def forget(self, *, now_ns: int) -> None:
@@ -128,12 +129,28 @@ class History:
 
         Their blobs are deleted once no snapshot needs them.
         """
+        if self._kept is None:
+            return
         since_ns, bytes_max = now_ns - int(self._kept.for_s * 1e9), self._kept.bytes_max
         while self._parts and (
-            self._parts[0].time_ns < since_ns or (bytes_max is not None and self._bytes > bytes_max)
+            self._parts[0].time_ns < since_ns or (bytes_max is not None and self.size > bytes_max)
         ):
-            self._bytes -= self._parts.popleft().size
+            self.size -= self._parts.popleft().size
             self._names.popleft()
+
+    def release(self, through: int, *, bytes_max: int) -> None:
+        """Drop the blobs that end at or before an event, and the oldest beyond a size."""
+        while self._parts and (self._parts[0].last <= through or self.size > bytes_max):
+            self.size -= self._parts.popleft().size
+            self._names.popleft()
+
+    def size_between(self, after: int, through: int) -> int:
+        """Estimate the stored size of a range of events, as if those of one blob were equally large."""
+        return sum(
+            part.size * count // (part.last - part.first + 1)
+            for part in self._parts
+            if (count := min(through, part.last) - max(after, part.first - 1)) > 0
+        )
 
     def behind(self, after: int, *, limit: int) -> list[NumberedEvent]:
         """Return one batch of events after the number `after`: at least one, and at most `limit`.
@@ -161,7 +178,7 @@ class History:
         self.last, parts = (0, []) if saved is None else msgspec.msgpack.decode(saved, type=tuple[int, list[_Part]])
         self._parts = deque(parts)
         self._names = deque(part.name for part in parts)
-        self._bytes = sum(part.size for part in self._parts)
+        self.size = sum(part.size for part in self._parts)
 
     def copy_blobs(self, source: "History") -> None:
         """Copy this history's blobs from the segment store of `source`."""
@@ -170,9 +187,9 @@ class History:
 
 
 def feed_with(kept: EventsKept | None, shelf: SegmentStore) -> Feed:
-    """Return a new partition's event feed, with retention `kept`, or in memory only if that is None."""
+    """Return a new partition's event feed, with retention `kept`, or for its readers if that is None."""
     feed = Feed()
-    feed.older = None if kept is None else History(shelf, kept)
+    feed.older = History(shelf, kept)
     return feed
 
 

@@ -1,12 +1,13 @@
 """Delivers the events of an app's sources to its inbox, one page at a time.
 
 A received event is only queued. So a page counts as delivered, for lag and back-pressure, when its handlers have run.
+A subscription waits only for its own handlers, whatever else is in the queue.
 
 Checked by: tests/app/test_connected.py
 """
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from typing import Final, cast
@@ -16,6 +17,8 @@ from ropewalk.app.calls.rerouting import active_partitions
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
 from ropewalk.app.transactions import queue
+from ropewalk.app.store.schema import QUEUE, QUEUE_END
+from ropewalk.app.transactions.inbox import ENTRIES, INBOX, ORDERED
 from ropewalk.errors import NotAccepted
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.events.subscriptions import Subscription
@@ -29,10 +32,15 @@ from ropewalk.runtime.partition.local import LocalPartition
 _POLL_S: Final = 0.005
 _POLL_MAX_S: Final = 0.25
 
+_SCAN_PAGES: Final = (1, 256)
+"""The pages of the queue that one look reads. Normally the first row is the awaited one."""
+
 
 @dataclass(eq=False, kw_only=True)
 class _AppSubscription(Subscription):
     code: Registry
+    _done_ns: int = 0
+    """The events that arrived before this time have run."""
 
     @property
     def receivers(self) -> int:
@@ -43,7 +51,12 @@ class _AppSubscription(Subscription):
         return None if handler is None else (0, message_for(handler, event, trace))
 
     async def processed(self) -> None:
-        await wait_for_inbox(cast(Node, self.own))
+        handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]
+        self._done_ns = await wait_for_inbox(cast(Node, self.own), handlers, self._done_ns, self._note_progress)
+
+    def _note_progress(self) -> None:
+        for committer in self.committers.values():
+            committer.step()
 
 
 async def deliver_events(code: Registry, node: Node) -> None:
@@ -65,27 +78,67 @@ async def wait_before_purge(code: Registry, node: Node) -> None:
         await wait_for_inbox(node)
 
 
-async def wait_for_inbox(node: Node) -> None:
-    """Wait until the commands that have arrived so far have run, unless they are delayed. Raises NotAccepted."""
+async def wait_for_inbox(
+    node: Node, handlers: Sequence[str] = (), since_ns: int = 0, progressed: Callable[[], None] = lambda: None
+) -> int:
+    """Wait until the commands that are due have run, or only the events for `handlers` from a time on.
+
+    Return the time up to which that is so. Raises NotAccepted.
+    """
+
+    def note_progress() -> None:
+        if not patience.expired():
+            patience.reschedule(asyncio.get_running_loop().time() + PATIENCE_S)
+        progressed()
+
     first = node.partitions[0]
     with suppress(TimeoutError):
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(PATIENCE_S) as patience:
             until_ns, _ = await _QUEUE_HEAD.of(first, None, on_leader=True)
-            await _wait_until_run(first, until_ns)
+            start = QUEUE + (since_ns if since_ns <= until_ns else 0).to_bytes(8)
+            await _wait_until_run(first, handlers, start, until_ns, note_progress)
             for other in (await active_partitions(node))[1:]:
                 sent = await first.last_sent(other.log_name)
                 while await other.last_accepted(first.log_name) < sent:
                     await asyncio.sleep(_POLL_S)
-                await _wait_until_run(other, until_ns)
-            return
+                await _wait_until_run(other, handlers, start, until_ns, note_progress)
+            return until_ns
     raise NotAccepted(f"{node.name} has not yet run the events and commands that it has received. See /health.")
 
 
-async def _wait_until_run(partition: PartitionHandle, until_ns: int) -> None:
-    pause_s = _POLL_S
-    while (key := (await _QUEUE_HEAD.of(partition, None, on_leader=True))[1]) and queue.due_ns_of(key) <= until_ns:
-        await asyncio.sleep(pause_s)
+async def _wait_until_run(
+    partition: PartitionHandle, handlers: Sequence[str], start: bytes, until_ns: int, progressed: Callable[[], None]
+) -> None:
+    pause_s, stop, awaited = _POLL_S, QUEUE + (until_ns + 1).to_bytes(8), b""
+    while (head := (await _QUEUE_HEAD.of(partition, None, on_leader=True))[1]) and head < stop:
+        is_waiting = True
+        if handlers:
+            # A leader of release 0.4.0 tells only the head of its queue.
+            with suppress(NotAccepted):
+                start, is_waiting = await _NEXT_EVENT.of(partition, (handlers, max(start, head), stop), on_leader=True)
+            if start >= stop:
+                return
+            if awaited and start > awaited:
+                progressed()
+            awaited = start if is_waiting else b""
+        await asyncio.sleep(pause_s if is_waiting else 0)
         pause_s = min(1.2 * pause_s, _POLL_MAX_S)
+
+
+async def _next_event(replica: LocalPartition, question: tuple[Sequence[str], bytes, bytes]) -> tuple[bytes, bool]:
+    """Return the key of the first event for some handlers in a range and True, or where to look next and False."""
+    (handlers, start, stop), store = question, cast(AppMachine, replica.partition.machine).store
+    for limit in _SCAN_PAGES:
+        rows = store.page(start, stop, limit=limit)
+        for key, value in rows:
+            if key.endswith(ORDERED):
+                call = queue.ENQUEUED.decode(value).call
+                if (ENTRIES.decode(call.arguments).command if call.name == INBOX else call.name) in handlers:
+                    return key, True
+        if len(rows) < limit:
+            return QUEUE_END, False
+        start = rows[-1][0] + b"\0"
+    return start, False
 
 
 async def _queue_head(replica: LocalPartition, _: None) -> tuple[int, bytes]:
@@ -93,3 +146,6 @@ async def _queue_head(replica: LocalPartition, _: None) -> tuple[int, bytes]:
 
 
 _QUEUE_HEAD: Final = Inspection("app.queue_head", _queue_head, question=None, result=tuple[int, bytes])
+_NEXT_EVENT: Final = Inspection(
+    "app.next_event", _next_event, question=tuple[list[str], bytes, bytes], result=tuple[bytes, bool]
+)

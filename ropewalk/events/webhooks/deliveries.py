@@ -56,6 +56,9 @@ from ropewalk.events.webhooks.messages import (
     State,
 )
 from ropewalk.events.webhooks.outcomes import AckWindow, Outcomes
+from ropewalk.events.webhooks.retention import commit_endpoints
+from ropewalk.host.retry_loops import retry
+from ropewalk.runtime.event_readers import COMMIT_EVERY_S
 from ropewalk.events.webhooks.sealed_secrets import open_secrets
 from ropewalk.events.webhooks.signatures import ID_HEADER, SIGNATURE, TIMESTAMP_HEADER, secret_key, sign
 from ropewalk.host.system import new_request_ids
@@ -102,6 +105,21 @@ async def deliver(
     sender = outside.sender()
     clock_ns = guarded(outside.clock_ns, shared=getattr(own.partitions[0], "clock_ns", None))
     clock = SteadyClock(clock_ns, now_s=asyncio.get_running_loop().time)
+    moved, changed = asyncio.Event(), asyncio.Event()
+
+    def note_change() -> None:
+        moved.set()
+        changed.set()
+
+    async def commit() -> None:
+        await commit_endpoints(followed, await states_of(own))
+
+    async def retain() -> None:
+        while await moved.wait():
+            moved.clear()
+            changed.clear()
+            await retry(commit, pause_s=COMMIT_EVERY_S)
+            await is_set_within(changed, COMMIT_EVERY_S)
 
     async def run(state: State) -> None:
         try:
@@ -110,16 +128,17 @@ async def deliver(
             LOG.error("%s: nothing is sent, and its events wait. %s", state.endpoint.endpoint, error)
             return
         opened = State(endpoint, state.progress)
-        await Deliveries(opened, followed, own, outside=outside, sender=sender, internal=internal, clock=clock).run()
+        await Deliveries(opened, followed, own, outside=outside, sender=sender, internal=internal, clock=clock, recorded=moved.set).run()
 
     try:
         async with open_tasks() as tasks:
-            await _keep_up(own, clock, lambda state: tasks.create_task(run(state)))
+            tasks.create_task(retain())
+            await _keep_up(own, clock, lambda state: tasks.create_task(run(state)), note_change)
     finally:
         await sender.close()
 
 
-async def _keep_up(own: ServiceHandle, clock: SteadyClock, start: Callable[[State], "asyncio.Task[None]"]) -> None:
+async def _keep_up(own: ServiceHandle, clock: SteadyClock, start: Callable[[State], "asyncio.Task[None]"], note_change: Callable[[], None]) -> None:
     """Keep deliveries running for every enabled endpoint, restarting them when its settings change."""
     running: dict[str, asyncio.Task[None]] = {}
     page = await own.partitions[0].read_events(None)
@@ -127,6 +146,7 @@ async def _keep_up(own: ServiceHandle, clock: SteadyClock, start: Callable[[Stat
     # What waits is due at a time of that partition, which may be ahead of this system's clock.
     clock.now_ns(least_ns=page.time_ns)
     while True:
+        note_change()
         for state in await states_of(own):
             endpoint = state.endpoint.endpoint
             if endpoint not in running and not state.endpoint.disabled_because:
@@ -191,7 +211,9 @@ class Deliveries:
         sender: Sender,
         internal: Set[str],
         clock: SteadyClock,
+        recorded: Callable[[], None] = lambda: None,
     ) -> None:
+        self._recorded = recorded
         self._endpoint = state.endpoint
         self._keys = [secret_key(secret) for secret in state.endpoint.secrets]
         self._followed = followed
@@ -455,6 +477,7 @@ class Deliveries:
             # first, and its id makes that it happens once.
             answers = await self._own.submit(self._records[:1], deadline_s=deadline_s)
             del self._records[0]
+        self._recorded()
         reply = _REPLIES.decode(answers.replies[0] or b"")
         if isinstance(reply, Recorded):
             self._waiting = {each.event_id: each for each in reply.waiting}

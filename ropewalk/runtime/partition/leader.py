@@ -222,6 +222,8 @@ class Leader:
         try:
             if self._partition.mailbox.waiting:
                 self._mail.check_room()
+            if self._partition.feed.readers.slowed_until_ns:
+                self._check_readers()
             requests = self._resolved(requests)
             call = self._calls.admit(requests, self._partition.machine.vet, deadline_s=deadline_s, priority=priority)
         except NotAccepted:
@@ -244,6 +246,8 @@ class Leader:
             self._check_serves()
             if self._partition.mailbox.waiting:
                 self._mail.check_room()
+            if self._partition.feed.readers.slowed_until_ns:
+                self._check_readers()
             vet = self._partition.machine.vet
             if futures := self._calls.admit_each(
                 self._resolved(requests), connections, vet, deadline_s=deadline_s, priority=priority
@@ -261,6 +265,16 @@ class Leader:
                 futures[-1].set_exception(error)
             CALLER.reset(before)
         return futures
+
+    def _check_readers(self) -> None:
+        """Raise NotAccepted while further events would displace those that a working subscriber needs."""
+        readers = self._partition.feed.readers
+        if self._time_ns() < readers.slowed_until_ns:
+            raise NotAccepted(
+                f"{self._identity.log_name} waits for its subscriber {readers.slowed_by}, whose backlog is near the "
+                f"limit of {readers.bytes_max:,} bytes. Nothing was changed. Try again.",
+                retry_after_s=1.0,
+            )
 
     def _resolved(self, requests: Sequence[Request]) -> Sequence[Request]:
         if self._partition.evaluating is not None or RekeyedRequest not in map(type, requests):

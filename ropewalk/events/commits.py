@@ -1,0 +1,67 @@
+"""A subscriber's commits, which tell a partition of its source which events it still needs.
+
+They only control retention. The cursor that makes each event take effect once is in the subscriber's own state.
+
+Checked by: tests/events/test_readers.py
+"""
+
+import asyncio
+import logging
+from typing import Final, NoReturn
+
+from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.http.client import ServiceClient
+from ropewalk.http.event_routes import COMMIT, CommitCursor
+from ropewalk.net.resilience.outcomes import ForeignAnswer
+from ropewalk.runtime.event_readers import COMMIT_EVERY_S
+
+LOG = logging.getLogger("ropewalk")
+
+_REFUSED_PAUSE_S: Final = 30.0
+
+
+class CursorCommitter:
+    """The commits for one source log. They follow the slowest of the subscriber's `receivers` partitions."""
+
+    def __init__(self, client: ServiceClient, reader: str, log: str, *, receivers: int) -> None:
+        self._client, self._reader, self._log = client, reader, log
+        self._stored = [-1] * receivers
+        self._through = -1
+        self._rewinds = True
+        self._moved = asyncio.Event()
+
+    def note(self, receiver: int, stored: int, *, is_processed: bool = True) -> None:
+        """Take note of the last event that a partition has stored."""
+        self._stored[receiver] = stored
+        if is_processed:
+            self._move(min(self._stored))
+
+    def step(self) -> None:
+        """Pass one stored event, so that a page of slow handlers doesn't look like an absent subscriber."""
+        self._move(min(self._through + 1, *self._stored))
+
+    def _move(self, through: int) -> None:
+        if through != self._through:
+            self._rewinds |= through < self._through
+            self._through = through
+            self._moved.set()
+
+    async def run(self) -> NoReturn:
+        """Commit the cursor when it has moved, until cancelled."""
+        partition, has_warned = int(self._log.rpartition("/")[2]), False
+        while True:
+            await self._moved.wait()
+            commit, pause_s = CommitCursor(partition, self._reader, self._through, self._rewinds), COMMIT_EVERY_S
+            self._moved.clear()
+            self._rewinds = False
+            try:
+                await self._client.ask(COMMIT, commit)
+            except RopewalkError as error:
+                self._rewinds |= commit.rewinds
+                self._moved.set()
+                # The delivery reports a source that is down.
+                if isinstance(error, Rejected | ForeignAnswer):
+                    if not has_warned:
+                        LOG.warning("%s may not keep its events for %s: %s", self._log, self._reader, error)
+                    pause_s, has_warned = _REFUSED_PAUSE_S, True
+            await asyncio.sleep(pause_s)

@@ -1,0 +1,133 @@
+"""Commits, lists and forgets the readers of a service's events, from any node: see `ropewalk.core.event_readers`.
+
+Checked by: tests/events/test_readers.py
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final, NoReturn
+
+import msgspec
+
+from ropewalk.core.event_readers import ReaderCursor, ReaderMode
+from ropewalk.core.limits import DEADLINE_DEFAULT_S, READERS_MAX
+from ropewalk.core.mailbox import READERS, Delivery
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.host.retry_loops import retry
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.inspections import Inspection
+from ropewalk.runtime.partition.local import LocalPartition
+
+WEBHOOK: Final = "webhook:"
+"""The prefix of a webhook endpoint's name as a reader."""
+
+COMMIT_EVERY_S: Final = 1.0
+"""The pause between two commits of a reader. Each may cost its source a record."""
+
+
+class ReaderView(msgspec.Struct, frozen=True):
+    """A reader of one partition, which has passed the events up to `through` at the time `moved_ns`.
+
+    Of the events that it is `behind`, `missed` are no longer retained, and `backlog_bytes` are only on disk.
+    """
+
+    reader: str
+    service: str
+    partition: int
+    through: int
+    behind: int
+    missed: int
+    backlog_bytes: int
+    moved_ns: int
+    may_slow: bool
+
+
+def readers_in(replica: LocalPartition) -> list[ReaderView]:
+    """Return a replica's readers, by name."""
+    feed, identity = replica.partition.feed, replica.identity
+    return [
+        ReaderView(
+            name,
+            identity.service,
+            identity.partition,
+            through := each.cursor.through,
+            behind=max(0, feed.last - through),
+            missed=max(0, feed.oldest - 1 - through),
+            backlog_bytes=feed.backlog_bytes(through),
+            moved_ns=each.moved_ns,
+            may_slow=each.cursor.mode is ReaderMode.SLOWS,
+        )
+        for name, each in sorted(feed.readers.known.items())
+    ]
+
+
+async def list_readers(partition: PartitionHandle) -> list[ReaderView]:
+    """Return a partition's readers as some replica knows them. Raises NotAccepted."""
+    return await _READERS.of(partition, None)
+
+
+async def commit_cursor(
+    partition: PartitionHandle, reader: str, through: int, *, mode: ReaderMode, rewinds: bool
+) -> None:
+    """Register or move a reader. Raises Rejected if the partition has too many."""
+    if not reader.startswith(WEBHOOK) and not (await _cursor_of(partition, reader)).mode:
+        # A leader of release 0.4.0 stores cursors, but can't list them.
+        with suppress(NotAccepted):
+            if sum(not each.reader.startswith(WEBHOOK) for each in await list_readers(partition)) >= READERS_MAX:
+                raise Rejected(
+                    f"{partition.log_name} has {READERS_MAX} subscribers, which is the limit. "
+                    "Remove one with `ropewalk readers forget`."
+                )
+    await _update(partition, reader, lambda cursor: cursor.moved(mode, through, rewinds=rewinds))
+
+
+async def introduce_reader(partition: PartitionHandle, reader: str, through: int, *, mode: ReaderMode) -> None:
+    """Register a reader, unless the partition knows it or has forgotten it."""
+    await _update(partition, reader, lambda cursor: cursor if cursor.generation else ReaderCursor(1, mode, through))
+
+
+async def forget_reader(partition: PartitionHandle, reader: str) -> bool:
+    """Retain no more events for a reader. Return False if it is unknown."""
+    return await _update(partition, reader, lambda cursor: cursor.moved(ReaderMode.FORGOTTEN, 0, rewinds=False))
+
+
+async def pass_on_readers(service: ServiceHandle) -> NoReturn:
+    """Give the readers of partition 0 to each partition that a split adds, since they may be down meanwhile."""
+
+    async def pass_on(start: int, stop: int) -> None:
+        for each in await list_readers(service.partitions[0]):
+            mode = ReaderMode.SLOWS if each.may_slow else ReaderMode.RETAINS
+            for number in range(start, stop):
+                await introduce_reader(service.partitions[number], each.reader, 0, mode=mode)
+
+    done = 1
+    while True:
+        if (count := len(service.partitions)) > done:
+            await retry(partial(pass_on, done, count), pause_s=(0.05, 0.25, COMMIT_EVERY_S), on=RopewalkError)
+        await service.wait_for_partitions(done := count)
+
+
+async def _cursor_of(partition: PartitionHandle, reader: str) -> ReaderCursor:
+    return ReaderCursor.unpacked(await partition.last_accepted(READERS + reader))
+
+
+async def _update(partition: PartitionHandle, reader: str, change: Callable[[ReaderCursor], ReaderCursor]) -> bool:
+    """Change a cursor, again if the leader has a newer one. Return False if it needs no change."""
+    cursor = before = await _cursor_of(partition, reader)
+    try:
+        async with asyncio.timeout(DEADLINE_DEFAULT_S):
+            while (wanted := change(cursor)) != cursor:
+                delivery = Delivery(READERS + reader, partition.log_name, 1, (), through=wanted.packed)
+                cursor = ReaderCursor.unpacked(await partition.deliver(delivery))
+    except TimeoutError:
+        raise OutcomeUnknown(f"{partition.log_name} has not stored the cursor of {reader} in time.") from None
+    return cursor != before
+
+
+async def _list(replica: LocalPartition, _: None) -> list[ReaderView]:
+    return readers_in(replica)
+
+
+_READERS: Final = Inspection("events.readers", _list, question=None, result=list[ReaderView])
