@@ -18,7 +18,7 @@ from typing import Final, Protocol
 import msgspec
 
 from ropewalk.core.event_readers import ReaderTable
-from ropewalk.core.limits import EVENTS_BACKLOG_BYTES_MAX, EVENTS_BYTES_KEPT, EVENTS_KEPT
+from ropewalk.core.limits import EVENTS_BYTES_KEPT, EVENTS_KEPT
 from ropewalk.core.machine import Event
 from ropewalk.errors import Rejected
 
@@ -98,7 +98,7 @@ class EventArchive(Protocol):
 class Feed:
     """One partition's events, oldest first. `older`, if set, archives those evicted from memory."""
 
-    def __init__(self, *, count_max: int = EVENTS_KEPT, bytes_max: int = EVENTS_BYTES_KEPT, backlog_bytes_max: int = EVENTS_BACKLOG_BYTES_MAX) -> None:
+    def __init__(self, *, count_max: int = EVENTS_KEPT, bytes_max: int = EVENTS_BYTES_KEPT) -> None:
         self._count_max = count_max
         self._bytes_max = bytes_max
         self._kept: deque[NumberedEvent] = deque()
@@ -106,7 +106,7 @@ class Feed:
         self._unstored = self._unstored_bytes = 0
         """Count and size of the events that are not archived yet."""
         self.older: EventArchive | None = None
-        self.readers = ReaderTable(self.backlog_bytes, bytes_max=backlog_bytes_max)
+        self.readers = ReaderTable(self.backlog_bytes)
         self.last = 0
 
     @property

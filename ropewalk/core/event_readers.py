@@ -1,6 +1,6 @@
 """The readers of a partition's events, whose cursors decide what is retained and when the source must slow down.
 
-    backlog on disk   0 ────── 1/8 ─────────────── 3/4 ────── 1 × `EVENTS_BACKLOG_BYTES_MAX`
+    backlog on disk   0 ────── 1/8 ─────────────── 3/4 ────── all of `EVENTS_BACKLOG_BYTES_MAX`
                                warning             slowed     the oldest events are lost
 
 A cursor is the number of a mailbox sender that has no messages, so every release replicates and saves it. Such a

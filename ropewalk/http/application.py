@@ -51,7 +51,6 @@ from ropewalk.http.cors import ORIGINS, add_cors_headers, is_allowed, preflight_
 from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.dead_letter_routes import ASIDE_OPERATIONS
 from ropewalk.http.direct_commands import CommandHandler, DirectRoute
-from ropewalk.http.reader_routes import READER_OPERATIONS
 from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
 from ropewalk.http.health import Health
@@ -60,6 +59,7 @@ from ropewalk.http.long_polls import LONG_POLLS, LongPolls
 from ropewalk.http.openapi import Document, openapi
 from ropewalk.http.problems import ERROR_RESPONSE, MEDIA_TYPE, Problem, no_such_path, problem_response
 from ropewalk.http.public_urls import BELOW, public_url_of, service_link
+from ropewalk.http.reader_routes import READER_OPERATIONS
 from ropewalk.http.requests import CLOSING, check_query, header, json_response
 from ropewalk.http.responses import ASKS, send_response
 from ropewalk.http.split_routes import SPLIT_OPERATIONS

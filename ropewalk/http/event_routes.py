@@ -22,7 +22,6 @@ import msgspec
 
 from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.core.event_readers import ReaderMode
-from ropewalk.runtime.event_readers import commit_cursor
 from ropewalk.core.limits import DEADLINE_MAX_S, EVENTS_READ_BYTES, EVENTS_READ_MAX, PARTITIONS_MAX
 from ropewalk.core.trace_context import UNTRACED
 from ropewalk.errors import Rejected
@@ -31,6 +30,7 @@ from ropewalk.http.problems import Problem, not_found
 from ropewalk.http.router import Router
 from ropewalk.observability.traces import told_headers
 from ropewalk.runtime.event_feeds import predecessors_of, read_feeds
+from ropewalk.runtime.event_readers import commit_cursor
 from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
 
 GONE: Final = "events_gone"

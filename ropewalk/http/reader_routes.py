@@ -57,7 +57,9 @@ async def _list(service: ServiceHandle, _: NoFields, __: CallOptions) -> ReaderL
 
 async def _forget(service: ServiceHandle, body: ForgetReader, options: CallOptions) -> ReaderForgotten:
     readers = (await _list(service, NoFields(), options)).readers
-    sources = {each.service for each in readers if each.reader == body.reader and body.service in (None, each.service)}
+    sources = {
+        each.service for each in readers if each.reader == body.reader and body.service in (None, each.service)
+    }
     if not sources:
         raise not_found(f"{body.service or service.name} has no reader {body.reader!r}. See `ropewalk readers list`.")
     if len(sources) > 1:

@@ -2,7 +2,6 @@
 
 import asyncio
 import json
-from tests.app.test_connected import Seat
 from functools import partial
 from random import Random
 
@@ -13,7 +12,7 @@ from ropewalk import App, open_node
 from ropewalk.cli.main import main as cli
 from ropewalk.core.callers import Caller
 from ropewalk.core.event_feed import Feed
-from ropewalk.core.event_readers import ReaderCursor, ReaderMode
+from ropewalk.core.event_readers import ReaderCursor, ReaderMode, ReaderTable
 from ropewalk.core.machine import Event
 from ropewalk.core.mailbox import READERS
 from ropewalk.errors import NotAccepted, Rejected
@@ -29,6 +28,7 @@ from ropewalk.runtime.restore import restore
 from ropewalk.storage import EventsKept, event_history
 from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.test_connected import Seat
 from tests.events.test_subscriptions import counting, sales, sell_all, wait_for
 from tests.events.webhooks.shop import numbered
 from tests.events.webhooks.test_deliveries import play
@@ -41,7 +41,8 @@ BOUND = 40_000
 
 @pytest.fixture(autouse=True)
 def small_feeds(monkeypatch):
-    monkeypatch.setattr(event_history, "Feed", partial(Feed, count_max=8, backlog_bytes_max=BOUND))
+    monkeypatch.setattr(event_history, "Feed", partial(Feed, count_max=8))
+    monkeypatch.setattr("ropewalk.core.event_feed.ReaderTable", partial(ReaderTable, bytes_max=BOUND))
 
 
 def virtual_clock():

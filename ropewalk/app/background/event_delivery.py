@@ -16,8 +16,8 @@ from ropewalk.app.calls.event_handlers import message_for
 from ropewalk.app.calls.rerouting import active_partitions
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
-from ropewalk.app.transactions import queue
 from ropewalk.app.store.schema import QUEUE, QUEUE_END
+from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ENTRIES, INBOX, ORDERED
 from ropewalk.errors import NotAccepted
 from ropewalk.events.messages import ReceivedEvent
@@ -115,7 +115,9 @@ async def _wait_until_run(
         if handlers:
             # A leader of release 0.4.0 tells only the head of its queue.
             with suppress(NotAccepted):
-                start, is_waiting = await _NEXT_EVENT.of(partition, (handlers, max(start, head), stop), on_leader=True)
+                start, is_waiting = await _NEXT_EVENT.of(
+                    partition, (handlers, max(start, head), stop), on_leader=True
+                )
             if start >= stop:
                 return
             if awaited and start > awaited:

@@ -57,16 +57,16 @@ from ropewalk.events.webhooks.messages import (
 )
 from ropewalk.events.webhooks.outcomes import AckWindow, Outcomes
 from ropewalk.events.webhooks.retention import commit_endpoints
-from ropewalk.host.retry_loops import retry
-from ropewalk.runtime.event_readers import COMMIT_EVERY_S
 from ropewalk.events.webhooks.sealed_secrets import open_secrets
 from ropewalk.events.webhooks.signatures import ID_HEADER, SIGNATURE, TIMESTAMP_HEADER, secret_key, sign
+from ropewalk.host.retry_loops import retry
 from ropewalk.host.system import new_request_ids
 from ropewalk.host.tasks import is_set_within, open_tasks
 from ropewalk.net.http_client.sender import Answer, Sender, seconds_of
 from ropewalk.observability.metrics import WebhookMetrics
 from ropewalk.observability.traces import answered, below, calling, told_headers
 from ropewalk.runtime.event_feeds import for_each_partition, predecessors_of, wait_for_predecessors
+from ropewalk.runtime.event_readers import COMMIT_EVERY_S
 from ropewalk.runtime.guarded_clock import guarded
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.monotonic_clock import SteadyClock
@@ -128,7 +128,9 @@ async def deliver(
             LOG.error("%s: nothing is sent, and its events wait. %s", state.endpoint.endpoint, error)
             return
         opened = State(endpoint, state.progress)
-        await Deliveries(opened, followed, own, outside=outside, sender=sender, internal=internal, clock=clock, recorded=moved.set).run()
+        await Deliveries(
+            opened, followed, own, outside=outside, sender=sender, internal=internal, clock=clock, recorded=moved.set
+        ).run()
 
     try:
         async with open_tasks() as tasks:
@@ -138,7 +140,12 @@ async def deliver(
         await sender.close()
 
 
-async def _keep_up(own: ServiceHandle, clock: SteadyClock, start: Callable[[State], "asyncio.Task[None]"], note_change: Callable[[], None]) -> None:
+async def _keep_up(
+    own: ServiceHandle,
+    clock: SteadyClock,
+    start: Callable[[State], "asyncio.Task[None]"],
+    note_change: Callable[[], None],
+) -> None:
     """Keep deliveries running for every enabled endpoint, restarting them when its settings change."""
     running: dict[str, asyncio.Task[None]] = {}
     page = await own.partitions[0].read_events(None)

@@ -23,7 +23,9 @@ def endpoint_findings(service: str, states: Sequence[State]) -> Iterator[Finding
             yield stopped_endpoint(service, name, why, f"Run `ropewalk webhooks enable {name}`, or remove it.")
         elif first := min(progress.waiting, key=lambda each: each.first_ns, default=None):
             action = f"Check its receiver, and run `ropewalk webhooks retry {name} --all`."
-            yield Finding("webhook", subject, f"{title} keeps failing.", sentence(first.why), action, first.first_ns, _FAILING_S)
+            yield Finding(
+                "webhook", subject, f"{title} keeps failing.", sentence(first.why), action, first.first_ns, _FAILING_S
+            )
         if first := min(progress.dead, key=lambda each: each.first_ns, default=None):
             problem = f"{title} has dead letters: {len(progress.dead):,}."
             action = f"Run `ropewalk webhooks retry {name} --all`, or `drop` them."

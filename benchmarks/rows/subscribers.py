@@ -1,0 +1,68 @@
+"""Retention for readers: a subscriber's memory while it catches up, and the cost for an app without readers."""
+
+import asyncio
+import time
+from statistics import median
+
+from benchmarks.billing import bill, billing
+from benchmarks.measures import Measure, Result, Setting
+from benchmarks.serving import served
+
+_EVENTS = 1_000_000
+_EVENTS_A_COMMAND = 1_000
+_CALLERS = 256
+
+
+def run_backlog(setting: Setting) -> Result:
+    """Compare the peak memory of a process with both apps, for two backlogs that grew without the subscriber."""
+    large = setting.scale.count(_EVENTS)
+    (small_mb, _), (large_mb, large_s) = _catch_up(setting, large // 4), _catch_up(setting, large)
+    name = f"subscriber: memory to catch up on {large:,} events, against {large // 4:,}"
+    details = {"small_mb": small_mb, "large_mb": large_mb, "events_per_s": large / large_s}
+    return Result([Measure(name, "times", large_mb / small_mb, False, must=1.3, details=details)])
+
+
+def _catch_up(setting: Setting, count: int) -> tuple[float, float]:
+    source = ["ropewalk", "serve", "--engine", f"sqlite:{setting.folder / str(count)}", "benchmarks.billing:billing"]
+    with served(source, poll_s=0.1) as server:
+        server.post("/events/0/cursor", {"reader": "books", "through": 0})
+        for start in range(0, count, _EVENTS_A_COMMAND):
+            server.post("/commands/bill", {"start": start, "stop": min(count, start + _EVENTS_A_COMMAND)})
+    setting.tell(f"{count:,} events wait")
+    with served([*source, "benchmarks.billing:books"], poll_s=0.1) as server:
+        began_s = time.monotonic()
+        while server.post("/books/queries/booked", {})["answer"] < count:
+            time.sleep(0.25)
+        return server.peak_mb(), time.monotonic() - began_s
+
+
+def run_without(setting: Setting) -> Result:
+    """Compare an app whose commands each publish an event with the same app without a history on disk, in turns."""
+    ratio, rate = asyncio.run(_compare(setting))
+    return Result(
+        [
+            Measure("app without subscribers: rate, against no retention on disk", "%", 100 * ratio, must=97),
+            Measure("app without subscribers: commands that publish an event", "commands/s", rate),
+        ]
+    )
+
+
+async def _compare(setting: Setting) -> tuple[float, float]:
+    async with billing.open(f"sqlite:{setting.folder / 'data'}") as node:
+        feed = node.replicas[0].partition.feed
+        history, default, bare = feed.older, list[float](), list[float]()
+        while feed.oldest_in_memory == 1:
+            await bill.call(0, _EVENTS_A_COMMAND)
+        turns, ends_s = (
+            [(history, default), (None, bare)],
+            time.monotonic() + setting.scale.rounds * setting.scale.seconds,
+        )
+        while time.monotonic() < ends_s:
+            turns.reverse()
+            for older, seconds in turns:
+                feed.older, began_s = older, time.perf_counter()
+                await asyncio.gather(*(bill.call(each, each + 1) for each in range(_CALLERS)))
+                seconds.append(time.perf_counter() - began_s)
+        if history is not None and history.last:
+            raise AssertionError("Events were written to disk without a reader.")
+    return median(bare) / median(default), _CALLERS * len(default) / sum(default)
