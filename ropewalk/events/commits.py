@@ -9,10 +9,12 @@ import asyncio
 import logging
 from typing import Final, NoReturn
 
-from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.core.attention import STALLED_S, Finding
+from ropewalk.errors import Rejected, RopewalkError, sentence
 from ropewalk.http.client import ServiceClient
 from ropewalk.http.event_routes import COMMIT, CommitCursor
 from ropewalk.net.resilience.outcomes import ForeignAnswer
+from ropewalk.observability.attention import FindingReporter
 from ropewalk.runtime.event_readers import COMMIT_EVERY_S
 
 LOG = logging.getLogger("ropewalk")
@@ -46,7 +48,7 @@ class CursorCommitter:
             self._through = through
             self._moved.set()
 
-    async def run(self) -> NoReturn:
+    async def run(self, reporter: FindingReporter) -> NoReturn:
         """Commit the cursor when it has moved, until cancelled."""
         partition, has_warned = int(self._log.rpartition("/")[2]), False
         while True:
@@ -56,12 +58,21 @@ class CursorCommitter:
             self._rewinds = False
             try:
                 await self._client.ask(COMMIT, commit)
+                reporter.clear()
             except RopewalkError as error:
                 self._rewinds |= commit.rewinds
                 self._moved.set()
                 # The delivery reports a source that is down.
                 if isinstance(error, Rejected | ForeignAnswer):
+                    reporter.report(finding := self._refused(error))
                     if not has_warned:
-                        LOG.warning("%s may not keep its events for %s: %s", self._log, self._reader, error)
+                        LOG.warning("%s", finding.text)
                     pause_s, has_warned = _REFUSED_PAUSE_S, True
             await asyncio.sleep(pause_s)
+
+    def _refused(self, error: RopewalkError) -> Finding:
+        problem = f"{self._log} has refused to keep its events for {self._reader}."
+        action = "If it runs release 0.4.0 or older, upgrade it. A proxy must pass on POST /events/N/cursor."
+        return Finding(
+            "subscriber", f"{self._reader} of {self._log}", problem, sentence(error), action, patience_s=STALLED_S
+        )

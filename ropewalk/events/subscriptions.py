@@ -33,12 +33,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.codec import encode_message
 from ropewalk.core.limits import DEADLINE_MAX_S, DELIVERY_BYTES_MAX, EVENTS_BYTES_KEPT, EVENTS_KEPT
 from ropewalk.core.mailbox import ANCHOR_BITS, ANCHORS, EVENTS, Delivery, Envelope
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.trace_context import UNTRACED, runs_of
-from ropewalk.errors import Failed, NotAccepted, Rejected, RopewalkError, described
+from ropewalk.errors import Failed, NotAccepted, Rejected, RopewalkError, described, sentence
 from ropewalk.events.anchors import anchor_of, find_mismatch
 from ropewalk.events.commits import CursorCommitter
 from ropewalk.events.messages import ReceivedEvent
@@ -210,7 +211,8 @@ class Subscription:
     async def run(self) -> None:
         """Deliver events until cancelled. Errors are logged and retried."""
         retries = RetryLoop(f"{self.own.name} follows {self.name}: ", pause_s=_AGAIN_S)
-        await retries.run(partial(_connect_and_follow, self))
+        with self.own.cluster.attention.watching(partial(_findings, self.own.name, self.name, [retries])):
+            await retries.run(partial(_connect_and_follow, self, retries))
 
     async def caught_up(self) -> None:
         """Wait until the single-partition subscriber has received all that the source has published so far.
@@ -264,12 +266,26 @@ def _sender_of(log: str, begins_after: int) -> str:
     return f"{EVENTS}{log}@{begins_after}"
 
 
-async def _connect_and_follow(subscription: Subscription) -> None:
+def _findings(subscriber: str, source: str, loops: Sequence[RetryLoop]) -> Iterator[Finding]:
+    """Yield the first failure of a subscription's loops. A refusal is listed at once, since no retry mends it."""
+    if error := next((each.failure for each in loops if each.failure), None):
+        is_refused = isinstance(error, Rejected)
+        yield Finding(
+            "subscriber",
+            f"{subscriber} of {source}",
+            f"{subscriber} gets no events of {source}.",
+            sentence(error),
+            "It resumes once that is fixed." if is_refused else f"Check {source}, and the queue of {subscriber}.",
+            patience_s=0 if is_refused else STALLED_S,
+        )
+
+
+async def _connect_and_follow(subscription: Subscription, retries: RetryLoop | None = None) -> None:
     async with connect(subscription.at) as client:
-        await _follow(subscription, client)
+        await _follow(subscription, client, retries)
 
 
-async def _follow(subscription: Subscription, client: ServiceClient) -> None:
+async def _follow(subscription: Subscription, client: ServiceClient, retries: RetryLoop | None) -> None:
     """Deliver the events of every partition, until the source is unreachable or has fewer partitions."""
     logs: list[_Followed] = []
     now_s = asyncio.get_running_loop().time
@@ -280,14 +296,14 @@ async def _follow(subscription: Subscription, client: ServiceClient) -> None:
             if len(feeds) < len(logs):
                 raise NotAccepted(f"It had {len(logs)} partitions, and now has another number.")
             subscription.check(len(feeds))
+            if retries is not None:
+                retries.failure = None
             if len(feeds) == len(logs):
                 # A source that can't grow answers at once.
                 await asyncio.sleep(ends_s - now_s())
             for feed in feeds[len(logs) :]:
                 logs.append(_Followed(subscription, client, feed, logs))
-                tasks.create_task(logs[-1].committer.run())
-                for number in range(subscription.receivers):
-                    tasks.create_task(logs[-1].bring_all(number))
+                tasks.create_task(logs[-1].run())
 
 
 class _Page(NamedTuple):
@@ -331,6 +347,18 @@ class _Followed:
         self._pages: deque[_Page] = deque(maxlen=_PAGES_KEPT)
         self._newest = asyncio.Lock()
         self._reads = self._last = self._waived_anchor = 0
+
+    async def run(self) -> None:
+        """Deliver the log's events and commit its cursor, until cancelled."""
+        attention = self._own.cluster.attention
+        with (
+            attention.watching(partial(_findings, self._own.name, self._log, self._retry_loops)),
+            attention.reporting() as reporter,
+        ):
+            async with open_tasks() as tasks:
+                for number in range(self._subscription.receivers):
+                    tasks.create_task(self.bring_all(number))
+                await self.committer.run(reporter)
 
     async def bring_all(self, number: int) -> None:
         """Deliver events to one subscriber partition, retrying on errors without blocking the other partitions."""

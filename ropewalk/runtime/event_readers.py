@@ -4,15 +4,17 @@ Checked by: tests/events/test_readers.py
 """
 
 import asyncio
-from collections.abc import Callable
+import shlex
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
 
 import msgspec
 
+from ropewalk.core.attention import Finding
 from ropewalk.core.event_readers import ReaderCursor, ReaderMode
-from ropewalk.core.limits import DEADLINE_DEFAULT_S, READERS_MAX
+from ropewalk.core.limits import DEADLINE_DEFAULT_S, READER_ABSENT_S, READERS_MAX
 from ropewalk.core.mailbox import READERS, Delivery
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.retry_loops import retry
@@ -61,6 +63,32 @@ def readers_in(replica: LocalPartition) -> list[ReaderView]:
         )
         for name, each in sorted(feed.readers.known.items())
     ]
+
+
+def reader_findings(replicas: Iterable[LocalPartition], now_ns: int) -> Iterator[Finding]:
+    """Yield the readers that have lost events, or whose backlog is large."""
+    for replica in replicas:
+        feed, log = replica.partition.feed, replica.log_name
+        table, is_bounded = feed.readers, feed.older is not None and feed.older.follows_readers
+        for each in readers_in(replica):
+            name, subject = each.reader, f"{each.reader} of {log}"
+            forget = (
+                f"If it is gone for good, run `ropewalk readers forget {shlex.quote(name)} --service {each.service}`."
+            )
+            # A working reader may be a little ahead of its cursor.
+            if each.missed and now_ns - each.moved_ns > READER_ABSENT_S * 10**9:
+                resume = "Repair its state, and start it once with accept_missed=True (logistics: --accept-missed)."
+                if name.startswith(WEBHOOK):
+                    resume = f"Fix its receiver, and run `ropewalk webhooks enable {name.removeprefix(WEBHOOK)}`."
+                problem = f"{name} has missed up to {each.missed:,} events of {log}."
+                reason = "They were purged, or are beyond the limit of retention."
+                yield Finding("reader", subject, problem, reason, f"{resume} {forget}", each.moved_ns)
+            elif is_bounded and each.backlog_bytes > table.warning_bytes:
+                problem = f"{name} is {each.behind:,} events behind {log}."
+                reason = f"They take {each.backlog_bytes >> 20:,} of at most {table.bytes_max >> 20:,} MiB on disk."
+                if table.slowed_by == name and now_ns < table.slowed_until_ns:
+                    reason += " This slows the source."
+                yield Finding("reader", subject, problem, reason, f"Start it, or make it faster. {forget}")
 
 
 async def list_readers(partition: PartitionHandle) -> list[ReaderView]:

@@ -37,7 +37,7 @@ class Growth:
     def __init__(
         self, service: str, replicas: ReplicaSet, cluster: Cluster, serve: Callable[[LocalPartition], Awaitable[None]]
     ) -> None:
-        self._service, self._replicas, self._cluster, self._serve = service, replicas, cluster, serve
+        self.service, self._replicas, self._cluster, self._serve = service, replicas, cluster, serve
         self._view = view = replicas.views[service]
         self._topic = f"topology/{service}"
         cluster.note(self._topic, self._receive)
@@ -49,7 +49,7 @@ class Growth:
         if self._cluster.switchboard is not None:
             yield self._announce_changes()
             yield self._view.poll_every(_POLL_S)
-        if self._cluster.mover is None or self._service not in self._cluster.mover.services:
+        if self._cluster.mover is None or self.service not in self._cluster.mover.services:
             yield self._open_new_logs()
 
     def _encoded(self) -> bytes:
@@ -69,7 +69,7 @@ class Growth:
                     await self._cluster.notes(self._topic, self._encoded())
 
     def _missing(self) -> list[str]:
-        logs = (log_name(self._service, number) for number in range(self._view.logs))
+        logs = (log_name(self.service, number) for number in range(self._view.logs))
         return [log for log in logs if log not in self._replicas.local and self._replicas.is_mine(log)]
 
     async def _open_new_logs(self) -> None:

@@ -32,6 +32,7 @@ from ropewalk.http.event_routes import EventView
 from ropewalk.http.server import serving
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER
+from ropewalk.runtime.event_readers import forget_reader
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.repartition import renumber, split
@@ -489,6 +490,8 @@ def test_it_may_go_on_without_what_it_has_missed_and_hears_the_rest_once(
             async with open_node(spread(2), engine) as own, following(own, "sales", at=at):
                 await sell_all(source, range(1, 3))
                 await wait_until_counted(own, 3)
+                await until(lambda: source.replicas[0].partition.feed.readers.known)
+            assert await forget_reader(source.partitions[0], "totals")
             await sell_all(source, range(3, 8), note_bytes=LARGE)
             async with open_node(spread(2), engine) as own, following(own, "sales", at=at):
                 await wait_until_said(caplog, "So totals has missed 2 events, and hears nothing more of sales/0.")

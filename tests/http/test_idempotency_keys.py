@@ -48,6 +48,8 @@ class Gated(MemoryEngine):
 
 CARDS = msgspec.structs.replace(payments, operations=(*payments.operations, *card_operations(new_key())))
 NAMED_OTHERWISE = {
+    "/events/{partition}/cursor": "it sets a number",
+    "/event-readers/forget": "a repeat finds no such reader",
     "/aside/retry": "what waits has a number, and is gone once it was applied: a repeat tries only what still waits",
     "/backup": "it changes nothing",
     "/claims/acquire": "a claim is named by what is claimed and the session, which may ask again",

@@ -38,6 +38,7 @@ from ropewalk.events.cloudevents import (
 )
 from ropewalk.events.webhooks.early_retry import EarlyRetry
 from ropewalk.events.webhooks.filters import EventFilter
+from ropewalk.events.webhooks.findings import endpoint_findings, stopped_endpoint
 from ropewalk.events.webhooks.limits import (
     JITTER_PERCENT,
     LABEL_CHARACTERS_MAX,
@@ -106,26 +107,32 @@ async def deliver(
     clock_ns = guarded(outside.clock_ns, shared=getattr(own.partitions[0], "clock_ns", None))
     clock = SteadyClock(clock_ns, now_s=asyncio.get_running_loop().time)
     moved, changed = asyncio.Event(), asyncio.Event()
+    states: list[State] = []
 
     def note_change() -> None:
         moved.set()
         changed.set()
 
     async def commit() -> None:
-        await commit_endpoints(followed, await states_of(own))
+        states[:] = await states_of(own)
+        await commit_endpoints(followed, states)
 
     async def retain() -> None:
-        while await moved.wait():
-            moved.clear()
-            changed.clear()
-            await retry(commit, pause_s=COMMIT_EVERY_S)
-            await is_set_within(changed, COMMIT_EVERY_S)
+        with own.cluster.attention.watching(lambda: endpoint_findings(followed.name, states)):
+            while await moved.wait():
+                moved.clear()
+                changed.clear()
+                await retry(commit, pause_s=COMMIT_EVERY_S, on=RopewalkError)
+                await is_set_within(changed, COMMIT_EVERY_S)
 
     async def run(state: State) -> None:
         try:
             endpoint = msgspec.structs.replace(state.endpoint, secrets=open_secrets(own, state.endpoint))
         except Rejected as error:
             LOG.error("%s: nothing is sent, and its events wait. %s", state.endpoint.endpoint, error)
+            await _stay_stopped(
+                followed, state.endpoint.endpoint, str(error), "Restore the key, or rotate its secret."
+            )
             return
         opened = State(endpoint, state.progress)
         await Deliveries(
@@ -138,6 +145,13 @@ async def deliver(
             await _keep_up(own, clock, lambda state: tasks.create_task(run(state)), note_change)
     finally:
         await sender.close()
+
+
+async def _stay_stopped(followed: ServiceHandle, endpoint: str, reason: str, action: str) -> None:
+    """List an endpoint as stopped, until an operator's change cancels its deliveries."""
+    with followed.cluster.attention.reporting() as reporter:
+        reporter.report(stopped_endpoint(followed.name, endpoint, reason, action))
+        await asyncio.Event().wait()
 
 
 async def _keep_up(
@@ -283,6 +297,8 @@ class Deliveries:
                 log_name,
                 last,
             )
+            reason = f"Event {window.taken} of {log_name} was sent, but the last is {last}."
+            await _stay_stopped(self._followed, self._endpoint.endpoint, reason, "Run `ropewalk webhooks replay`.")
             return
         while True:
             try:

@@ -22,12 +22,13 @@ from ropewalk.events.webhooks.messages import (
 from ropewalk.events.webhooks.signatures import secret_text, verify
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER
+from ropewalk.runtime.event_readers import forget_reader
 from ropewalk.runtime.retained_data import INVENTORY
 from ropewalk.runtime.service import Service
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Receiver, answer, receiving
 from tests.events.webhooks.shop import SECRET, Clock, Pay, Shop, numbered, orders, shop
 from tests.spans import collected
-from tests.waiting import Wait
+from tests.waiting import Wait, until
 
 Story = Callable[[Shop, Receiver], Awaitable[None]]
 
@@ -423,6 +424,7 @@ def test_events_that_are_no_longer_kept_are_counted_and_said(caplog: pytest.LogC
     async def story(shop: Shop, receiver: Receiver) -> None:
         await shop.add(receiver, subject_prefix="last")
         await shop.tell(SwitchEndpoint("a", "for a test"))
+        await until(lambda: forget_reader(shop.node.partitions[0], "webhook:a"))
         for _ in range(EVENTS_KEPT // 8_192):
             await shop.pay(*["order"] * 8_192)
         await shop.pay("order", "order", "last")
