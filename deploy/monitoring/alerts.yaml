@@ -18,6 +18,13 @@ groups:
         annotations:
           summary: "{{ $labels.service }}/{{ $labels.partition }} has no leader, and accepts no writes"
 
+      - alert: RopewalkNeedsAttention
+        expr: max by (kind) (ropewalk_attention_entries) > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Something needs attention ({{ $labels.kind }}): see ropewalk status"
+
       - alert: RopewalkOverloaded
         expr: sum by (service) (rate(ropewalk_requests_not_accepted_total[5m])) > 1
         for: 5m

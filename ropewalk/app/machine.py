@@ -10,7 +10,7 @@
 Checked by: tests/app/test_calls.py, tests/app/test_migrations.py
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -25,6 +25,7 @@ from ropewalk.app.execution.evaluation import AppEvaluation, Execute, LeaderStat
 from ropewalk.app.execution.local_runner import LocalRunner
 from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.execution.scheduler import QueueScheduler
+from ropewalk.app.findings import split_findings, timer_findings
 from ropewalk.app.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.locking.lock_messages import Commit
 from ropewalk.app.messages import Results
@@ -42,7 +43,7 @@ from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.shares import Locality
 from ropewalk.app.sharding.placement import Placement
-from ropewalk.app.sql.reports import mirror_warnings
+from ropewalk.app.sql.reports import mirror_findings
 from ropewalk.app.state import AppState
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import (
@@ -51,6 +52,7 @@ from ropewalk.app.store.schema import (
 )
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import INBOX
+from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Batch
 from ropewalk.core.ordered_store import OrderedStore
@@ -64,7 +66,7 @@ Later, a wrong home means that its node has another routing rule. It runs all th
 """
 
 
-class AppMachine(AppState):
+class AppMachine(AppState, ReportingMachine):
     """One partition of an app: see `core.machine.Machine` and `core.proposal.Evaluating`.
 
     `now_ns` is the clock for `App.now` in queries.
@@ -249,10 +251,19 @@ class AppMachine(AppState):
         self.deployment.only_shows = True
         return True
 
+    def findings(self, now_ns: int) -> Iterator[Finding]:
+        """Yield the findings about migrations and mirrors, and on the leader about enqueued commands and splits."""
+        for text in self.warnings:
+            yield Finding.from_text("migration", self.place.log_name, text)
+        yield from mirror_findings(self.store, self.name, now_ns)
+        if self.leader is not None:
+            yield from timer_findings(self, self.leader.scheduler, now_ns)
+            yield from split_findings(self)
+
     @property
     def warnings(self) -> Sequence[str]:
         """Which tables are being migrated or indexed, and which rows prevent that; indexes of newer code."""
-        return [*self.deployment.warnings, *mirror_warnings(self.store, self.name, self._now_ns())]
+        return self.deployment.warnings
 
     def forget_before(self, time_ns: int) -> None:
         """Forget the busiest keys in a purge."""
@@ -310,7 +321,7 @@ class AppMachine(AppState):
         """Drop the rows and enqueued commands of other partitions in a split, and return how many remain."""
         self.check_code(is_starting=True)
         if (needed := migrations.reconciled(self.schema, self.code, self.store)).is_migrating:
-            raise Rejected(f"{self.name} has an unfinished migration. Run this code until /health has no warning.")
+            raise Rejected(f"{self.name} has an unfinished migration. Run this code until /health lists none.")
         if split.changes_layout(self.schema, needed):
             raise Rejected(f"This code of {self.name} drops or moves data. Deploy it first, and then split.")
         if not self.is_drained:

@@ -30,6 +30,12 @@ class _Partition(TypedDict):
     log_leader: NotRequired[str]
 
 
+class _Entry(TypedDict):
+    kind: str
+    since: str
+    problem: str
+
+
 class _Member(TypedDict):
     name: str
     url: str | None
@@ -39,6 +45,7 @@ class _Member(TypedDict):
     region: NotRequired[str]
     server: NotRequired[str]
     warnings: NotRequired[Sequence[str]]
+    attention: NotRequired[Sequence[_Entry]]
     adding: NotRequired[Sequence[str]]
     dropping: NotRequired[Sequence[str]]
     emptied: NotRequired[bool]
@@ -323,8 +330,10 @@ def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
         print_table(titles | ({"nodes": "replicas on"} if is_spread else {}) | (_COPIES if regions else {}), rows)
     for line in _replica_warnings(found) if is_spread else ():
         say(line)
+    entries = [each for member in members for each in member.get("attention", ())]
     for warning, senders in _warnings(members).items():
-        say(f"Warning from {', '.join(senders)}: {warning}")
+        times = [each["since"] for each in entries if warning.startswith(each["problem"])]
+        say(f"Warning from {', '.join(senders)}: {warning}" + (f" Since {min(times)}." if times else ""))
 
 
 def _homes(found: _Cluster, regions: Mapping[str, str]) -> Mapping[str, str]:
@@ -392,8 +401,10 @@ def _warnings(members: Sequence[_Member]) -> Mapping[str, Sequence[str]]:
     names: dict[str, list[str]] = {}
     for member in members:
         warnings = [*member.get("warnings", ())]
+        # A node lists failed writes only once they persist.
+        is_listed = any(each["kind"] == "writes" for each in member.get("attention", ()))
         for field, what in (("write_failure", "the log"), ("snapshot_failure", "snapshots")):
-            if failed := [each for each in member["partitions"] if each.get(field)]:
+            if not is_listed and (failed := [each for each in member["partitions"] if each.get(field)]):
                 more = f" and {len(failed) - 1} more" if len(failed) > 1 else ""
                 warnings.append(f"Can't write {what} of {failed[0]['log']}{more}: {failed[0].get(field)}")
         for warning in warnings:

@@ -4,9 +4,9 @@ Checked by: tests/cli/test_home_regions.py
 """
 
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from typing import Final
+from typing import Any, Final
 
 import click
 
@@ -64,7 +64,7 @@ def wait_home(logs: Sequence[str], region: str, look: Callable[[], Json], *, sta
             return
         if len(left) < fewest:
             say(f"Partitions left to move to {region}: {len(left)}.", err=True)
-        is_loading = any(each.get("adding") and not each.get("warnings") for each in members)
+        is_loading = any(each.get("adding") and not _cant_add_replicas(each) for each in members)
         if len(left) < fewest or is_loading:
             fewest, progress_s = min(fewest, len(left)), time.monotonic()
         if time.monotonic() - progress_s >= stalled_s:
@@ -80,3 +80,9 @@ def _is_log_placed(partition: Json, servers: set[str]) -> bool:
     """Return True if one of the servers leads a partition's log, or they lack a copy and so can't."""
     copies = partition.get("copies")
     return not copies or partition.get("log_leader") in servers or any(map(servers.isdisjoint, copies))
+
+
+def _cant_add_replicas(member: Mapping[str, Any]) -> bool:
+    # A node of release 0.4.0 sends only texts.
+    kinds = {each["kind"] for each in member.get("attention", ())}
+    return "replicas" in kinds if kinds else bool(member.get("warnings"))

@@ -18,6 +18,7 @@ from ropewalk.console.formatting import lasting, number, pluralize, since
 from ropewalk.console.markup import link
 from ropewalk.console.masking import masked_text
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
+from ropewalk.observability.attention import distinct_entries
 
 SHOWN: Final = 5
 """The number of alerts listed individually for each rule. The rest are only counted."""
@@ -175,9 +176,18 @@ def _warnings(facts: Facts) -> Iterator[Need]:
     for node in facts.picture.nodes:
         for warning in () if node.silent_s else node.warnings:
             names.setdefault(warning, []).append(node.name)
+    reported = (each for node in facts.picture.nodes if not node.silent_s for each in node.attention)
+    entries = {each.text: each for each in distinct_entries(reported)}
     for warning, reporting in names.items():
         problem, _, advice = warning.partition(". ")
-        yield Need(problem.rstrip("."), f"{advice} Reported by {listed(reporting)}.".lstrip(), link("nodes"), True)
+        kind = age = ""
+        if entry := entries.get(warning):
+            kind, age = entry.kind, f" for {since(int(entry.since.timestamp()) * 10**9, facts.picture.time_ns)}"
+        if kind in _DETAILED and any(need for find in _DETAILED[kind] for need in find(facts)):
+            continue
+        means = f"{advice} Reported by {listed(reporting)}{age}.".lstrip()
+        where = link("jobs" if kind in ("jobs", "paused", "workflow") else "nodes")
+        yield Need(problem.rstrip("."), means, where, is_urgent=kind != "paused")
 
 
 def _unsaved(facts: Facts) -> Iterator[Need]:
@@ -189,13 +199,16 @@ def _unsaved(facts: Facts) -> Iterator[Need]:
             yield Need(title, means, link("nodes"))
 
 
+_DETAILED: Final = {"workflow": [_stuck_runs], "dead_letters": [_aside], "writes": [_refusing, _unsaved]}
+"""The kinds of entries that other rules show in more detail."""
+
 RULES: Final[Sequence[Rule]] = (
     Rule("refusing partition", "nobody leads it, or its log can't be written to", _refusing, "services"),
     Rule("silent node", "no answer for 2 seconds", _silent, "nodes"),
     Rule("stuck saga", "at once", _stuck, "sagas"),
     Rule("stuck workflow", "at once", _stuck_runs),
     Rule("full outbox", f"half of {number(OUTBOX_MESSAGES_MAX)} messages", _outbox, "services"),
-    Rule("node warning", "at once, for example when less than a tenth of a disk is free", _warnings, "nodes"),
+    Rule("node warning", "an entry in `attention` of /health, such as stopped background work", _warnings, "nodes"),
     Rule("missing replicas", "a partition has fewer working replicas than it should", _short, "nodes"),
     Rule("copy behind", f"{number(BEHIND_RECORDS)} records", _behind, "nodes"),
     Rule("long lock", f"held {LONG_TIMES} times as long as usual while others wait", _long_locks, "locks"),

@@ -16,6 +16,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.console.messages import Seen, SeenNode
+from ropewalk.observability.attention import AttentionEntry, distinct_entries
 
 SLOT_S: Final = 5
 """The number of seconds that one chart point covers."""
@@ -88,6 +89,8 @@ class NodeNote(msgspec.Struct, frozen=True):
     workers: int = 1
     contention: Sequence[tuple[str, str, str, str, int]] = ()
     """The result of `observability.metrics.contention_samples`."""
+    attention: Sequence[AttentionEntry] = ()
+    """The entries behind `warnings`. Releases up to 0.4.0 send only the texts."""
 
 
 def merge_worker_notes(notes: Sequence[NodeNote]) -> list[NodeNote]:
@@ -115,6 +118,7 @@ def _merged(name: str, workers: Sequence[NodeNote]) -> NodeNote:
         writes=[*map(sum, writes)][::-1],
         slow_ms=[*map(max, slow_ms)][::-1],
         warnings=warnings,
+        attention=distinct_entries(entry for each in workers for entry in each.attention),
         contention=[sample for each in workers for sample in each.contention],
         adding=[log for each in workers for log in each.adding],
         surplus=[log for each in workers for log in each.surplus],

@@ -150,6 +150,7 @@ class Monitor:
         """Return this node's status report."""
         total, free = self._disk()
         own, mover, worker = self._cluster.partitions, self._cluster.mover, self._cluster.worker
+        attention = self._cluster.attention.entries()
         return NodeNote(
             self._cluster.name,
             self._cluster.url or "",
@@ -163,7 +164,8 @@ class Monitor:
             list(self._writes),
             list(self._slow_ms),
             region=self._cluster.region,
-            warnings=self._cluster.warnings,
+            warnings=[each.text for each in attention],
+            attention=attention,
             adding=[log for log in mover.moves.missing if log not in own] if mover else (),
             surplus=[log for log in mover.moves.surplus if log in own] if mover else (),
             is_emptied=mover is not None and mover.is_emptied,

@@ -3,9 +3,10 @@
 A node collects them in its `observability.attention.AttentionList`.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/observability/test_attention.py
+Checked by: tests/runtime/test_attention.py
 """
 
+from collections.abc import Iterable
 from typing import Final, Self
 
 import msgspec
@@ -42,3 +43,11 @@ class Finding(msgspec.Struct, frozen=True):
     def text(self) -> str:
         """The problem, its reason and the action as one text."""
         return " ".join(filter(None, (self.problem, self.reason, self.action)))
+
+
+class ReportingMachine:
+    """A base of the machines that add to the list. Every replica is asked, and its state must not change."""
+
+    def findings(self, now_ns: int) -> Iterable[Finding]:
+        """Return the present findings. It must be cheap."""
+        raise NotImplementedError

@@ -43,6 +43,12 @@ class DeadLetterQueue:
     def __len__(self) -> int:
         return len(self._kept)
 
+    @property
+    def span_ns(self) -> tuple[int, int] | None:
+        """When the first and the last dead letter failed, if there are any."""
+        letters = self._kept.values()
+        return (next(iter(letters)).time_ns, next(reversed(letters)).time_ns) if letters else None
+
     def listed(self, *, after: int = 0, limit: int) -> list[DeadLetter]:
         """Return up to `limit` dead letters after number `after`, oldest first."""
         return [each for number, each in self._kept.items() if number > after][:limit]

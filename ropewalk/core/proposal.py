@@ -170,11 +170,6 @@ class Evaluating(ResultStore, Protocol):
     is_only_replica: bool
     """True if no caller can have seen a newer state than this machine's. The node sets it."""
 
-    @property
-    def warnings(self) -> Sequence[str]:
-        """The machine's problems that need an operator's attention."""
-        ...
-
     def evaluate(self, *, time_ns: int, follows: Position, new_terms: int = 0) -> Evaluation:
         """Start evaluating the log record after position `follows`, and run the timers that are due.
 

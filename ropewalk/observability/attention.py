@@ -7,7 +7,7 @@
 
 Nothing is stored: an entry leaves the list when its source no longer reports it.
 
-Checked by: tests/observability/test_attention.py, tests/app/test_attention.py
+Checked by: tests/runtime/test_attention.py, tests/app/test_attention.py
 """
 
 import asyncio

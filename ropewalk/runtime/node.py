@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, cast
 
 import msgspec
 
+from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import decode_value, encode_message, encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, KEYS_PAGE_DEFAULT, KEYS_PAGE_MAX
@@ -26,7 +27,7 @@ from ropewalk.core.mailbox import Retention
 from ropewalk.core.partitioning import Partitioning, partition_of
 from ropewalk.core.placement import ServiceSize, logs_of
 from ropewalk.core.site_messages import REFUSED, check_seen
-from ropewalk.errors import NotDeterministic, OutcomeUnknown, Rejected, RopewalkError, invalid
+from ropewalk.errors import NotDeterministic, OutcomeUnknown, Rejected, RopewalkError, invalid, sentence
 from ropewalk.host.capacity import descriptor_warnings, disk_warnings
 from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import background_tasks, open_tasks
@@ -55,6 +56,7 @@ from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
 from ropewalk.runtime.older_partitions import check_folder
 from ropewalk.runtime.partition.calls import Bounds
+from ropewalk.runtime.partition.findings import replica_findings
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition_count import as_stored
 from ropewalk.runtime.placed_partition import PlacedPartition, replica_of
@@ -283,7 +285,7 @@ class _Process:
             "request_ids",
             lambda: retention_warnings((log, each.partition) for log, each in self.replicas.local.items()),
         )
-        attention.watch(self._machine_warnings)
+        attention.watch(lambda: replica_findings(self.replicas.local.values()))
         attention.watch_texts("storage", lambda: getattr(engine, "warnings", ()))
         attention.watch_texts("node", partial(descriptor_warnings, name))
         if (folder := getattr(engine, "folder", None)) is not None:
@@ -367,11 +369,6 @@ class _Process:
             self.cluster.attention.watch_texts("clock", watch.warnings)
             await self._stack.enter_async_context(watch.running(logs=not self.is_apart))
 
-    def _machine_warnings(self) -> list[str]:
-        """Return the warnings of apps about their migrations."""
-        machines = [each.partition.evaluating for each in self.replicas.local.values()]
-        return [warning for machine in machines if machine is not None for warning in machine.warnings]
-
 
 def _opinions(services: Sequence[Service]) -> Mapping[str, "DeterminismChecker"]:
     """Start a determinism checker for each service, shared with its companions."""
@@ -405,20 +402,33 @@ async def _supervise(
 
     If several processes run the service, only the leader of its first partition runs the task.
     """
-    name = own.name
-    while True:
-        try:
-            if not is_shared:
-                return await task()
-            await _act_while_leading(lambda: cast(LocalPartition, own.partitions[0]).leads, task)
-        except RopewalkError as error:
-            LOG.warning("%s: %s (trying again in %s s)", name, error, _FOLLOW_AGAIN_S)
-        except Exception:
-            LOG.exception("%s failed. Trying again in %s s.", name, _FOLLOW_AGAIN_S)
-        if closing.is_set():
-            # An error in the task's cleanup may have replaced its cancellation.
-            return None
-        await asyncio.sleep(_FOLLOW_AGAIN_S)
+    name, loop, attention = own.name, asyncio.get_running_loop(), own.cluster.attention
+    failing_since_ns: int | None = None
+    with attention.reporting() as reporter:
+        while True:
+            recovery = loop.call_later(STALLED_S, reporter.clear)
+            try:
+                if not is_shared:
+                    return await task()
+                await _act_while_leading(lambda: cast(LocalPartition, own.partitions[0]).leads, task)
+                reason = ""
+            except RopewalkError as error:
+                LOG.warning("%s: %s (trying again in %s s)", name, error, _FOLLOW_AGAIN_S)
+                reason = sentence(error)
+            except Exception as error:
+                LOG.exception("%s failed. Trying again in %s s.", name, _FOLLOW_AGAIN_S)
+                reason = f"It raises {type(error).__name__}."
+            finally:
+                recovery.cancel()
+            if closing.is_set():
+                # An error in the task's cleanup may have replaced its cancellation.
+                return None
+            if failing_since_ns is None or not reason or loop.time() > recovery.when():
+                failing_since_ns = attention.now_ns() if reason else None
+            elif attention.now_ns() - failing_since_ns >= STALLED_S * 1e9:
+                problem = f"A background task of {name} keeps failing."
+                reporter.report(Finding("task", name, problem, reason, "See the node's log.", failing_since_ns))
+            await asyncio.sleep(_FOLLOW_AGAIN_S)
 
 
 async def _act_while_leading(leads: Callable[[], bool], act: Callable[[], Coroutine[object, object, None]]) -> None:

@@ -40,6 +40,10 @@ FAULTS: Final = {
     "RopewalkNoLeader": (
         {r"ropewalk_leads\b": "0+0x60"}, PARTITION, "watched/0 has no leader, and accepts no writes",
     ),
+    "RopewalkNeedsAttention": (
+        {r'ropewalk_attention_entries.*"node"': "1+0x60"}, {"kind": "node"},
+        "Something needs attention (node): see ropewalk status",
+    ),
     "RopewalkOverloaded": (
         {r"ropewalk_requests_not_accepted_total": "0+300x60"}, SERVICE,
         "watched refuses 5 calls a second for overload",

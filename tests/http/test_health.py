@@ -162,6 +162,7 @@ def test_warnings_of_the_engine_and_the_node_reach_health_status_and_the_console
             with pytest.raises(NotAccepted):
                 await node.call(Add("a", 1))
             printed = (await asyncio.to_thread(CliRunner().invoke, status, ["--url", url])).output.splitlines()
+            expected = [f"{each.text} Since {each.since:%FT%TZ}." for each in health_of(node).attention]
             expected.append("Can't write the log of counters/0: the disk is full")
             assert printed[-3:] == [f"Warning from {node.cluster.name}: {warning}" for warning in expected]
             disk.is_full = False

@@ -5,6 +5,7 @@ A report has no error message, which might quote a row or an address.
 Checked by: tests/app/sql/test_reports.py
 """
 
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Annotated, Final
@@ -14,6 +15,7 @@ import msgspec
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import JOURNAL
 from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.core.attention import Finding
 
 REPORT_MIRROR: Final = "ropewalk.report_mirror"
 REPORTS_PATH: Final = "/backup/mirrors"
@@ -54,11 +56,20 @@ class MirrorReceipt(msgspec.Struct, frozen=True):
 
 _FORGET: Final = "If it is no longer needed, run `ropewalk mirror --forget` with its --to."
 _PROBLEMS: Final = {
-    MirrorCondition.INCOMPLETE: "lacks values that don't fit their columns. See its table _ropewalk_values.",
-    MirrorCondition.STALLED: "has stopped following the app. It keeps trying, and its output has the reason.",
-    MirrorCondition.STOPPED: f"has stopped, and last reported at {{at}}. Start it again. {_FORGET}",
-    MirrorCondition.FAILED: f"has stopped with an error at {{at}}. See its output, and start it again. {_FORGET}",
+    MirrorCondition.INCOMPLETE: ("lacks values.", "They don't fit their columns.", "See its table _ropewalk_values."),
+    MirrorCondition.STALLED: (
+        "has stopped following the app.",
+        "Its attempts fail.",
+        "See its output. It keeps trying.",
+    ),
+    MirrorCondition.STOPPED: ("has stopped.", "It last reported at {at}.", f"Start it again. {_FORGET}"),
+    MirrorCondition.FAILED: (
+        "has stopped with an error.",
+        "It ended at {at}.",
+        f"See its output, and start it again. {_FORGET}",
+    ),
 }
+"""The problem, its reason and the action for each condition."""
 
 
 def store_report(transaction: Transaction, json: bytes, _: bool) -> bytes:
@@ -72,16 +83,20 @@ def store_report(transaction: Transaction, json: bytes, _: bool) -> bytes:
     return msgspec.json.encode(MirrorReceipt(is_known))
 
 
-def mirror_warnings(store: Readable, app: str, now_ns: int) -> list[str]:
-    """Return a warning for each mirror that has a problem, or has fallen silent."""
-    warnings = []
+def mirror_findings(store: Readable, app: str, now_ns: int) -> Iterator[Finding]:
+    """Yield a finding for each mirror that has a problem, or has fallen silent."""
     for report, time_ns in _reports_in(store, now_ns):
         is_silent = report.repeats and now_ns > time_ns + _SILENT_NS
-        problem = _PROBLEMS.get(MirrorCondition.STOPPED if is_silent else report.condition)
-        if problem:
-            at = f"{datetime.fromtimestamp(time_ns / 1e9, UTC):%FT%TZ}"
-            warnings.append(f"The mirror of {app} in {report.name} {problem.format(at=at)}")
-    return warnings
+        if texts := _PROBLEMS.get(MirrorCondition.STOPPED if is_silent else report.condition):
+            problem, reason, action = texts
+            yield Finding(
+                "mirror",
+                f"{app}/{report.name}",
+                f"The mirror of {app} in {report.name} {problem}",
+                reason.format(at=f"{datetime.fromtimestamp(time_ns / 1e9, UTC):%FT%TZ}"),
+                action,
+                since_ns=time_ns if is_silent or not report.repeats else None,
+            )
 
 
 def _reports_in(store: Readable, now_ns: int) -> list[tuple[MirrorReport, int]]:

@@ -14,10 +14,12 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.coordination.jobs import views
+from ropewalk.coordination.jobs.findings import queue_findings
 from ropewalk.coordination.jobs.messages import Command, Enqueue, JobState, Query, SplitQueue, SplitState
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import JOB_ROWS, JOBS, LANE_ROWS, LANES, LANES_END, Catalog, lane_key
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_ns
+from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.machine import Batch, Causes, Failure, Outcome, Saved, Step
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, Topology
@@ -35,7 +37,7 @@ _REPLIES_A_SNAPSHOT: Final = 1_000
 """Ended jobs with `reply_to` after which a snapshot is due, so that a start replays little of the workflows' work."""
 
 
-class JobMachine(StoreMachine):
+class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
     version: Final = 3
@@ -124,6 +126,11 @@ class JobMachine(StoreMachine):
         except _UNREADABLE as error:
             raise Rejected(f"{self.name} can't answer this query: {error}") from error
         return _ENCODE(views.answer(self.store, self._catalog, self._split, self._place.partition, asked))
+
+    def findings(self, now_ns: int) -> Iterator[Finding]:
+        """Yield the findings about the queues that this partition serves."""
+        if not self._place.partition or self._split.is_serving:
+            yield from queue_findings(self.name, self._catalog, now_ns)
 
     def unended_counts(self) -> dict[str, int]:
         """Return how many jobs of each queue wait or run."""

@@ -145,9 +145,14 @@ def _view(catalog: Catalog, job: Job) -> JobView:
     )
 
 
-def _queues(store: OrderedStore, catalog: Catalog, now_ns: int, partition: int) -> list[QueueView]:
+def worker_counts(catalog: Catalog, now_ns: int) -> Counter[str]:
+    """Return the number of live workers of each queue."""
     since_ns = now_ns + catalog.offset_ns - limits.WORKER_LISTED_S * 10**9
-    workers = Counter(name for each in catalog.workers.values() if each.seen_ns >= since_ns for name in each.queues)
+    return Counter(name for each in catalog.workers.values() if each.seen_ns >= since_ns for name in each.queues)
+
+
+def _queues(store: OrderedStore, catalog: Catalog, now_ns: int, partition: int) -> list[QueueView]:
+    workers = worker_counts(catalog, now_ns)
     return [
         QueueView(
             name,

@@ -96,6 +96,7 @@ from ropewalk.coordination.workflows.state import (
     plain,
 )
 from ropewalk.core import keyed
+from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Send
 from ropewalk.core.keyed import Applied
@@ -122,6 +123,9 @@ _COMMANDS_A_SNAPSHOT: Final = 4_000
 
 _JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
 _DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
+_RUNS_SAMPLED: Final = 16
+"""The stuck or paused runs that a finding describes."""
+
 _CHANGING_STATE: Final = frozenset({What.STUCK, What.COMPENSATING, What.COMPLETED, What.COMPENSATED})
 
 _SLOTS: Final = {
@@ -270,7 +274,7 @@ def _changed(
             return _refused("bad_input", "Version 1 of the workflows has no such command.")
 
 
-class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query]):
+class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query], ReportingMachine):
     """The keyed machine of workflows. It asks for snapshots often, so that a start replays few commands."""
 
     _caches_values = True
@@ -281,6 +285,21 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         outcome = super().apply(batch)
         self._unsaved += len(outcome.replies) + len(outcome.causes.fired)
         return outcome
+
+    def findings(self, now_ns: int) -> Iterator[Finding]:
+        """Yield a finding for stuck runs and one for paused runs. Ids and errors may be private, and are left out."""
+        del now_ns
+        log = self._place.log_name
+        for kind, state, reason, verb in (
+            ("workflow", State.STUCK, "Their code or an undo has failed, or doesn't match the journal.", "retry"),
+            ("paused", State.PAUSED, "An operator has paused them.", "resume"),
+        ):
+            # Until the runs of version 1 are converted, a list would read them all.
+            ids = [] if PARTITION in self._state else _listed(self._state, [state], "", _RUNS_SAMPLED)
+            if runs := [run for id_ in ids if (run := _run(self._state, id_))]:
+                problem = f"Runs of {', '.join(sorted({run.workflow for run in runs}))} are {state} in {log}."
+                action = f"See `ropewalk workflow list --state {state}`, then use `ropewalk workflow {verb} ID`."
+                yield Finding(kind, log, problem, reason, action, min(run.changed_ns for run in runs))
 
     @property
     def is_worth_saving(self) -> bool:

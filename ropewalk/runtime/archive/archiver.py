@@ -14,7 +14,7 @@ Checked by: tests/runtime/archive/test_archive.py, tests/cli/test_archive.py, te
 import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterator, Mapping
 from contextlib import aclosing, asynccontextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
@@ -23,6 +23,7 @@ from typing import Final, NoReturn, cast
 import msgspec
 from prometheus_client import Gauge
 
+from ropewalk.core.attention import Finding
 from ropewalk.core.codec import checksum
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError, invalid, sentence
 from ropewalk.host.tasks import background_tasks
@@ -132,7 +133,7 @@ class Archiver:
             async with self._starting():
                 await archiving.open_store()
         node.cluster.note(_TOPIC, archiving.report)
-        node.cluster.warning_sources.append(archiving.warnings)
+        node.cluster.attention.watch(archiving.findings)
         node.cluster.archive_lag_s = archiving.lag_s
         _LAG.labels(node.name).set_function(archiving.lag_s)
         try:
@@ -173,14 +174,22 @@ class Archiving:
         """Return the age of the newest state that the archive is known to restore, at most since this start."""
         return round(self._now_s() - self._restorable_s, 3)
 
+    def findings(self) -> Iterator[Finding]:
+        """Yield findings if the archive fails or lags, keeps expired data, or has a second writer."""
+        if self._is_unusable or self.lag_s() >= limits.ARCHIVE_LAG_WARNING_S or "bases" in self._failures:
+            problem = "The archive can't be written." if self._is_unusable else "The archive is behind."
+            reason = self._failure or "An upload is still running, or the first partition's leader has no --archive."
+            yield Finding("archive", "uploads", problem, reason, "Check the archive's place. The node keeps trying.")
+        for topic, text in self._findings.items():
+            finding = Finding.from_text("archive", topic, text)
+            if topic == "pruning":
+                action = "Check that the node may list and delete in the archive."
+                finding = msgspec.structs.replace(finding, reason=finding.action, action=action)
+            yield finding
+
     def warnings(self) -> list[str]:
-        """Return warnings if the archive fails or lags, keeps expired data, or has a second writer."""
-        if self._is_unusable:
-            return [f"The archive can't be written. {self._failure}", *self._findings.values()]
-        if self.lag_s() < limits.ARCHIVE_LAG_WARNING_S and "bases" not in self._failures:
-            return [*self._findings.values()]
-        reason = self._failure or "An upload is still running, or the first partition's leader has no --archive."
-        return [f"The archive is behind. {reason}", *self._findings.values()]
+        """Return the texts of the `findings`."""
+        return [each.text for each in self.findings()]
 
     def report(self, _: bytes) -> bytes:
         """Return the encoded progress if this process writes."""

@@ -150,7 +150,7 @@ class Leader:
         RESILIENCE.watch_calls(self._identity.service, self._identity.partition, self._calls)
         mailbox = self._partition.mailbox
         version = self._partition.machine.version
-        courier = (
+        self.outbox_sender = (
             OutboxSender(
                 mailbox,
                 transport,
@@ -163,7 +163,7 @@ class Leader:
             if transport
             else None
         )
-        self._mail = Inbox(mailbox, courier, bounds=bounds, arrived=arrived, version=version)
+        self._mail = Inbox(mailbox, self.outbox_sender, bounds=bounds, arrived=arrived, version=version)
         self._has_mail = False
         """Whether this leader has ever sent or received a message. Until then its loop skips the inbox."""
         self.writer = Writer(self._partition, replica.storage.log, self._identity, now_ns=self._time_ns)

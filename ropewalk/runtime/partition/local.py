@@ -17,6 +17,7 @@ from contextlib import (
 from copy import copy
 from typing import Any, Final, TypeVar
 
+from ropewalk.core.attention import Finding
 from ropewalk.core.chain import START, Position
 from ropewalk.core.dead_letters import DeadLetter
 from ropewalk.core.event_feed import NumberedEvent
@@ -256,6 +257,10 @@ class LocalPartition(PartitionLifecycle):
         if self._elsewhere is not None and self._election.follows:
             return await self._elsewhere.deliver(delivery)
         return await self._leader.deliver(delivery)
+
+    def outbox_findings(self) -> list[Finding]:
+        """Return the findings about a leader's undelivered messages."""
+        return [*sender.findings()] if (sender := self._leader.outbox_sender) else []
 
     async def last_accepted(self, sender: str) -> int:
         """Return the number of the last message from `sender` that has taken effect, or 0."""

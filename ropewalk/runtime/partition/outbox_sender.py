@@ -14,8 +14,9 @@ Checked by: tests/runtime/partition/test_inbox.py, ropewalk.testing.simulation.m
 
 import asyncio
 import logging
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 
+from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.limits import (
     DELIVERY_BYTES_MAX,
     DELIVERY_LETTERS_MAX,
@@ -24,7 +25,7 @@ from ropewalk.core.limits import (
 )
 from ropewalk.core.mailbox import Delivery, Mailbox, Receipt
 from ropewalk.core.trace_context import Traces
-from ropewalk.errors import Damaged, RopewalkError
+from ropewalk.errors import Damaged, RopewalkError, sentence
 from ropewalk.host.retry_loops import schedule
 from ropewalk.net.transport import Transport
 
@@ -58,6 +59,7 @@ class OutboxSender:
         self._may_tell = may_tell
         self._taken_in: dict[str, int] = {}
         self._rounds: dict[str, asyncio.Task[None]] = {}
+        self._failures: dict[str, str] = {}
         self._timer: asyncio.TimerHandle | None = None
         self.receipts_are_due = False
         self.ahead: dict[str, int] = {}
@@ -99,6 +101,19 @@ class OutboxSender:
         if any(self._is_to_be_noted(receiver) for receiver in self._taken_in):
             self._wait_to_note()
 
+    def findings(self) -> Iterator[Finding]:
+        """Yield a finding for each receiver with pending messages. It is listed if that accepts none for long."""
+        for receiver in self._rounds:
+            yield Finding(
+                "outbox",
+                f"{self._log_name} to {receiver}",
+                f"{self._log_name} can't deliver its messages to {receiver}.",
+                self._failures.get(receiver, "The receiver doesn't answer."),
+                "Check that the receiver runs and accepts writes. The messages are kept.",
+                patience_s=STALLED_S,
+                progress=self._taken_in.get(receiver, 0),
+            )
+
     def stop(self) -> None:
         """Cancel all deliveries and the receipt timer."""
         for task in self._rounds.values():
@@ -125,11 +140,14 @@ class OutboxSender:
             through = await self._transport.deliver(self._delivery(receiver))
         except RopewalkError as error:
             LOG.debug("%s: can't deliver messages to %s: %s", self._log_name, receiver, error)
+            self._failures[receiver] = sentence(error)
             return False
         if through <= self._taken_in.get(receiver, 0):
             # Only a receiver that lost its state says so, and it would say it again at once.
             LOG.warning("%s: %s has received messages only up to %d", self._log_name, receiver, through)
+            self._failures[receiver] = "The receiver has lost messages that it had accepted."
             return False
+        self._failures.pop(receiver, None)
         self._taken_in[receiver] = through
         if through > self._mailbox.sent(receiver):
             # Another leads and has sent more than this one knows of, or the log has lost what was acknowledged.

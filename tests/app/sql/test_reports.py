@@ -2,7 +2,7 @@
 
 import pytest
 
-from ropewalk.app.sql.reports import mirror_warnings
+from ropewalk.app.sql.reports import mirror_findings
 from tests import patient_httpx as httpx
 from tests.app.test_export import run
 from tests.cli.running import running
@@ -11,14 +11,16 @@ from tests.waiting import until_sync
 
 
 def warnings_of(billing):
-    return " ".join(each for each in billing.http.get("/health").json()["warnings"] if "The mirror" in each)
+    health = billing.http.get("/health").json()
+    entries = zip(health["attention"], health["warnings"], strict=True)
+    return " ".join(text for entry, text in entries if entry["kind"] == "mirror")
 
 
 @pytest.mark.parametrize(("silent_s", "count"), [(60, 0), (100, 1), (31 * 86_400, 0)])
 def test_a_mirror_whose_stored_report_is_old_has_stopped(silent_s, count):
     stored = {b"jm": b'[[{"id":"7f","name":"reports","condition":"following","repeats":true},0]]'}
-    warnings = mirror_warnings(stored, "shop", silent_s * 10**9)
-    assert [each.partition(",")[0] for each in warnings] == ["The mirror of shop in reports has stopped"] * count
+    findings = mirror_findings(stored, "shop", silent_s * 10**9)
+    assert [each.problem for each in findings] == ["The mirror of shop in reports has stopped."] * count
 
 
 @pytest.mark.slow

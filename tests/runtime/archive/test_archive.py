@@ -122,7 +122,8 @@ async def test_each_moment_is_restored_exactly_also_from_an_outage_with_a_restar
         bucket.is_down = True
         times += await fill(node, 30, every_s=1)
         assert health_of(node).archive_lag_s > 29
-        assert "The archive is behind. No space left." in health_of(node).warnings
+        [entry] = health_of(node).attention
+        assert (entry.kind, entry.problem, entry.reason) == ("archive", "The archive is behind.", "No space left.")
     async with archived(bucket, engine) as node:
         times += await fill(node, 30)
         bucket.is_down = bucket.loses_replies = False
@@ -244,6 +245,7 @@ async def test_all_nodes_report_failed_pruning_until_it_works(bucket):
         nodes = [await stack.enter_async_context(archived(bucket, shared.engine(), keep_s=4)) for _ in range(2)]
         await fill(nodes[0], 12, every_s=1)
         assert all("keeps expired and purged data. Try later." in str(health_of(each).warnings) for each in nodes)
+        assert [(each.kind, each.subject) for each in health_of(nodes[0]).attention] == [("archive", "pruning")]
         del bucket.delete
         await passed(4)
         assert not any("archive" in str(health_of(each).warnings) for each in nodes)

@@ -1,0 +1,70 @@
+"""What needs attention on the leader of an app's partition: enqueued commands and splits that don't get on.
+
+Checked by: tests/app/test_attention.py
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from ropewalk.app.execution.scheduler import QueueScheduler
+from ropewalk.app.resharding.protocol import SplitStage
+from ropewalk.app.state import AppState
+from ropewalk.app.store.schema import QUEUE_END
+from ropewalk.app.transactions.queue import ENQUEUED, due_ns_of
+from ropewalk.core.attention import STALLED_S, Finding
+from ropewalk.core.partitioning import log_name
+from ropewalk.errors import sentence
+
+_BEHIND_S: Final = 300.0
+"""How late a queue's first command may be without a known obstacle."""
+
+_OTHERS_WORK_S: Final = 600.0
+"""How long a split's coordinator waits for others to copy or clean up. It can't see their progress."""
+
+_REMOVE_CAUSE: Final = "It goes on by itself once the cause is gone: see the other entries of `ropewalk status`."
+
+
+def timer_findings(state: AppState, scheduler: QueueScheduler, now_ns: int) -> Iterator[Finding]:
+    """Yield findings for the first commands that are blocked, or else for a queue that is far behind."""
+    log = state.place.log_name
+    for each in (blocked := scheduler.blocked()):
+        problem = f"The enqueued command {each.name} is overdue in {log}."
+        yield Finding("timers", log, problem, sentence(each.reason), _REMOVE_CAUSE, each.due_ns, STALLED_S)
+    if not blocked and (head := state.queue_head) and now_ns - due_ns_of(head) >= _BEHIND_S * 1e9:
+        for key, value in state.store.page(head, QUEUE_END, limit=1):
+            yield Finding(
+                "timers",
+                log,
+                f"The enqueued commands of {log} are overdue, beginning with {ENQUEUED.decode(value).call.name}.",
+                "They become due faster than they run, or the queue has been stopped.",
+                "See the node's log. If the delay grows, make them cheaper or add partitions.",
+                due_ns_of(key),
+                _BEHIND_S,
+            )
+
+
+def split_findings(state: AppState) -> Iterator[Finding]:
+    """Yield a finding while this partition has a part in a split. It is listed if that doesn't progress."""
+    resharder, log = state.resharder, state.place.log_name
+    if not resharder.is_active or (split := resharder.progress()).stage is None:
+        return
+    stage, patience_s = split.stage.name.lower(), STALLED_S
+    work = (copy := resharder.state.copy) or resharder.state.sweep
+    progress: object = split.stage, split.awaited, work and work.passed, copy and copy.replies_start
+    if split.waits_for_migration:
+        reason, progress = "It waits for a migration.", None
+    elif split.timeouts > 1 and split.stage < SplitStage.SWITCH:
+        reason, progress = f"Its partitions have failed {split.timeouts} times to pause together.", None
+    elif resharder.state.participant.pending is not None:
+        reason = f"Its {stage} stage makes no progress. Another partition may be down."
+    elif split.awaited:
+        reason = f"Its {stage} stage waits for the partitions {split.awaited}."
+        awaited = [log_name(state.name, each) for each in split.awaited]
+        if unsettled := [each for each in awaited if state.mailbox.settled(each) < state.mailbox.sent(each)]:
+            progress = [state.mailbox.settled(each) for each in unsettled]
+        elif not resharder.is_paused:
+            patience_s = _OTHERS_WORK_S
+    else:
+        return
+    problem = f"The split of {log} is held up."
+    yield Finding("split", log, problem, reason, _REMOVE_CAUSE, patience_s=patience_s, progress=progress)

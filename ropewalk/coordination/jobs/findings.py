@@ -1,0 +1,47 @@
+"""What needs attention in a job queue: pauses, and due jobs that nothing starts.
+
+Pure:       no I/O, clock or randomness.
+Checked by: tests/app/test_attention.py
+"""
+
+from collections.abc import Iterator
+from shlex import quote
+from typing import Final
+
+from ropewalk.coordination.jobs.state import Catalog
+from ropewalk.coordination.jobs.views import worker_counts
+from ropewalk.core.attention import STALLED_S, Finding
+
+_BUSY_S: Final = 600.0
+"""How long busy workers may start no job of a queue whose limits would allow one."""
+
+
+def queue_findings(service: str, catalog: Catalog, now_ns: int) -> Iterator[Finding]:
+    """Yield a finding for each queue and schedule of the queue's `service` that has stopped."""
+    workers = worker_counts(catalog, now_ns)
+    for name, queue in catalog.queues.items():
+        subject, patience_s = f"{service}/{name}", STALLED_S
+        if queue.is_paused:
+            problem, reason = f"The queue {name} of {service} is paused.", "An operator or a restore has paused it."
+            yield Finding("paused", subject, problem, reason, f"Run `ropewalk job resume {quote(name)}`.")
+            continue
+        if not queue.arrivals.count:
+            continue
+        if queue.settings is None:
+            reason, action = "The deployed code doesn't define it.", "Deploy code that does, or cancel its jobs."
+        elif not workers[name]:
+            reason, action = "It has no worker.", "Start one, for example with `ropewalk work`."
+        elif queue.is_ready:
+            reason, patience_s = "All its workers are busy.", _BUSY_S
+            action = "Add workers, or look for jobs that hang with `ropewalk job list --state running`."
+        else:
+            continue
+        problem = f"The jobs in the queue {name} of {service} don't start."
+        yield Finding("jobs", subject, problem, reason, action, patience_s=patience_s, progress=queue.served)
+    for name, schedule in catalog.schedules.items():
+        if schedule.is_paused:
+            problem, action = (
+                f"The schedule {name} of {service} is paused.",
+                f"Run `ropewalk schedule resume {quote(name)}`.",
+            )
+            yield Finding("paused", f"{service}/{name}", problem, "An operator has paused it.", action)
