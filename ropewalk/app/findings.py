@@ -1,4 +1,4 @@
-"""What needs attention on the leader of an app's partition: enqueued commands and splits that don't get on.
+"""What needs attention in an app's partition: enqueued commands and splits that don't get on.
 
 Checked by: tests/app/test_attention.py
 """

@@ -252,13 +252,13 @@ class AppMachine(AppState, ReportingMachine):
         return True
 
     def findings(self, now_ns: int) -> Iterator[Finding]:
-        """Yield the findings about migrations and mirrors, and on the leader about enqueued commands and splits."""
+        """Yield the findings about migrations, mirrors and splits, and on the leader about enqueued commands."""
         for text in self.warnings:
             yield Finding.from_text("migration", self.place.log_name, text)
         yield from mirror_findings(self.store, self.name, now_ns)
         if self.leader is not None:
             yield from timer_findings(self, self.leader.scheduler, now_ns)
-            yield from split_findings(self)
+        yield from split_findings(self)
 
     @property
     def warnings(self) -> Sequence[str]:

@@ -16,6 +16,7 @@ from tests.soak.mirrors import UsersObjects, mirrors_of
 from tests.soak.nodes import deployed
 from tests.soak.repairs import Repairs
 from tests.soak.splits import Splits
+from tests.soak.waiting_work import check_work_finishes
 from tests.soak.watcher import watching_balances
 
 CALLERS = 8
@@ -125,6 +126,7 @@ def soak(
         check_history(wait, done)
         for mirror in mirrors:
             wait(mirror.equals_export)
+        check_work_finishes(wait, deployment, done, splits.partitions)
         users_objects.check(model.books_of(done).postings)
         archive.wait_current(wait, deployment)
         archive.check(done, random, nodes=nodes)

@@ -15,6 +15,7 @@ from pydantic import AfterValidator, BaseModel, field_serializer
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app.locking.lock_table import stored_locks
+from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.transaction import current
 
 app, audit = App("untidy"), App("audit")
@@ -327,3 +328,12 @@ def partition_state(key: int) -> tuple[int, int, dict[int, int]]:
     transaction = current("")
     locks = stored_locks(transaction.view.local if transaction.view else transaction.store)
     return transaction.place.partition, len(list(locks)), {each.id: each.cents for each in samples}
+
+
+@app.query(partition_by="key")
+def overdue_command(key: int) -> str:
+    """Return the name of a partition's first enqueued command, if it is due."""
+    transaction = current("")
+    store = transaction.view.local if transaction.view else transaction.store
+    is_due = (first := queue.first_key(store)) and queue.due_ns_of(first) <= transaction.time_ns
+    return queue.ENQUEUED.decode(store.get(first)).call.name if is_due else ""
