@@ -55,8 +55,8 @@ def split_findings(state: AppState) -> Iterator[Finding]:
         reason, progress = "It waits for a migration.", None
     elif split.timeouts > 1 and split.stage < SplitStage.SWITCH:
         reason, progress = f"Its partitions have failed {split.timeouts} times to pause together.", None
-    elif resharder.state.participant.pending is not None:
-        reason = f"Its {stage} stage makes no progress. Another partition may be down."
+    elif resharder.state.participant.pending is not None or resharder.state.outgoing:
+        reason = f"Its {stage} stage makes no progress. A partition may be down."
     elif split.awaited:
         reason = f"Its {stage} stage waits for the partitions {split.awaited}."
         awaited = [log_name(state.name, each) for each in split.awaited]
