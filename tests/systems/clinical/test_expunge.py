@@ -19,7 +19,7 @@ from ropewalk.systems.clinical.versions import Versions
 from tests.access.secured import secured
 from tests.systems.clinical.sites import Site, consent, document, observation, open_site, patient
 from tests.systems.clinical.test_machine import machine
-from tests.waiting import pause
+from tests.waiting import pause, until
 
 pytestmark = pytest.mark.anyio
 
@@ -171,8 +171,6 @@ async def test_a_site_erases_failed_uploads_by_itself(monkeypatch: pytest.Monkey
             headers = {"Content-Type": "image/png", **condition}
             await site.http.put(f"{site.url}/fhir/Binary/1", content=bytes(CHUNK_BYTES) + end, headers=headers)
         monkeypatch.setattr(failed_uploads, "now_ns", lambda: now_ns() + 25 * 3_600 * 10**9)
-        async with asyncio.timeout(60):
-            while not await site.keys("AuditEvent?agent=Organization/north"):
-                await pause()
+        await until(lambda: site.keys("AuditEvent?agent=Organization/north"))
         assert await expunge(site, "Binary/", expungeFailedUploads=True) == [0, 0]
         assert (await site.ask("GET", "/fhir/Binary/1", Accept="image/png")).content == bytes(CHUNK_BYTES) + b"kept"
