@@ -231,7 +231,9 @@ def test_a_disabled_webhook_endpoint_is_listed_and_misses_nothing():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 2])
-def test_a_subscriber_waits_neither_for_timers_nor_for_another_source(partitions):
+def test_a_subscriber_waits_neither_for_timers_nor_for_another_source(partitions, monkeypatch):
+    monkeypatch.setattr("ropewalk.app.background.event_delivery.PATIENCE_S", 4)
+    monkeypatch.setattr("ropewalk.events.subscriptions.STALLED_S", 0)
     (source, bill), other, engine, booked = billing(), App("other"), MemoryEngine(), set()
 
     @other.command
@@ -270,7 +272,7 @@ def test_a_subscriber_waits_neither_for_timers_nor_for_another_source(partitions
                 await bill.call(number, 0)
                 await seconds_pass(1)
             assert len(booked) == 3
-            assert "other/0" in await until(lambda: listed(node, "subscriber"), every_s=10)
+            assert "other/0" in await until(lambda: listed(node, "subscriber"), every_s=1, limit_s=10)
             assert "billing" not in listed(node, "subscriber")
 
     run_virtual(main())
