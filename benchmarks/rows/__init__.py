@@ -40,6 +40,8 @@ ROWS: Final = {
     "app-calls": Row("app_paths", 180, function="run_calls"),
     "app-live": Row("live_queries", 240),
     "app-pages": Row("apps", 1_800, function="run_pages"),
+    "subscriber-backlog": Row("subscribers", 900, function="run_backlog"),
+    "no-subscribers": Row("subscribers", 120, function="run_without"),
     "repair": Row("repairs", 300),
     "mirror-lag": Row("mirrors", 240, function="run_lag"),
     "mirror-sum": Row("mirrors", 400, function="run_sum"),

@@ -26,6 +26,7 @@ from ropewalk.core.partitioning import Topology
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.observability.attention import AttentionList
 from ropewalk.runtime.arguments import RequestId
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, ReadLevel
 
@@ -250,6 +251,11 @@ class EventReader(Protocol):
 
 class Peers(Protocol):
     """The processes that run the same services, this one included."""
+
+    @property
+    def attention(self) -> AttentionList:
+        """This process's list of what needs an operator."""
+        ...
 
     def reading_events(self, reader: EventReader) -> AbstractContextManager[None]:
         """Have purges wait for a subscriber, until the block ends."""

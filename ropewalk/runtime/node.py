@@ -37,6 +37,7 @@ from ropewalk.runtime.arguments import RequestId, as_request_id, as_text, check_
 from ropewalk.runtime.clock_watch import ClockWatch
 from ropewalk.runtime.cluster import Cluster, Placement
 from ropewalk.runtime.cluster.headroom import report_headroom
+from ropewalk.runtime.event_readers import pass_on_readers, reader_findings
 from ropewalk.runtime.extensions import (
     AFTER_PURGE,
     BEFORE_PURGE,
@@ -280,6 +281,7 @@ class _Process:
         self.cluster.server = lambda: getattr(engine, "server", "")
         attention = self.cluster.attention
         attention.now_ns = self._now_ns
+        attention.watch(lambda: reader_findings(self.replicas.local.values(), self._now_ns()))
         attention.watch_texts("clock", partial(ahead_warnings, self.cluster))
         attention.watch_texts(
             "request_ids",
@@ -347,6 +349,7 @@ class _Process:
             yield self.cluster.attention.refresh_for_ever()
         for growth in self._growths:
             yield from growth.tasks()
+            yield pass_on_readers(self.nodes[growth.service])
         for node in self.nodes.values():
             for follower in node.service.followers:
                 yield _follow(node, follower, self.closing, is_shared=self._switchboard is not None)
