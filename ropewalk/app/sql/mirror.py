@@ -486,6 +486,7 @@ class SqlMirror:
                 if name in kept:
                     # The records that the mirror has missed may include a purge.
                     target.erase_remnants(name, new[name])
+                    target.analyze(name)
                 target.reindex(name, indexes[name], new[name].indexes)
             state.live, state.staged, state.copied = staged, None, {}
             state.widenings = {name: each for name, each in state.widenings.items() if name in new}

@@ -225,6 +225,10 @@ class SqlTarget(ABC):
         if any(kind[0] for kind in kinds):
             values = ", ".join(f"fresh.{self.name(column)}" for column in layout.columns)
             insert = f"INSERT INTO {name} ({self.names(layout.columns)}) SELECT {values} {joined} WHERE {is_new}"
+            # Sorting ends the join before the first insert. It might rescan a table that was empty for each row.
+            insert += (
+                f" ORDER BY {is_new} OR {is_changed}, {', '.join(f'fresh.{self.name(at)}' for at in layout.key)}"
+            )
             # An updated row may refer to a new one.
             statements.insert(0 if self._parents([table])[table] else len(statements), insert)
         for statement in statements:
