@@ -611,6 +611,7 @@ class App:
     def service(self, *, work: bool = True, partitions: int | None = None) -> Service:
         """Return the app as a service, for `open_node` and for features that take one. Options are as in `open`."""
         from ropewalk.app.admin.import_routes import import_operation
+        from ropewalk.app.admin.mirror_routes import MIRROR_OPERATION
         from ropewalk.app.admin.repair_calls import erase_deleted
         from ropewalk.app.background.event_delivery import deliver_events, wait_before_purge
         from ropewalk.app.cross_partition.purge import wait_for_deliveries, wait_for_releases
@@ -618,7 +619,6 @@ class App:
         from ropewalk.app.serving.call_batch_routes import call_batch_operations
         from ropewalk.app.serving.routes import operations_of
         from ropewalk.app.split_control.splitter import AppSplitter
-        from ropewalk.app.sql.routes import MIRROR_OPERATION
         from ropewalk.observability.metrics import APP_CONTENTION
 
         self._check_types()

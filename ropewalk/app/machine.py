@@ -23,6 +23,7 @@ from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import line_of
 from ropewalk.app.execution.evaluation import AppEvaluation, Execute, LeaderState, Tables
 from ropewalk.app.execution.local_runner import LocalRunner
+from ropewalk.app.execution.mirror_reports import mirror_findings
 from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.execution.scheduler import QueueScheduler
 from ropewalk.app.findings import split_findings, timer_findings
@@ -43,7 +44,6 @@ from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.shares import Locality
 from ropewalk.app.sharding.placement import Placement
-from ropewalk.app.sql.reports import mirror_findings
 from ropewalk.app.state import AppState
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import (

@@ -19,10 +19,10 @@ import msgspec
 
 from ropewalk.app.calls.rerouting import ONE_MAP_S, Rerouter, under_one_map
 from ropewalk.app.deploys import migrations
-from ropewalk.app.deploys.replaced_values import all_replaced
 from ropewalk.app.execution.repairs import etag_of
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.rows.definitions import StoredTable
+from ropewalk.app.rows.replaced_values import all_replaced
 from ropewalk.app.sharding.placement import owner_of
 from ropewalk.app.store.keys import END, descending, encode_key
 from ropewalk.app.store.schema import QUEUE, QUEUE_END

@@ -17,9 +17,9 @@ import msgspec
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
 from ropewalk.app.cli.mirror_reporter import MirrorReporter
+from ropewalk.app.execution.mirror_reports import MirrorCondition
 from ropewalk.app.sql.changes import ChangeReader
 from ropewalk.app.sql.mirror import MirrorStalled, OtherApp, SqlMirror, stored_states
-from ropewalk.app.sql.reports import MirrorCondition
 from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.app.sql.target import OtherMirror, SqlTarget
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result

@@ -1,4 +1,6 @@
-"""A mirror's reports to its app: see `app.sql.reports`. A thread sends them, since one copy can take an hour.
+"""A mirror's reports to its app: see `app.execution.mirror_reports`.
+
+A thread sends them, since one copy can take an hour.
 
 Checked by: tests/app/sql/test_reports.py
 """
@@ -12,7 +14,7 @@ from typing import Final
 
 import click
 
-from ropewalk.app.sql.reports import REPORT_INTERVAL_S, REPORTS_PATH, MirrorCondition, MirrorReport
+from ropewalk.app.execution.mirror_reports import REPORT_INTERVAL_S, REPORTS_PATH, MirrorCondition, MirrorReport
 from ropewalk.cli_toolkit.client import Refusal, WrongService, json_with, open_command_client
 from ropewalk.core.codec import checksum
 from ropewalk.net.urls import without_password

@@ -9,12 +9,12 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from ropewalk.app.admin.table_views import RowHistory, row_history
-from ropewalk.app.deploys.replaced_values import fields_before
 from ropewalk.app.execution.repairs import REPAIR
 from ropewalk.app.registry import apps_among
 from ropewalk.app.rows.classes import RowClass
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.forms import same, without_tags
+from ropewalk.app.rows.replaced_values import fields_before
 from ropewalk.app.store.keys import first_value
 from ropewalk.app.store.version_store import StoredVersion
 from ropewalk.app.transactions.expiry import EXPIRE

@@ -21,7 +21,6 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from ropewalk.app.deploys.earlier_rows import collected_differences, unconverted_entries, undecided_fields
-from ropewalk.app.deploys.replaced_values import keep_replaced, replaced_values
 from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
 from ropewalk.app.limits import BACKFILL_RETRY_S, BACKFILL_ROWS, CONFLICTS_MAX, RECORD_RESULT_BYTES, RECORD_RUN_S
 from ropewalk.app.registry import Registry
@@ -29,6 +28,7 @@ from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import reason_of, varying_defaults
 from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.rows.fingerprints import class_names, positions_of
+from ropewalk.app.rows.replaced_values import keep_replaced, replaced_values
 from ropewalk.app.store.keys import END, field_names
 from ropewalk.app.store.overlay import Overlay, Readable, scan
 from ropewalk.app.store.schema import (

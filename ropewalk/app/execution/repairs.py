@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from ropewalk.app.deploys.deploy_checks import lost_paths
-from ropewalk.app.deploys.replaced_values import all_replaced, fields_before
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.imports import IMPORT, run_import
+from ropewalk.app.execution.mirror_reports import REPORT_MIRROR, store_report
 from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
 from ropewalk.app.registry import Registry
 from ropewalk.app.repairs import journal
@@ -26,7 +26,7 @@ from ropewalk.app.rows.codecs import reason_of
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.forms import without_tags
 from ropewalk.app.rows.origins import remember
-from ropewalk.app.sql.reports import REPORT_MIRROR, store_report
+from ropewalk.app.rows.replaced_values import all_replaced, fields_before
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import SCHEMA, decode_schema
 from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL, expire

@@ -12,7 +12,6 @@ from itertools import accumulate
 import msgspec
 
 from ropewalk.app.deploys import migrations
-from ropewalk.app.deploys.replaced_values import keep_replaced
 from ropewalk.app.limits import COMMAND_TIMEOUT_S, RECORD_RESULT_BYTES
 from ropewalk.app.locking.lock_messages import (
     COPY,
@@ -32,6 +31,7 @@ from ropewalk.app.locking.lock_messages import (
 from ropewalk.app.locking.lock_table import KeyLock, LockTable, stored_locks
 from ropewalk.app.partitions.retries import RuleHistory, request_id_in
 from ropewalk.app.rows.definitions import UNREADABLE, StoredTable
+from ropewalk.app.rows.replaced_values import keep_replaced
 from ropewalk.app.sharding.placement import Content, Keyspace, Placement
 from ropewalk.app.sharding.view import Pairs, Scan
 from ropewalk.app.store.overlay import Overlay, Readable

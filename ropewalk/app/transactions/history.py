@@ -9,12 +9,12 @@ from dataclasses import dataclass, fields
 from datetime import datetime
 from typing import Any, Generic, TypeVar, cast
 
-from ropewalk.app.deploys.replaced_values import all_replaced, decoded, keep_replaced, replaced_values
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import HISTORY_BYTES_MAX
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.forms import without_tags
 from ropewalk.app.rows.origins import remember
+from ropewalk.app.rows.replaced_values import all_replaced, decoded, keep_replaced, replaced_values
 from ropewalk.app.store.schema import GENERATION_BYTES, PREFIX_BYTES
 from ropewalk.app.store.version_store import StoredVersion, VersionStore
 from ropewalk.app.transactions.queue import moment_of

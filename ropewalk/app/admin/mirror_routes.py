@@ -10,7 +10,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.app.admin.repair_calls import send_mirror_report
-from ropewalk.app.sql.reports import REPORTS_PATH, MirrorReceipt, MirrorReport
+from ropewalk.app.execution.mirror_reports import REPORTS_PATH, MirrorReceipt, MirrorReport
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, json_response
 from ropewalk.runtime.node import Node
