@@ -210,7 +210,9 @@ def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairS
     while True:
         try:
             response = client.exchange(path, body, media="application/json")
-        except Denied:
+        except Denied as denial:
+            if denial.name == "not_signed_in":
+                denial.message += " A node of release 0.4.0 or earlier answers so too: it has no bulk repairs."
             raise
         except Refusal as refusal:
             raise Refuse(refusal.name, refusal.message) from None
