@@ -21,12 +21,13 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, P
 
 import msgspec
 
+from ropewalk.app.background.cancellation import cancel_runs
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
 from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_senders
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
-from ropewalk.app.jobs import Job, QueuedFunction, cancel_job, is_job_id, scheduled_call, scheduled_job
+from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX, ROW_CACHE_BYTES
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
@@ -44,7 +45,7 @@ from ropewalk.app.transactions.inbox import cancel_in
 from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints
 from ropewalk.app.transactions.tables import Table, check_fields
 from ropewalk.app.transactions.transaction import current
-from ropewalk.app.workflows import Workflow, cancel_run
+from ropewalk.app.workflows import Workflow
 from ropewalk.console.pages.extension import CONSOLE_EXTENSION, ConsoleExtension
 from ropewalk.coordination.jobs.messages import ScheduleSettings
 from ropewalk.core.callers import Caller, Permission
@@ -597,10 +598,8 @@ class App:
         name = next((name for name, code in apps.items() if code.has_run_name(id)), self.name)
         if isinstance(id, str) and ":" in id and (receiver := id.partition("/")[0]) in apps:
             cancel_in(receiver, transaction, id)
-        elif apps[name].is_workflow_run(id):
-            cancel_run(name, transaction, id)
-        elif apps[name].has_queue and is_job_id(id):
-            cancel_job(name, transaction, id)
+        elif apps[name].is_workflow_run(id) or (apps[name].has_queue and is_job_id(id)):
+            cancel_runs(name, apps[name], transaction, id)
         elif caller == self.name:
             queue.cancel(transaction, id)
         else:
@@ -613,6 +612,7 @@ class App:
         from ropewalk.app.admin.import_routes import import_operation
         from ropewalk.app.admin.mirror_routes import MIRROR_OPERATION
         from ropewalk.app.admin.repair_calls import erase_deleted
+        from ropewalk.app.admin.timer_routes import RESUME_OPERATION
         from ropewalk.app.background.event_delivery import deliver_events, wait_before_purge
         from ropewalk.app.cross_partition.purge import wait_for_deliveries, wait_for_releases
         from ropewalk.app.serving.batches import batch_operations
@@ -626,7 +626,7 @@ class App:
         private = {field for table in self.code.tables.values() for field in table.private_names}
         operations = operations_of(self.code)
         operations += [*batch_operations(self.code), *call_batch_operations(self.code, operations), MIRROR_OPERATION]
-        operations.append(import_operation(self.code))
+        operations += [import_operation(self.code), RESUME_OPERATION]
         service = msgspec.structs.replace(self._sized(partitions), private=private, operations=operations)
         service = extend(
             service,

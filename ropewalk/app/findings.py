@@ -43,6 +43,18 @@ def timer_findings(state: AppState, scheduler: QueueScheduler, now_ns: int) -> I
             )
 
 
+def hold_finding(state: AppState) -> Finding:
+    """Return the finding for a partition whose timers are held."""
+    return Finding(
+        "paused",
+        state.place.log_name,
+        f"The enqueued commands and the expiry of {state.place.log_name} are held.",
+        "It was restored with --hold-timers.",
+        "Run `ropewalk job resume-timers`.",
+        state.held_ns,
+    )
+
+
 def split_findings(state: AppState) -> Iterator[Finding]:
     """Yield a finding while this partition has a part in a split. It is listed if that doesn't progress."""
     resharder, log = state.resharder, state.place.log_name

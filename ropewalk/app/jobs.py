@@ -4,7 +4,7 @@
     run = await send.start("ada")           outside; then `await run.result()`
     await send.call("ada")                  both in one
 
-A job's id is its function's name and its key, which is random unless the caller gives one.
+A job's id is its function's name and its key, which is the caller's, or from `transactions.seeds`, or else random.
 
 Checked by: tests/app/test_jobs.py
 """
@@ -32,10 +32,20 @@ from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
-from ropewalk.app.transactions.relays import owner_of_run, random_run_id, send_in_order
+from ropewalk.app.transactions.relays import issued_by, owner_of_run, random_run_id, send_in_order
+from ropewalk.app.transactions.seeds import next_seed
 from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, JOB_DATA_BYTES_MAX, JOB_ID_CHARS_MAX, TRIES_MAX
-from ropewalk.coordination.jobs.messages import CancelJobs, Enqueue, GetJob, JobState, JobView, QueueSettings, Reply
+from ropewalk.coordination.jobs.messages import (
+    CancelJobs,
+    Enqueue,
+    GetJob,
+    Issued,
+    JobState,
+    JobView,
+    QueueSettings,
+    Reply,
+)
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import checksum
 from ropewalk.core.json_layouts import ROOT
@@ -288,13 +298,14 @@ class Job(QueuedFunction[P, R]):
         transaction = self._transaction_for("enqueue", "enqueue jobs")
         self._check_options("`enqueue`", "key", "after", "at", "job_priority")
         call = self._call_of(args, kwargs, is_enqueued=True)
-        command = self.enqueue_command(call, self._options, now_ns=transaction.time_ns)
-        _send(
-            self.app_name,
-            transaction,
-            command.id,
-            command if self._options.key is None else replace(command, replaces_cancelled=True),
-        )
+        seed = next_seed(transaction, self.app_name, call, self.arguments) if self._options.key is None else b""
+        id_ = f"{self.name}:{seed.hex()}" if seed else ""
+        command = self.enqueue_command(call, self._options, now_ns=transaction.time_ns, id_=id_)
+        if self._options.key is None:
+            transaction.sent.append(_message(self.app_name, replace(command, issued=Issued())))
+        else:
+            command = replace(command, replaces_cancelled=True, issued=issued_by(transaction))
+            send_in_order(transaction, command.id, _message(self.app_name, command))
         return command.id
 
     def run_with_id(self, id: str) -> "JobRun[R]":
@@ -543,13 +554,13 @@ def is_job_id(id_: object) -> bool:
 
 def cancel_job(app: str, transaction: Transaction, id_: str) -> None:
     """Cancel a job if and when the calling command counts."""
-    _send(app, transaction, id_, CancelJobs([id_], who="a command"))
+    send_in_order(transaction, id_, _message(app, CancelJobs([id_], "a command", issued=issued_by(transaction))))
 
 
-def _send(app: str, transaction: Transaction, id_: str, command: Enqueue | CancelJobs) -> None:
+def _message(app: str, command: Enqueue | CancelJobs) -> Message:
     from ropewalk.coordination.jobs.client import queue_log
 
-    send_in_order(transaction, id_, Message(queue_log(app), msgspec.msgpack.encode(command)))
+    return Message(queue_log(app), msgspec.msgpack.encode(command))
 
 
 def outcome_in(reply: bytes) -> RunOutcome:

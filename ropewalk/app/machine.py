@@ -26,7 +26,7 @@ from ropewalk.app.execution.local_runner import LocalRunner
 from ropewalk.app.execution.mirror_reports import mirror_findings
 from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.execution.scheduler import QueueScheduler
-from ropewalk.app.findings import split_findings, timer_findings
+from ropewalk.app.findings import hold_finding, split_findings, timer_findings
 from ropewalk.app.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.locking.lock_messages import Commit
 from ropewalk.app.messages import Results
@@ -157,7 +157,7 @@ class AppMachine(AppState, ReportingMachine):
         evaluation.is_routine = not new_terms and needed is self.schema and self._work_due_ns is None
         if not evaluation.is_routine and not is_frozen:
             evaluation.migrate(self.schema, needed)
-        is_paused |= time_ns < self.feed.readers.slowed_until_ns
+        is_paused |= time_ns < self.feed.readers.slowed_until_ns or self.held_ns is not None
         evaluation.run_due(new_terms=new_terms, is_paused=self.is_draining or is_paused)
         return evaluation
 
@@ -256,7 +256,9 @@ class AppMachine(AppState, ReportingMachine):
         for text in self.warnings:
             yield Finding.from_text("migration", self.place.log_name, text)
         yield from mirror_findings(self.store, self.name, now_ns)
-        if self.leader is not None:
+        if self.held_ns is not None:
+            yield hold_finding(self)
+        elif self.leader is not None:
             yield from timer_findings(self, self.leader.scheduler, now_ns)
         yield from split_findings(self)
 

@@ -34,6 +34,12 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     partition_key: str = ""
 
 
+class SeededCall(Call, frozen=True, gc=False):
+    """A command that a restore may repeat: see `transactions.seeds`. Release 0.4.0 reads it as a `Call`."""
+
+    seed: bytes = b""
+
+
 class QueryCall(Call, frozen=True, gc=False):
     """A query with its caller and deadline. A command's caller is in its request instead.
 
@@ -78,6 +84,7 @@ class Results(msgspec.Struct, frozen=True, array_like=True):
 
 
 CALLS: Final = msgspec.msgpack.Decoder(Call)
+SEEDED_CALLS: Final = msgspec.msgpack.Decoder(SeededCall)
 QUERY_CALLS: Final = msgspec.msgpack.Decoder(QueryCall)
 
 

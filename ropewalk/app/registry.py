@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
-from ropewalk.app.jobs import Job, QueuedFunction
+from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
 from ropewalk.app.rows.behaviors import behavior_of
 from ropewalk.app.rows.definitions import TableDefinition, fields_of
 from ropewalk.app.rows.fingerprints import parameter_types
@@ -94,6 +94,10 @@ class Registry:
         name = _RUN_NAME.match(id_) if isinstance(id_, str) else None
         names: list[Collection[str]] = [self.jobs, self.workflows, self.schedules, self.dropped]
         return name is not None and any(name[0] in each for each in names)
+
+    def is_run_id(self, id_: object) -> bool:
+        """Return True if a text has the form of the ids of one of this app's jobs, workflows or schedules."""
+        return is_job_id(id_) and self.has_run_name(id_)
 
     def is_workflow_run(self, id_: object) -> bool:
         """Return True if an id begins with the name of a workflow, or of a workflow's schedule."""

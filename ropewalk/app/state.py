@@ -18,6 +18,7 @@ from ropewalk.app.store.read_snapshots import ReadSnapshots
 from ropewalk.app.store.schema import (
     SCHEMA,
     SPLIT_PLAN,
+    TIMER_HOLD,
     WAITING,
     Schema,
     decode_schema,
@@ -27,6 +28,7 @@ from ropewalk.app.store.write_log import WriteLog
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import INBOX, INBOX_TAG, inbox_row
 from ropewalk.app.transactions.relays import RELAY_TAG, relayed
+from ropewalk.app.transactions.timer_hold import held_since_ns
 from ropewalk.core.codec import encode_value
 from ropewalk.core.event_feed import Feed
 from ropewalk.core.limits import IN_FLIGHT_RECORDS_MAX
@@ -54,10 +56,12 @@ _NO_RESULTS: Final = OwnResults(b"", Results([], [], [], [], [], [], [], b""), {
 class AppState(StoreMachine):
     """A partition's store, stored `schema` and splits: see `core.proposal.ResultStore`. It runs no app code."""
 
-    version: Final = 3
+    version: Final = 4
     """Version 2 stores rows without serializers, and checksums of canonical calls. Older nodes misread both.
 
     Version 3 keeps the history of rows. An older leader would change rows without it, and never purge it.
+
+    Version 4 keeps the seeds of inbox entries, and can hold timers.
     """
 
     expires_versions = True
@@ -74,6 +78,8 @@ class AppState(StoreMachine):
         self.snapshots = ReadSnapshots(store)
         self._queue_start = b""
         self._has_waiters = False
+        self.held_ns: int | None = None
+        """The restored time, while timers are held."""
         self._own: deque[OwnResults] = deque(maxlen=IN_FLIGHT_RECORDS_MAX)
         self.write_log: WriteLog | None = None
         """Set by the live queries that follow this replica."""
@@ -129,7 +135,7 @@ class AppState(StoreMachine):
                 self.write_log = None
         if batch.evaluated:
             self._queue_start = results.queue_start
-        if SCHEMA in keys:
+        if SCHEMA in keys or TIMER_HOLD in keys:
             self._read_schema()
         self._has_waiters = self.place.partitions > 1 and (self._has_waiters or WAITING in keys)
 
@@ -148,12 +154,15 @@ class AppState(StoreMachine):
     def _wakes_at_ns(self, batch: Batch, results: Results, split_due_ns: int | None) -> int | None:
         wakes = [split_due_ns]
         if (self._work_due_ns is not None or self.histories) and not self.resharder.is_frozen:
-            wakes += [self._work_due_ns, *(each.expiry_ns(self.store) for each in self.histories)]
+            wakes += [
+                self._work_due_ns,
+                *(each.expiry_ns(self.store) for each in self.histories if self.held_ns is None),
+            ]
         if self._has_waiters:
             waiting = self.store.get(WAITING)
             self._has_waiters = waiting is not None
             wakes.append(int.from_bytes(waiting) if waiting else None)
-        if self._queue_start:
+        if self._queue_start and self.held_ns is None:
             pause_ns = batch.time_ns + queue.RETRY_NS if results.waits_for_index else 0
             wakes.append(max(queue.due_ns_of(self._queue_start), pause_ns))
         return min([each for each in wakes if each is not None], default=None)
@@ -192,9 +201,15 @@ class AppState(StoreMachine):
 
     def _read_schema(self) -> None:
         self.schema = decode_schema(None if self.topology.is_dormant else self.store.get(SCHEMA))
+        self.held_ns = held_since_ns(self.store)
         self._work_due_ns, self.resharder.schema = self.schema.work_due_ns, self.schema
         tables = self.schema.tables.values() if self.expires_versions else ()
         self.histories = [VersionStore(each.history) for each in tables if each.history]
+
+    def results_holding_timers(self, time_ns: int) -> bytes:
+        """Return the results of a record that only holds the timers. An earlier hold keeps its time."""
+        writes = [TIMER_HOLD, (self.held_ns or time_ns).to_bytes(8)]
+        return msgspec.msgpack.encode(Results([], writes, [], [], [], [], [], self._queue_start))
 
     def discard_waiters(self) -> None:
         """Forget a leader's decisions. A mere replica has none."""

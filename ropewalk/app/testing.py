@@ -12,6 +12,7 @@ Jobs may do I/O: see `ropewalk.app.background.inline_worker`.
 Checked by: tests/app/test_calls.py
 """
 
+import logging
 import threading
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, ExitStack
@@ -56,6 +57,8 @@ if TYPE_CHECKING:
     from ropewalk.app.background.inline_worker import InlineWorker, LogAccess
     from ropewalk.coordination.jobs.machine import JobMachine
 
+LOG = logging.getLogger("ropewalk")
+
 R = TypeVar("R")
 
 _RECORDS_AT_ONE_TIME_MAX: Final = 10_000
@@ -92,6 +95,7 @@ class _Group(msgspec.Struct):
     lock: threading.Condition = msgspec.field(default_factory=threading.Condition)
     tests: list["AppTest"] = []
     codes: dict[str, Registry] = {}
+    events: int = 0
 
 
 class AppTest:
@@ -157,7 +161,8 @@ class AppTest:
             from ropewalk.app.calls.event_handlers import message_for
             from ropewalk.events.messages import ReceivedEvent
 
-            received = ReceivedEvent(source, 0, self._now_ns, event.kind, event.subject, event.data)
+            self._group.events += 1
+            received = ReceivedEvent(source, self._group.events, self._now_ns, event.kind, event.subject, event.data)
             test._received.append(Envelope(message_for(test._code.handlers[source, event.kind], received, {})))
         return bool(subscribers)
 
@@ -459,6 +464,8 @@ class AppTest:
         due_ns, number = min(due := self._wakes())
         if number >= len(self._places):
             self._append(number, Kind.BATCH, [], [])
+            for failure in self._partitions[number].failures:
+                LOG.warning("%s has a new dead letter: %s", self._log_names[number], failure.error)
             return
         self._write(number)
         # A backfill stays due while it waits for the locks of other partitions.

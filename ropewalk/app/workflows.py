@@ -20,13 +20,14 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Annotated, Any, Final, ParamSpec, TypeVar, cast
 
 import msgspec
+from msgspec.structs import asdict, replace
 
 from ropewalk.app import messages
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.calls.member_order import with_order
 from ropewalk.app.calls.step_results import is_stamped, upgraded
 from ropewalk.app.embedded import request_id_for
-from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
+from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.jobs import (
     ON_ITS_WAY,
     AnswerCall,
@@ -40,13 +41,13 @@ from ropewalk.app.jobs import (
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.rows.forms import MappingForm, same
-from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
-from ropewalk.app.transactions.relays import send_in_order
+from ropewalk.app.transactions.relays import issued_by, send_in_order
 from ropewalk.app.transactions.row_copies import UPGRADES
+from ropewalk.app.transactions.seeds import next_seed
 from ropewalk.app.transactions.transaction import Transaction
-from ropewalk.coordination.jobs.messages import JobState
+from ropewalk.coordination.jobs.messages import Issued, JobState
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUN_ID_CHARS_MAX, STEP_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -116,30 +117,31 @@ class Workflow(QueuedFunction[P, R]):
         """Start a run if and when the calling command counts. Return its id, for `answer` and `App.cancel`."""
         transaction = self._transaction_for("enqueue", "enqueue workflows")
         self._check_options("a workflow's `enqueue`", "key", "after", "at", "job_priority")
-        command = self.command_of(self._call_of(args, kwargs, is_enqueued=True), self._options)
-        if self._options.key is not None:
-            command = StartWithOptions(**msgspec.structs.asdict(command) | {"replaces_cancelled": True})
-        _send(self.app_name, transaction, command)
+        call = self._call_of(args, kwargs, is_enqueued=True)
+        seed = next_seed(transaction, self.app_name, call, self.arguments)
+        command = StartWithOptions(
+            **asdict(self.command_of(call, self._options)) | {"nonce": int.from_bytes(seed[:7])}
+        )
+        if self._options.key is None:
+            command = replace(command, id=f"{self.name}:{seed.hex()}" if seed else command.id, issued=Issued())
+            transaction.sent.append(_message(self.app_name, command))
+        else:
+            command = replace(command, replaces_cancelled=True, issued=issued_by(transaction))
+            send_in_order(transaction, command.id, _message(self.app_name, command))
         return command.id
 
     def answer(self, id: str, name: str, value: object) -> None:
         """Answer a run's `flow.wait(name)`, if and when the calling command counts.
 
-        Nothing happens if the wait has an answer already, or the run has ended.
+        `id` is the run's id or key. Nothing happens if the wait has an answer already, or the run has ended.
+        If no such run starts within an hour, the answer becomes a dead letter.
         """
         transaction = self._transaction_for("answer", "answer workflows")
         self._check_options("`answer`")
-        if not self.code.has_run_name(id):
-            # No refusal, since an administrator can start a run under any id.
-            warn_once(
-                f"{self.name}.answer got an id that `enqueue` and `start` never return ({user_line()}), so the "
-                "answer is probably lost. Pass the run's id, not its key."
-            )
-        _send(
-            self.app_name,
-            transaction,
-            self.command_of(self.answer_call(id, name, value), Options(caller=transaction.caller)),
-        )
+        keyed_id = self.id_for(Options(key=checked_run_id(id)))
+        command = self.command_of(self.answer_call(id, name, value), Options(caller=transaction.caller))
+        message = _message(self.app_name, replace(command, keyed_id=keyed_id))
+        send_in_order(transaction, id if self.code.is_run_id(id) else keyed_id, message)
 
     def run_with_id(self, id: str) -> "WorkflowRun[R]":
         """Return the run with an id that `enqueue` or `start` has given, or that `flow.id` has."""
@@ -359,7 +361,8 @@ def checked_run_id(id_: object) -> str:
 
 def cancel_run(app: str, transaction: Transaction, id_: str) -> None:
     """Cancel a run if and when the calling command counts."""
-    _send(app, transaction, Operate(checked_run_id(id_), What.CANCELLED, "a command"))
+    command = Operate(checked_run_id(id_), What.CANCELLED, "a command", issued=issued_by(transaction))
+    send_in_order(transaction, id_, _message(app, command))
 
 
 def journal_log(app_name: str) -> str:
@@ -369,8 +372,8 @@ def journal_log(app_name: str) -> str:
     return log_name(f"{app_name}{SUFFIX}", 0)
 
 
-def _send(app: str, transaction: Transaction, command: Start | Answer | Operate) -> None:
-    send_in_order(transaction, command.id, Message(journal_log(app), encode_message(command)))
+def _message(app: str, command: Start | Answer | Operate) -> Message:
+    return Message(journal_log(app), encode_message(command))
 
 
 def _is_flow(parameter: inspect.Parameter) -> bool:

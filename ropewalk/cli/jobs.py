@@ -246,6 +246,18 @@ def split(client: CommandClient, *, name: str, as_json: bool) -> None:
     print_result(row, f"The queue {name} has the partition {row['log']}.", as_json=as_json)
 
 
+@job.command("resume-timers")
+@with_client
+def resume_timers(client: CommandClient, *, as_json: bool) -> None:
+    """End the hold of `restore --hold-timers`.
+
+    Overdue commands run, and rows expire. Paused queues stay paused.
+    """
+    row = client.post("/timers/resume", {}, json_with(app=str, were_held=bool))
+    outcome = "are resumed" if row["were_held"] else "were not held"
+    print_result(row, f"The timers of {row['app']} {outcome}.", as_json=as_json)
+
+
 @schedule.command("list")
 @with_client
 def list_schedules(client: CommandClient, *, as_json: bool) -> None:

@@ -22,7 +22,7 @@ from ropewalk.cli.archives import as_time_ns, key_option, reading_archive
 from ropewalk.cli.backup import read_whole, services_in, told
 from ropewalk.cli.nodes import FOLDER, NODES_MAX, engine_in
 from ropewalk.cli.repartition import Program, next_step, to_divide
-from ropewalk.cli.restored_work import PendingWork, pending_work
+from ropewalk.cli.restored_work import PendingWork, hold_app_timers, pending_work
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.core.codec import checksum
@@ -101,11 +101,17 @@ def _as_source(context: click.Context, parameter: click.Parameter, text: str) ->
     "--timeline", type=click.IntRange(1), help="From an archive: the timeline, if several have that moment."
 )
 @click.option("--paused", is_flag=True, help="Pause all job queues and disable all webhooks in the restored data.")
+@click.option(
+    "--hold-timers",
+    is_flag=True,
+    help="As --paused, and also hold the enqueued commands, expiry and workflow timeouts of apps.",
+)
 @key_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one object.")
 def restore(
     *, file: str, service: str | None, engine: str | None, nodes: int | None, folder: Path,
     partitions: int | None, at_ns: int | None, timeline: int | None, paused: bool, access: str | None, as_json: bool,
+    hold_timers: bool = False,
 ) -> None:  # fmt: skip
     """Put the data of a backup or an archive into an empty engine.
 
@@ -148,7 +154,8 @@ def restore(
                         found,
                         partitions,
                         lambda _: progress.advance(bar),
-                        paused=paused,
+                        paused=paused or hold_timers,
+                        holds_timers=hold_timers,
                     )
                 )
         if "://" in file:
@@ -205,6 +212,7 @@ async def _restore(
     on_part: Callable[[str], None],
     *,
     paused: bool,
+    holds_timers: bool,
 ) -> tuple[Head, PendingWork]:
     """Restore into the engine at `url`, or without one into the first node of a local cluster.
 
@@ -247,6 +255,8 @@ async def _restore(
         engine = open_engine(url)
         try:
             work = await pending_work(engine, done, pauses=paused)
+            if holds_timers:
+                await hold_app_timers(engine, done, work)
         finally:
             await engine.close()
         undo.pop_all()

@@ -1,24 +1,31 @@
-"""The jobs and webhooks that restored data will run, perhaps for the second time, and `restore --paused`.
+"""The jobs and webhooks that restored data will run, perhaps for the second time, and how a restore stops them.
 
-Both have logs of their own with Ropewalk's machines, so this needs no code of the service.
+Both have logs of their own with Ropewalk's machines, and an app's log keeps results. So this needs no code.
 
 Checked by: tests/cli/test_archive.py, tests/app/resharding/test_copies.py
 """
 
 import shlex
 from collections.abc import Iterator, Sequence
+from typing import cast
 
 import msgspec
 
 from ropewalk.app.background.job_deploys import recovered_queue
+from ropewalk.app.exports.copies import apps_in, recovered_partition
+from ropewalk.app.state import AppState
+from ropewalk.app.workflows import journal_log
 from ropewalk.coordination.jobs.messages import ListQueues, PauseQueue, QueueView
 from ropewalk.coordination.jobs.service import queue_service
-from ropewalk.core.codec import decode_value, encode_message
+from ropewalk.coordination.workflows.messages import HoldTimeouts
+from ropewalk.coordination.workflows.service import journal_service
+from ropewalk.core.chain import START
+from ropewalk.core.codec import Kind, Record, decode_value, encode_message, encode_record
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.core.mailbox import Delivery
+from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partition import Partition
-from ropewalk.core.partitioning import log_name
-from ropewalk.errors import RopewalkError
+from ropewalk.core.partitioning import PartitionId, log_name
+from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.events.webhooks.messages import ListEndpoints, State, SwitchEndpoint
 from ropewalk.events.webhooks.service import endpoint_service
 from ropewalk.host.system import new_writer
@@ -56,10 +63,14 @@ class PendingWork(msgspec.Struct):
     jobs: list[PendingJobs] = []
     webhooks: list[PendingWebhooks] = []
     unknown: list[str] = []
+    held_timers: list[str] = []
 
     def lines(self) -> Iterator[str]:
         """Yield the report for people."""
         yield from self.unknown
+        for app in self.held_timers:
+            yield f"The timers, received events and expiry of {app} are held. To resume them, run with its --url:"
+            yield "    ropewalk job resume-timers"
         if not self.jobs and not self.webhooks:
             return
         yield (
@@ -105,6 +116,35 @@ async def pending_work(engine: Engine, head: Head, *, pauses: bool) -> PendingWo
                 raise
             work.unknown.append(f"The jobs and webhooks of {name} can't be listed: {error}")
     return work
+
+
+async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None:
+    """Hold the timers of all apps in a just-restored engine, and note that. Raises Rejected if it has no app."""
+    apps = work.held_timers = await apps_in(head, engine)
+    if not apps:
+        raise Rejected("--hold-timers holds only the timers of apps, and this data has none. Use --paused.")
+    others = {at.service for at in head.partitions.values()}
+    for app in apps:
+        journal = journal_service(app, {})
+        others -= {app, journal.name, queue_service(app).name, endpoint_service(app).name}
+        if journal_log(app) in head.partitions:
+            await _write(journal, await engine.open(journal.name, 0), [HoldTimeouts(is_held=True)])
+    for at in head.partitions.values():
+        # A new partition without records gets the hold from its parent.
+        if at.service in apps and at.reached.position != START:
+            await _hold(engine, PartitionId(at.service, at.partition, at.partitions), head.time_ns)
+    work.unknown += [f"The timers of {name} are not held, because it is not an app." for name in sorted(others)]
+
+
+async def _hold(engine: Engine, place: PartitionId, time_ns: int) -> None:
+    """Append the hold to a partition's last term. A new term would need the retention that the app's code sets."""
+    partition = await recovered_partition(engine, place)
+    machine = cast(AppState, partition.machine)
+    notes = [Evaluated(machine.results_holding_timers(time_ns))]
+    record = Record(
+        Kind.BATCH, machine.version, partition.term, partition.time_ns, partition.head, new_writer(), [], notes
+    )
+    await (await engine.open(place.service, place.partition)).log.append(encode_record(record)[0])
 
 
 async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> list[PendingJobs]:

@@ -44,7 +44,7 @@ from ropewalk.app.jobs import (
     is_job_id,
 )
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.messages import RESULT, Call, value_in
+from ropewalk.app.messages import RESULT, Call, SeededCall, value_in
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.serving.routes import path_of, problem_of, response_of, summary_of
@@ -191,7 +191,10 @@ def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], 
         step = msgspec.json.decode(arguments, type=CommandStep)
         name, arguments = step.command, with_stamp_request(code.commands[step.command].results, bytes(step.arguments))
     command = code.commands[name]
-    return command, command.stored_call(arguments), scheduled_options(leased)
+    call = command.stored_call(arguments)
+    if not command.is_internal and leased.queue != COMMAND_STEPS.name:
+        call = SeededCall(call.name, call.arguments, call.partition_key, leased.id.encode())
+    return command, call, scheduled_options(leased)
 
 
 def scheduled_options(leased: LeasedJob) -> Options:

@@ -48,6 +48,7 @@ from ropewalk.app.store.keys import IMMUTABLE, InvalidKey, encode_key
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import enqueue_in
 from ropewalk.app.transactions.row_copies import STAMP_REQUEST, AppTables
+from ropewalk.app.transactions.seeds import next_seed
 from ropewalk.app.transactions.tables import Rows
 from ropewalk.app.transactions.transaction import CURRENT, Transaction, current
 from ropewalk.core.callers import ROLES_WITH, Caller, Permission
@@ -628,16 +629,19 @@ class Command(Function[P, R]):
         self._check_options("`enqueue`", "key", "after", "at")
         options = self._options
         call = self._call_of(args, kwargs, is_enqueued=True)
+        seed = next_seed(transaction, self.app_name, call, self.arguments)
         if self.app_name not in ("", transaction.place.service):
             call = Call(call.name, call.arguments, call.partition_key or self.routing_rule.key_of(call.arguments))
             due_ns = queue.due_ns_for(transaction, options.after or options.at)
             at = queue.moment_of(due_ns) if due_ns > transaction.time_ns else None
-            return enqueue_in(self.app_name, transaction, call, key=options.key, at=at)
+            return enqueue_in(self.app_name, transaction, call, key=options.key, at=at, seed=seed)
         enqueuer = None if transaction.view is None or call.partition_key else transaction.view.call
         if enqueuer is not None:
             call = Call(call.name, call.arguments, self._inherited_key(enqueuer))
         when = options.after or options.at
-        return queue.enqueue(transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None)
+        return queue.enqueue(
+            transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None, seed=seed
+        )
 
     def _inherited_key(self, enqueuer: Call) -> str:
         function = self.app_commands.get(enqueuer.name)

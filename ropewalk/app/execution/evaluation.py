@@ -31,7 +31,7 @@ from ropewalk.app.limits import (
     SLOW_COMMAND_S,
 )
 from ropewalk.app.locking.leases import WaitingCommand
-from ropewalk.app.messages import Call, Results
+from ropewalk.app.messages import Call, Results, SeededCall
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
@@ -251,6 +251,8 @@ class AppEvaluation:
     def run_enqueued(self, task: QueueTask) -> None:
         """Run or continue an enqueued command, and report its outcome to the scheduler."""
         scheduler = self._leader.scheduler
+        if isinstance(task.call, SeededCall) and not task.call.seed:
+            task.call = msgspec.structs.replace(task.call, seed=task.key)
         try:
             self._runner.run_enqueued(task)
         except MustWait as waiting:
@@ -280,7 +282,11 @@ class AppEvaluation:
         self, command: bytes, caller: Caller | None = None, waiter: Waiter | None = None, request_id: bytes = NO_ID
     ) -> bytes | Waiter | None:
         """Run the next request's command: see `core.proposal.Evaluation`."""
-        call, replies = messages.CALLS.decode(command), self.results.replies
+        call, replies = messages.SEEDED_CALLS.decode(command), self.results.replies
+        commands = self.code.commands
+        if call.name in commands and commands[call.name].is_internal and request_id != NO_ID:
+            # Only a schedule or a step sends it, under an id that no other has.
+            call = msgspec.structs.replace(call, seed=request_id)
         if self._may_reroute and not _has_begun(waiter) and self._leader.reroutes(call, self.time_ns):
             replies.append(messages.REROUTE)
             return None
@@ -360,7 +366,7 @@ class AppEvaluation:
         self._runner.end_record()
         self._queue_start, sleeps = self._leader.scheduler.end_record(self, self._first_enqueued)
         self.is_routine &= not sleeps
-        if self.with_history and self._leader.applied.expires_versions:
+        if self.with_history and self._leader.applied.expires_versions and self._leader.applied.held_ns is None:
             self._expire_versions()
         self.check_reads()
         writes = list(chain.from_iterable(self.store.writes.items()))
@@ -388,6 +394,7 @@ class AppEvaluation:
         if command is None:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1
+        transaction.seed = call.seed if type(call) is SeededCall else b""
         transaction.id, transaction.line = (self.follows << 32 | self._runs).to_bytes(12), command.line
         timeout_s, began_s = command.timeout_s or self.timeout_s, monotonic()
         try:

@@ -33,6 +33,7 @@ from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL, expire
 from ropewalk.app.transactions.history import row_in
 from ropewalk.app.transactions.inbox import INBOX, dispatch
 from ropewalk.app.transactions.references import cascade
+from ropewalk.app.transactions.timer_hold import RESUME_TIMERS, resume_timers
 from ropewalk.app.transactions.transaction import Transaction, refuse_moving
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
@@ -192,6 +193,7 @@ BUILT_IN: Final = {
     INBOX: BuiltInCommand(dispatch, "the inbox"),
     ERASE_DELETED: BuiltInCommand(_erase_deleted, "a purge"),
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
+    RESUME_TIMERS: BuiltInCommand(resume_timers, "the resumption of timers"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
 }
 

@@ -81,7 +81,7 @@ async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIt
         async with open_folder(Path(folder)) as engine:
             name = await _chosen(head, engine, name)
             places = sorted((at.partition, at.partitions) for at in head.partitions.values() if at.service == name)
-            partitions = [await _recovered(engine, PartitionId(name, *place)) for place in places]
+            partitions = [await recovered_partition(engine, PartitionId(name, *place)) for place in places]
             queue = await recovered_queue(engine, name) if queue_log(name) in head.partitions else None
             journal = await recovered_journal(engine, name) if journal_log(name) in head.partitions else None
             machines = [cast(AppState, each.machine) for each in partitions]
@@ -148,13 +148,19 @@ def _complete_commands(machines: Sequence[AppState]) -> list[UndeliveredCommit]:
     return commits
 
 
-async def _chosen(head: Head, engine: Engine, name: str | None) -> str:
+async def apps_in(head: Head, engine: Engine, name: str | None = None) -> list[str]:
+    """Return the names of the apps in a just-restored engine, or only `name` if that is one."""
     apps = []
     for at in head.partitions.values():
         if at.partition == 0 and name in (None, at.service):
             storage = await engine.open(at.service, 0)
             if "machine.app_rows" in (await read_snapshot(storage.snapshots, storage.shelf, at.base)).parts:
                 apps.append(at.service)
+    return apps
+
+
+async def _chosen(head: Head, engine: Engine, name: str | None) -> str:
+    apps = await apps_in(head, engine, name)
     if len(apps) > 1:
         raise Rejected(f"The data has several apps: {', '.join(apps)}. Choose one with --app.")
     if not apps:
@@ -163,7 +169,8 @@ async def _chosen(head: Head, engine: Engine, name: str | None) -> str:
     return apps[0]
 
 
-async def _recovered(engine: Engine, place: PartitionId) -> Partition:
+async def recovered_partition(engine: Engine, place: PartitionId) -> Partition:
+    """Load one partition of an app without its code."""
     storage = await engine.open(place.service, place.partition)
     machine = AppState(open_store(storage.shelf, "app"), place)
     await recover(partition := Partition(machine), storage, place)

@@ -50,6 +50,7 @@ from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.schema import QUEUE, SCHEMA, Schema, SchemaReport, decode_schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import change_of, history_too_large
+from ropewalk.app.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID, Message, Received
@@ -242,7 +243,7 @@ class LockingRunner:
         """Run or resume a command, and commit it. Raises MustWait if it lacks locks."""
         coordinator, command = self._coordinator, cast("WaitingCommand | None", waiter)
         if command is None:
-            if call.name in (ERASE_DELETED, BEGIN_SPLIT):
+            if call.name in (ERASE_DELETED, BEGIN_SPLIT, RESUME_TIMERS):
                 return self._local.run(call, cause, caller)
             attempt = self._attempt(call, caller, None, task)
             if coordinator.is_unhindered(attempt.view, attempt.transaction.store.writes) and (

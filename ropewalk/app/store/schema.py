@@ -4,6 +4,7 @@
     o                               when the partition's data began, which restores and splits keep
     q  due time, id                 an enqueued command
     k  function, key                the id of an enqueued command that has an idempotency key
+    h                               the restored time, while timers are held: see `transactions.timer_hold`
     i                               the state of `execution.crash_loops`, while commands are isolated
     ir                              the state of `app.execution.timer_reruns`
     j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
@@ -36,6 +37,7 @@ ORIGIN: Final = b"o"
 QUEUE: Final = b"q"
 QUEUE_END: Final = b"r"
 QUEUE_KEYS: Final = b"k"
+TIMER_HOLD: Final = b"h"
 ISOLATION: Final = b"i"
 JOURNAL: Final = b"j"
 LOCKS: Final = b"l"

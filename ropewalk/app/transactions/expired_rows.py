@@ -19,6 +19,7 @@ from ropewalk.app.rows.row_tracking import TrackedRow
 from ropewalk.app.store.keys import END, encode_key
 from ropewalk.app.store.overlay import scan
 from ropewalk.app.transactions.queue import EPOCH, moment_of
+from ropewalk.app.transactions.timer_hold import expiry_time_ns
 from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow, ready_index
 
 
@@ -113,14 +114,15 @@ def referring_keys(
 def _is_overdue(transaction: Transaction, table: StoredTable, row: Any) -> bool:
     for index in table.definition.expires_by:
         if index.expires and (until := getattr(row, index.fields[0][0])) is not None:
-            return until.utcoffset() is not None and until <= moment_of(transaction.time_ns)
+            is_past = until.utcoffset() is not None and until <= moment_of(transaction.time_ns)
+            return is_past and until <= moment_of(expiry_time_ns(transaction))
     return False
 
 
 def _overdue_keys(transaction: Transaction, prefix: bytes) -> Iterator[bytes]:
     # The scan's range doesn't depend on the time, so a command that runs again needs the same locks.
     entries = scan(transaction.store, prefix + encode_key(EPOCH)[:1], prefix + END)
-    stop = prefix + encode_key(moment_of(transaction.time_ns)) + END
+    stop = prefix + encode_key(moment_of(expiry_time_ns(transaction))) + END
     return (key for _, key in takewhile(lambda entry: entry[0] < stop, entries))
 
 

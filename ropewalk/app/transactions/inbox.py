@@ -10,6 +10,7 @@ Promise:    each entry is enqueued once; those without a delay keep their order 
 Checked by: tests/app/test_connected.py
 """
 
+import os
 from datetime import datetime
 from typing import Final
 
@@ -47,6 +48,7 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     at: datetime | None = None
     cancels: bool = False
     arrival: bytes = b""
+    seed: bytes = b""
 
     @property
     def call(self) -> Call:
@@ -61,11 +63,20 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 ENTRIES: Final = msgspec.json.Decoder(InboxEntry)
 
 
-def enqueue_in(app: str, transaction: Transaction, call: Call, *, key: str | None, at: datetime | None) -> str:
+def enqueue_in(
+    app: str, transaction: Transaction, call: Call, *, key: str | None, at: datetime | None, seed: bytes
+) -> str:
     """Enqueue a command of another app, and return its id: `APP/COMMAND:KEY`."""
     prefix = f"{app}/{call.name}:"
     id_ = random_run_id(prefix) if key is None else f"{prefix}{key}"
-    entry = InboxEntry(call.name, msgspec.Raw(call.arguments), call.partition_key, id_.removeprefix(prefix), at)
+    entry = InboxEntry(
+        call.name,
+        msgspec.Raw(call.arguments),
+        call.partition_key,
+        id_.removeprefix(prefix),
+        at,
+        seed=seed or os.urandom(16),
+    )
     send_in_order(transaction, id_, Message(log_name(app, 0), entry.encoded()))
     return id_
 
@@ -84,7 +95,8 @@ def inbox_row(batch: Batch, index: int) -> queue.Transfer:
     """Return the row for a record's message. Raises DecodeError unless that has an entry."""
     entry = ENTRIES.decode(batch.messages[index].command[len(INBOX_TAG) :])
     arrival = QUEUE + batch.time_ns.to_bytes(8) + batch.position.to_bytes(8) + index.to_bytes(4)
-    call = Call(INBOX, msgspec.json.encode(msgspec.structs.replace(entry, arrival=arrival)), INBOX)
+    seed = entry.seed if batch.version >= 4 else b""
+    call = Call(INBOX, msgspec.json.encode(msgspec.structs.replace(entry, arrival=arrival, seed=seed)), INBOX)
     return queue.Transfer(arrival + _ARRIVED, msgspec.msgpack.encode(queue.Enqueued(call)))
 
 
@@ -96,5 +108,5 @@ def dispatch(transaction: Transaction, json: bytes, _: bool) -> bytes:
     else:
         # A key from this run would change if it had to be repeated, and a later entry could overtake it.
         row_key = b"" if entry.at else entry.arrival + _DISPATCHED
-        queue.enqueue(transaction, entry.call, key=entry.key, when=entry.at, row_key=row_key)
+        queue.enqueue(transaction, entry.call, key=entry.key, when=entry.at, row_key=row_key, seed=entry.seed)
     return b"null"

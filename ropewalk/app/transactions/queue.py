@@ -16,7 +16,7 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.app.errors import Refuse
-from ropewalk.app.messages import Call
+from ropewalk.app.messages import Call, SeededCall
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import QUEUE, QUEUE_END, QUEUE_KEYS
 from ropewalk.app.transactions.transaction import Transaction
@@ -48,6 +48,12 @@ class Enqueued(msgspec.Struct, frozen=True, array_like=True):
     marker: bytes = b""
 
 
+class _SeededEnqueued(Enqueued, frozen=True):
+    """A waiting command as it is read. Expiry, the inbox and earlier releases write no seed."""
+
+    call: SeededCall
+
+
 class Transfer(msgspec.Struct, frozen=True, array_like=True, tag="enqueue"):
     """The message that writes a row of another partition's queue. It is also the form of a dead letter."""
 
@@ -59,7 +65,7 @@ class Transfer(msgspec.Struct, frozen=True, array_like=True, tag="enqueue"):
             raise ValueError("This is not the key of an enqueued command.")
 
 
-ENQUEUED: Final = msgspec.msgpack.Decoder(Enqueued)
+ENQUEUED: Final = msgspec.msgpack.Decoder(_SeededEnqueued)
 TRANSFERS: Final = msgspec.msgpack.Decoder(Transfer)
 
 
@@ -71,6 +77,7 @@ def enqueue(
     when: timedelta | datetime | None,
     is_inherited: bool = False,
     row_key: bytes = b"",
+    seed: bytes = b"",
 ) -> str:
     """Add a command to the queue of its partition, and return its id.
 
@@ -96,6 +103,8 @@ def enqueue(
         id_ = f"{row_key[1:].hex()}-{hash_of(call.partition_key):016x}"
     if marker:
         transaction.store.writes[marker] = id_.encode()
+    seed = seed or checksum(row_key, transaction.time_ns.to_bytes(8))
+    call = SeededCall(call.name, call.arguments, call.partition_key, seed)
     _write(
         transaction,
         call.partition_key,
@@ -132,7 +141,7 @@ def cancel(transaction: Transaction, id_: str) -> None:
     """Remove an enqueued command, unless it has run. Raises Refuse if this is not an id from `enqueue`."""
     match = _ID.fullmatch(id_) if isinstance(id_, str) else None
     if match is None:
-        raise Refuse("invalid_id", "This is not an id that `enqueue` has returned.", 422)
+        raise Refuse("invalid_id", "This is not an id that `enqueue` has returned. Pass the id, not the key.", 422)
     row_key = QUEUE + bytes.fromhex(match[1])
     if (view := transaction.view) is not None:
         partition = partition_of_hash(hash_in(id_), transaction.place.partitioning)

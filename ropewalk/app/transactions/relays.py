@@ -4,7 +4,8 @@ Messages are in order only for each pair of logs, so a cancellation could overta
 owner, which sends all its messages. Another home locks the id there, and its message arrives before its release.
 
 Promise:    the queue and the journal get a run's start, answers and cancellation in the order of their commands.
-Not given:  that order for functions that are `is_partition_local`, which send at once, as in release 0.3.0.
+Not given:  that order between apps, for functions that are `is_partition_local`, and for a start whose id is derived
+            from a seed. There the receiver keeps what arrives early: see `Issued`.
 Checked by: tests/app/partitions/test_relays.py
 """
 
@@ -16,6 +17,7 @@ import msgspec
 
 from ropewalk.app.store.schema import QUEUE_KEYS
 from ropewalk.app.transactions.transaction import CURRENT, Transaction
+from ropewalk.coordination.jobs.messages import Issued
 from ropewalk.core.codec import checksum
 from ropewalk.core.machine import Message
 from ropewalk.core.partitioning import log_name
@@ -36,6 +38,14 @@ def random_run_id(prefix: str) -> str:
         run_id = prefix + os.urandom(16).hex()
         if place is None or place.partitions == 1 or owner_of_run(run_id, place.partitions) == place.partition:
             return run_id
+
+
+def issued_by(transaction: Transaction) -> Issued:
+    """Return the origin of the messages that a command passes to `send_in_order`."""
+    place, view = transaction.place, transaction.view
+    return Issued(
+        place.log_name if view is not None and view.is_partition_local else place.service, transaction.time_ns
+    )
 
 
 def send_in_order(transaction: Transaction, run_id: str, message: Message) -> None:

@@ -42,7 +42,7 @@ class AppTables(Protocol):
         """Return True if the named app is on the same nodes."""
         ...
 
-    def has_run_name(self, id_: object) -> bool:
+    def is_run_id(self, id_: object) -> bool:
         """Return True if an id begins with the name of a job, workflow or schedule."""
         ...
 

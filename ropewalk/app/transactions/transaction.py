@@ -88,6 +88,9 @@ class Transaction(msgspec.Struct, eq=False):
     """Why an admin makes this change, if it is a repair."""
     migrated: dict[bytes, bytes] | None = None
     """The rows with a history that a command has migrated as it read them, in their stored form."""
+    seed: bytes = b""
+    seeded_calls: dict[bytes, int] | None = None
+    """How often a command with a `seed` has enqueued each call: see `transactions.seeds`."""
     _replaced: list[tuple[StoredTable, Any, bytes]] = []
     _rows: dict[StoredTable, dict[bytes, TrackedRow]] = {}
     _detectors: dict[StoredTable, ChangeDetector] = {}

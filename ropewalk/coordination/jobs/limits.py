@@ -43,6 +43,9 @@ RETRY_PAUSE_MAX_S: Final = 3_600
 JOBS_KEPT_S: Final = 86_400
 """Default retention of an ended job: one day. Until then its key gives the same run. Dead letters stay."""
 
+CANCELLATION_KEPT_S: Final = 86_400
+"""How long a command's cancellation waits for the start of a job or run that it may have overtaken: one day."""
+
 JOB_LEASE_S: Final = 15.0
 """Default length of a lease, and so the delay before the jobs of a killed worker run again."""
 

@@ -15,7 +15,7 @@ import msgspec
 
 from ropewalk.coordination.jobs import views
 from ropewalk.coordination.jobs.findings import queue_findings
-from ropewalk.coordination.jobs.messages import Command, Enqueue, JobState, Query, SplitQueue, SplitState
+from ropewalk.coordination.jobs.messages import CancelJobs, Command, Enqueue, JobState, Query, SplitQueue, SplitState
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import JOB_ROWS, JOBS, LANE_ROWS, LANES, LANES_END, Catalog, lane_key
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_ns
@@ -40,10 +40,10 @@ _REPLIES_A_SNAPSHOT: Final = 1_000
 class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
-    version: Final = 3
+    version: Final = 4
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
-    Version 3 splits off queues.
+    Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -81,7 +81,13 @@ class JobMachine(StoreMachine, ReportingMachine):
             except _UNREADABLE:
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue
-            if isinstance(reply := change.receive(command), Refused) and isinstance(command, Enqueue):
+            if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):
+                # Partition 0 decides the order, so it relays messages without their origin.
+                command = msgspec.structs.replace(command, issued=None)
+                reply = change.receive_in_order(command, issued) if batch.version >= 4 else change.receive(command)
+            else:
+                reply = change.receive(command)
+            if isinstance(reply, Refused) and isinstance(command, Enqueue):
                 failures.append(Failure(Step.MESSAGE, index, f"Rejected: {reply.detail}"))
         for request in batch.requests:
             change.cause += 1

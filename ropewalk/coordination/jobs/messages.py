@@ -101,6 +101,20 @@ class Attempt(msgspec.Struct, frozen=True, gc=False):
     error: str = ""
 
 
+class Issued(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The origin of an app's start or cancellation. The messages of one `stream` arrive in order.
+
+    A start with a generated id has the defaults, since nothing can have named that id before it.
+    """
+
+    stream: str = ""
+    time_ns: int = 0
+
+    def was_overtaken_by(self, arrived: "Issued") -> bool:
+        """Return True if this message was issued before one that has arrived first."""
+        return self.stream != arrived.stream and self.time_ns < arrived.time_ns
+
+
 # Commands.
 
 
@@ -122,6 +136,7 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     reply_to: Annotated[str, msgspec.Meta(pattern=r"\A(?:[A-Za-z0-9][A-Za-z0-9._-]*/(?:0|[1-9][0-9]{0,8}))?\Z")] = ""
     layout: tuple[LayoutNode, ...] = ()
     replaces_cancelled: bool = False
+    issued: Issued | None = None
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -169,6 +184,7 @@ class CancelJobs(msgspec.Struct, frozen=True, tag="job_cancel", omit_defaults=Tr
     ids: _Ids
     who: _Words = ""
     why: _Words = ""
+    issued: Issued | None = None
 
 
 class RemoveJobs(msgspec.Struct, frozen=True, tag="job_remove"):

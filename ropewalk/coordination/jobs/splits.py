@@ -260,6 +260,8 @@ class SplitTransitions(Transitions):
         match key[:1]:
             case state.ARRIVALS | state.TURNS:
                 return key.startswith((queue.arrivals.prefix, queue.turns.prefix))
+            case state.CANCELLATIONS:
+                return False
             case state.FAILED:
                 return row.decode() == queue.name
             case state.JOBS | state.LANES:

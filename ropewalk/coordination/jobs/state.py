@@ -24,6 +24,7 @@ from ropewalk.core.ordered_store import OrderedStore
 
 # The first byte of each key in the store.
 ARRIVALS: Final = b"a"
+CANCELLATIONS: Final = b"c"
 FAILED: Final = b"f"
 IDS: Final = b"i"
 JOBS: Final = b"j"

@@ -33,6 +33,7 @@ from ropewalk.coordination.jobs.messages import (
     Changed,
     Enqueue,
     Enqueued,
+    Issued,
     JobEnded,
     JobState,
     LeasedJob,
@@ -43,6 +44,7 @@ from ropewalk.coordination.jobs.messages import (
     ScheduleView,
 )
 from ropewalk.coordination.jobs.state import (
+    CANCELLATIONS,
     FAILED,
     IDS,
     JOBS,
@@ -68,8 +70,10 @@ from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.refusals import Refused
 
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
+_CANCELLATION_ROWS: Final = msgspec.msgpack.Decoder(tuple[Issued, int])
 
 # The kinds of timers.
+_CANCELLATION: Final = b"c"
 _DUE: Final = b"d"
 _FORGET: Final = b"f"
 _LANE: Final = b"l"
@@ -105,7 +109,7 @@ def delayed_job_number(key: bytes) -> int:
 
 def timer_subject(key: bytes) -> bytes:
     """Return the key of a timer's job or lane, or empty bytes if it has neither."""
-    return {_LANE: key[10:], _NEW_LIMITS: b""}.get(key[9:10], JOBS + key[10:18])
+    return {_LANE: key[10:], _NEW_LIMITS: b"", _CANCELLATION: b""}.get(key[9:10], JOBS + key[10:18])
 
 
 def pause_ns(settings: QueueSettings, job: Job) -> int:
@@ -187,6 +191,21 @@ class Transitions:
     def receive(self, command: messages.Command) -> Reply:
         """Apply a command that has come as a message."""
         return self.apply(command)
+
+    def receive_in_order(self, command: Enqueue | messages.CancelJobs, issued: Issued) -> Reply:
+        """Apply an app's message. A cancellation that changes nothing is kept for a start that it has overtaken."""
+        reply = self.receive(command)
+        if isinstance(command, messages.CancelJobs):
+            until_ns = self._now_ns + limits.CANCELLATION_KEPT_S * _S
+            for id_ in cast(Changed, reply).unchanged:
+                self._store.put(key := CANCELLATIONS + checksum(id_.encode()), _ENCODE((issued, until_ns)))
+                self._set_timer(until_ns, _CANCELLATION, key)
+        elif row := self._store.get(key := CANCELLATIONS + checksum(command.id.encode())):
+            if not issued.was_overtaken_by(_CANCELLATION_ROWS.decode(row)[0]):
+                self._store.delete(key)
+            elif isinstance(reply, Changed) or (isinstance(reply, Enqueued) and reply.is_new):
+                self.receive(messages.CancelJobs([command.id], "a command"))
+        return reply
 
     def finish(self) -> None:
         """End the expired leases, store the lanes, and announce the queues that have become ready."""
@@ -639,6 +658,9 @@ class Transitions:
     def _fire(self, kind: bytes, subject: bytes, time_ns: int) -> None:
         if kind == _NEW_LIMITS:
             self._offer_lanes(subject)
+        elif kind == _CANCELLATION:
+            if (row := self._store.get(subject)) and _CANCELLATION_ROWS.decode(row)[1] == time_ns:
+                self._store.delete(subject)
         elif kind == _LANE:
             lane = self._lane_at(subject, "")
             if lane.wakes_ns == time_ns:

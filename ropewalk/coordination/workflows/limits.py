@@ -32,6 +32,9 @@ A run at the limit can't be paused or retried.
 EARLY_MAX: Final = 100
 """Maximum number of answers that a run can receive before it waits for them."""
 
+ANSWER_KEPT_S: Final = 3_600
+"""How long a command's answer waits for its run to start: an hour. Then it becomes a dead letter."""
+
 DATA_BYTES_MAX: Final = 65_536
 """Maximum size of an input, step result or answer. Store larger data elsewhere, and pass a reference."""
 

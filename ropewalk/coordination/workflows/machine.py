@@ -15,14 +15,15 @@ Not given:  that a step runs once. A step that was in progress during a crash ru
 Checked by: tests/coordination/workflows/test_machine.py, tests/coordination/workflows/
 """
 
+import re
 from collections import ChainMap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import JobEnded, JobState
-from ropewalk.coordination.workflows import dispatch
+from ropewalk.coordination.jobs.messages import Issued, JobEnded, JobState
+from ropewalk.coordination.workflows import dispatch, unclaimed
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
     ACTIVATION_TRIES,
@@ -45,12 +46,14 @@ from ropewalk.coordination.workflows.messages import (
     Answer,
     ChildEnded,
     Command,
+    ExpireUnclaimed,
     Forget,
     GetJournal,
     GetJournals,
     GetRun,
     GetSummary,
     Happened,
+    HoldTimeouts,
     JournalPage,
     Lead,
     Listed,
@@ -76,6 +79,7 @@ from ropewalk.coordination.workflows.state import (
     JSON,
     PARTITION,
     TIME_MAX_NS,
+    TIMEOUT_HOLD,
     Adoption,
     Entry,
     Listing,
@@ -85,6 +89,7 @@ from ropewalk.coordination.workflows.state import (
     QueuedRun,
     Run,
     State,
+    TimeoutHold,
     Value,
     What,
     entry_key,
@@ -108,15 +113,18 @@ Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
-VERSION: Final = 3
+VERSION: Final = 4
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
-Since 3, a start may replace a cancelled run.
+Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
 _S: Final = 10**9
 _SUPERSEDED: Final = Refused("superseded", "Another worker runs this workflow now.")
+_LATE: Final = ("answered", "ended", "not_running")
+_HELD_PAUSE_NS: Final = 60 * _S
+_SCHEDULED_ID: Final = re.compile(r".+@\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 _ADOPTED_KEYS_MAX: Final = 2_000
 _COMMANDS_A_SNAPSHOT: Final = 4_000
 """Replaying so many commands takes up to a fifth of a second."""
@@ -154,7 +162,70 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     """Apply one command, timer or message to a partition's workflow runs."""
     if entry.version < 2:
         return _changed(state, entry, None)
-    command, settings = entry.command, dispatch.settings_in(entry.settings)
+    command, now_ns = entry.command, entry.time_ns
+    if entry.version < 4:
+        return _apply_to_run(state, entry, _as_in_version_3(command))
+    match command:
+        case Start() | StartChild():
+            return _start_and_claim(state, entry, command)
+        case Answer(keyed_id=str(keyed_id)):
+            if (id_ := unclaimed.addressee(state, command.id, keyed_id)) is None:
+                if entry.sender:
+                    return unclaimed.keep(state, command, now_ns)
+                raise Rejected(f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}.")
+            applied = _apply_to_run(state, entry, Answer(id_, command.name, command.value, command.who))
+            if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
+                raise Rejected(applied.reply.detail)
+            return applied
+        case Operate(issued=Issued()):
+            applied = _apply_to_run(state, entry, command)
+            return applied if applied.writes else unclaimed.keep(state, command, now_ns)
+        case ExpireUnclaimed():
+            return unclaimed.expire(state, command, now_ns)
+        case HoldTimeouts(is_held):
+            return Applied(int(TIMEOUT_HOLD in state), {TIMEOUT_HOLD: TimeoutHold() if is_held else None})
+        case TimeOver(what=What.TIMED_OUT) if TIMEOUT_HOLD in state and _changed(state, entry, None).writes:
+            return Applied(None, {}, [At(now_ns + _HELD_PAUSE_NS, command)])
+    return _apply_to_run(state, entry, command)
+
+
+def _as_in_version_3(command: Command | Timer | Message) -> Command | Timer | Message:
+    """Return a command without the fields that a leader of that version has ignored."""
+    if isinstance(command, StartWithOptions):
+        return msgspec.structs.replace(command, issued=None, nonce=0)
+    return msgspec.structs.replace(command, keyed_id=msgspec.UNSET) if isinstance(command, Answer) else command
+
+
+def _start_and_claim(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], start: Start | StartChild
+) -> Applied[Value]:
+    """Start a run, and apply the messages that have waited for it in the same write."""
+    # A due time is unique, unless its run is forgotten before its steps' jobs are.
+    is_scheduled = (
+        _SCHEDULED_ID.fullmatch(start.id) and dispatch.settings_in(entry.settings).kept_s >= WORKFLOWS_KEPT_S
+    )
+    if is_scheduled and type(start) is Start:
+        start = StartWithOptions(start.id, start.workflow, start.input, nonce=1)
+    applied = _apply_to_run(state, entry, start)
+    if not applied.writes:
+        return applied
+    commands, writes = unclaimed.claim(state, start.id, start.issued if isinstance(start, StartWithOptions) else None)
+    writes |= applied.writes
+    effects = list(applied.effects)
+    for command in commands:
+        changed = _apply_to_run(cast(Any, ChainMap(writes, cast(Any, state))), entry, command)
+        writes |= changed.writes
+        effects += changed.effects
+    return Applied(applied.reply, writes, effects)
+
+
+def _apply_to_run(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], command: Command | Timer | Message
+) -> Applied[Value]:
+    """Apply a command in the place of an entry's own, with all that follows from it."""
+    settings = dispatch.settings_in(entry.settings)
+    if command is not entry.command:
+        entry = msgspec.structs.replace(entry, command=command)
     if entry.version >= 3 and isinstance(command, StartWithOptions | Answer | Operate):
         run = _run(state, command.id)
         if run and run.is_cancelled and (next_ := _for_successor(command, dispatch.queued(run), entry.time_ns)):
@@ -166,7 +237,7 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             if command.what not in _CHANGING_STATE:
                 # Only an active run takes notes, so nothing follows from these.
                 return applied
-        case Lead():
+        case Lead() | HoldTimeouts():
             return Applied(_SUPERSEDED)
         case Adopt():
             return _adopt(state, settings, entry.time_ns)
@@ -189,7 +260,7 @@ def _for_successor(command: StartWithOptions | Answer | Operate, run: QueuedRun,
             return run
         case StartWithOptions(replaces_cancelled=True):
             due_ns = min(max(now_ns + command.after_ns, command.at_ns), TIME_MAX_NS)
-            start = msgspec.structs.replace(command, after_ns=0, at_ns=due_ns)
+            start = msgspec.structs.replace(command, after_ns=0, at_ns=due_ns, nonce=0)
             return msgspec.structs.replace(run, successor=(encode_value(start),))
         case Answer() if 0 < len(run.successor) <= EARLY_MAX:
             return msgspec.structs.replace(run, successor=(*run.successor, encode_value(command)))
@@ -412,7 +483,9 @@ def _start(state: Mapping[str, Value], id_: str, new: Run, value: bytes, *, has_
 
 def _start_with_options(state: Mapping[str, Value], command: StartWithOptions, now_ns: int) -> Applied[Value]:
     due_ns = min(max(now_ns + command.after_ns, command.at_ns), TIME_MAX_NS)
-    run = QueuedRun(command.workflow, now_ns, now_ns, priority=command.priority, is_delayed=due_ns > now_ns)
+    run = QueuedRun(
+        command.workflow, now_ns, now_ns, priority=command.priority, is_delayed=due_ns > now_ns, nonce=command.nonce
+    )
     started = _start(state, command.id, run, encode_value(command.input), has_limits=False)
     if not (started.writes and run.is_delayed):
         return started
@@ -424,7 +497,8 @@ def _start_child(state: Mapping[str, Value], command: StartChild, now_ns: int) -
     if _run(state, command.id) is not None:
         why = f"Another run has the id {command.id!r}."
     else:
-        run = QueuedRun(command.workflow, now_ns, now_ns, parent=parent)
+        nonce = above.nonce if isinstance(above := _run(state, parent.id), QueuedRun) else 0
+        run = QueuedRun(command.workflow, now_ns, now_ns, parent=parent, nonce=nonce)
         started = _start(state, command.id, run, command.input, has_limits=False)
         if not isinstance(started.reply, Refused):
             return started
@@ -462,7 +536,11 @@ def _job_ended(
     if run is None and settings.own.partitions > 1 and entry.sender.startswith(f"{settings.queue.service}/"):
         # A split may have moved the run since it enqueued the job.
         return id_, Applied(None, {}, [Send(id_, ended)])
-    if not isinstance(run, QueuedRun) or str(run.began_ns) != began or run.ended_ns is not None:
+    if (
+        not isinstance(run, QueuedRun)
+        or began not in (str(run.began_ns), str(run.nonce or ""))
+        or run.ended_ns is not None
+    ):
         return id_, Applied(None)
     error = ended.error.partition("\n")[0]
     if name:

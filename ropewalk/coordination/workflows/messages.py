@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 
 from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
-from ropewalk.coordination.jobs.messages import Enqueue, JobEnded
+from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
 from ropewalk.coordination.workflows.state import TIME_MAX_NS, Entry, State, What, newest_cursor
 from ropewalk.core.refusals import Refused as Refused
@@ -52,22 +52,28 @@ class StartWithOptions(Start, frozen=True, tag="workflow_start_with_options", om
     """Start a run whose function begins after `after_ns`, and not before the time `at_ns`.
 
     Activations of a higher `priority` run first. A repeat with other options changes nothing. With
-    `replaces_cancelled`, it takes the id of a cancelled run as soon as that has ended.
+    `replaces_cancelled`, it takes the id of a cancelled run as soon as that has ended. For `nonce`, see `QueuedRun`.
     """
 
     after_ns: Annotated[int, msgspec.Meta(ge=0, le=TIME_MAX_NS)] = 0
     at_ns: Annotated[int, msgspec.Meta(ge=0, le=TIME_MAX_NS)] = 0
     priority: Annotated[int, msgspec.Meta(gt=-(2**31), lt=2**31)] = 0
     replaces_cancelled: bool = False
+    issued: Issued | None = None
+    nonce: int = 0
 
 
 class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
-    """Send the value for a run's wait, even before the run reaches it. Only the first answer counts."""
+    """Send the value for a run's wait, even before the run reaches it. Only the first answer counts.
+
+    An app's command sets `keyed_id`, the run's id if `id` is its key. Such an answer also waits for its run's start.
+    """
 
     id: str
     name: str
     value: object = None
     who: str = ""
+    keyed_id: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
@@ -77,6 +83,13 @@ class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
     what: What
     who: str
     why: str = ""
+    issued: Issued | msgspec.UnsetType = msgspec.UNSET
+
+
+class HoldTimeouts(msgspec.Struct, frozen=True, tag="workflow_hold_timeouts", gc=False):
+    """Keep a partition's waits from timing out, or let them again. The reply is 1 if they were held, else 0."""
+
+    is_held: bool
 
 
 class Lead(msgspec.Struct, frozen=True, tag="workflow_lead", gc=False):
@@ -184,6 +197,14 @@ class Forget(msgspec.Struct, frozen=True, tag="workflow_forget", gc=False):
 
     id: str
     ended_ns: int
+
+
+class ExpireUnclaimed(msgspec.Struct, frozen=True, tag="workflow_expire_unclaimed", gc=False):
+    """Timer that ends the wait of the answer or cancellation which arrived at `arrived_ns`, before its run."""
+
+    id: str
+    name: str
+    arrived_ns: int
 
 
 class GetRun(msgspec.Struct, frozen=True, tag="workflow_get", gc=False):
@@ -314,8 +335,8 @@ Reason = Literal[
     "not_stuck", "not_paused", "not_running", "superseded",
 ]  # fmt: skip
 
-Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt
-Timer = TimeOver | Forget | Wake
+Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts
+Timer = TimeOver | Forget | Wake | ExpireUnclaimed
 Message = JobEnded | StartChild | ChildEnded
 Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended
 Reply = Summary | Refused | int

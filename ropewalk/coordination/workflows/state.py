@@ -134,6 +134,8 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     `delegated` counts the steps whose job or child has not ended. `trace` continues the trace of its start.
     While it `is_delayed`, only a cancellation activates it. `successor` has the encoded start and answers of the
     run that takes this cancelled one's id when it ends. That run `is_successor`, and its steps have their own keys.
+    A `nonce` replaces `began_ns` in the ids of its steps' jobs and children, so that they are the same if a restore
+    repeats its start.
     """
 
     activation: int = 0
@@ -147,6 +149,7 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     is_delayed: bool = False
     successor: tuple[bytes, ...] = ()
     is_successor: bool = False
+    nonce: int = 0
 
     @property
     def can_progress(self) -> bool:
@@ -172,7 +175,19 @@ class Adoption(msgspec.Struct, frozen=True, tag="adoption", gc=False):
     after: str = ""
 
 
-Value = Run | QueuedRun | Entry | Past | Listing | Partition | Adoption
+class Unclaimed(msgspec.Struct, frozen=True, tag="unclaimed", gc=False):
+    """The messages that wait for a run's start: each one's name, time of arrival and encoded command."""
+
+    messages: tuple[tuple[str, int, bytes], ...]
+
+
+class TimeoutHold(msgspec.Struct, frozen=True, tag="timeout_hold", gc=False):
+    """The value of `TIMEOUT_HOLD` while no wait may time out."""
+
+
+Value = Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold
+
+TIMEOUT_HOLD: Final = "\nhold"
 
 PARTITION: Final = ""
 """The state key of the `Partition` or `Adoption` value. It is empty, which no run id can be."""

@@ -31,11 +31,11 @@ class Partitions:
     def __init__(self, count):
         self.machines = [JobMachine("jobs", OrderedStore(), number) for number in range(count)]
         self.mail, self.ended, self.records = deque(), Counter(), []
-        self.time_ns = BEGIN_NS
+        self.time_ns, self.version = BEGIN_NS, 3
 
     def write(self, number, requests=(), mail=()):
         self.records.append((number, self.time_ns, requests, mail))
-        batch = Batch(1, self.time_ns, [Request(NO_ID, each) for each in requests], [Received(*x) for x in mail], 3)
+        batch = Batch(1, self.time_ns, [Request(NO_ID, each) for each in requests], [Received(*x) for x in mail], self.version)
         outcome = self.machines[number].apply(batch)
         assert not outcome.failures
         for each in outcome.sent:

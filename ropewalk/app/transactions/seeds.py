@@ -1,0 +1,36 @@
+"""Seeds, from which a command that a restore repeats derives the same ids for its jobs and workflow runs.
+
+    a command that is       has its seed from
+    enqueued                its enqueuer's seed, or else the time and place of its enqueuing
+    scheduled               the schedule's name and due time
+    an event's handler      the event's log, number and time
+    an internal step        its run and its name
+
+A caller's request has none: its key may be used again after a day, and a log position after a restore.
+
+An id depends on the function and its arguments, not on the order of the calls. The repeated command may see other
+rows, and must not give one customer's job the key of another's.
+
+Checked by: tests/app/test_restored_work.py
+"""
+
+import msgspec
+
+from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.messages import Call
+from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.core import json_layouts
+from ropewalk.core.codec import checksum
+
+
+def next_seed(transaction: Transaction, app: str, call: Call, arguments: Arguments) -> bytes:
+    """Return the seed for a call that a command enqueues in an app, or no bytes if the command has none."""
+    if not transaction.seed:
+        return b""
+    json = call.arguments
+    if not arguments.is_canonical(json):
+        json = json_layouts.canonical(json, arguments.layout)
+    identity = checksum(msgspec.msgpack.encode((transaction.seed, transaction.place.service, app, call.name, json)))
+    counts = transaction.seeded_calls = transaction.seeded_calls or {}
+    counts[identity] = counts.get(identity, 0) + 1
+    return checksum(identity, counts[identity].to_bytes(4))

@@ -1,0 +1,94 @@
+"""The answers and cancellations of an app's commands that arrive before their run.
+
+    message         is claimed by                       if it is not
+    answer          the next start of its id or key     a dead letter after `ANSWER_KEPT_S`
+    cancellation    a start that it has overtaken       dropped after `CANCELLATION_KEPT_S`
+
+A cancellation spares a later start, since commands often cancel a key and then enqueue it again.
+
+Pure:       no I/O, clock or randomness.
+Checked by: tests/app/test_answers.py
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from ropewalk.coordination.jobs.limits import CANCELLATION_KEPT_S
+from ropewalk.coordination.jobs.messages import Issued
+from ropewalk.coordination.workflows.limits import ANSWER_KEPT_S, EARLY_MAX
+from ropewalk.coordination.workflows.messages import Answer, ExpireUnclaimed, Operate
+from ropewalk.coordination.workflows.state import Run, Unclaimed, Value, entry_key
+from ropewalk.core.codec import encode_value
+from ropewalk.core.effects import At
+from ropewalk.core.keyed import Applied
+from ropewalk.errors import Rejected
+
+_MESSAGES: Final[msgspec.msgpack.Decoder[Answer | Operate]] = msgspec.msgpack.Decoder(Answer | Operate)
+
+_Waiting = tuple[str, int, bytes]
+
+
+def addressee(state: Mapping[str, Value], id_: str, keyed_id: str) -> str | None:
+    """Return the id of the run that an answer names, or None. A key comes before the id of another workflow's run."""
+    by_id, by_key = state.get(id_), state.get(keyed_id)
+    if isinstance(by_key, Run) and not (isinstance(by_id, Run) and by_id.workflow == by_key.workflow):
+        return keyed_id
+    return id_ if isinstance(by_id, Run) else None
+
+
+def keep(state: Mapping[str, Value], command: Answer | Operate, now_ns: int) -> Applied[Value]:
+    """Store a message under each id that its run may get. Raises Rejected if too many answers wait."""
+    name, kept_s = (command.name, ANSWER_KEPT_S) if isinstance(command, Answer) else ("", CANCELLATION_KEPT_S)
+    ids, writes = _ids_of(command), dict[str, Value | None]()
+    for id_ in ids:
+        # Only the last cancellation matters.
+        earlier = [each for each in _waiting(state, id_) if name or each[0]]
+        if name and len(earlier) >= EARLY_MAX:
+            raise Rejected(f"{EARLY_MAX} answers already wait for the run {command.id!r}, which has not started.")
+        writes[_key(id_)] = Unclaimed((*earlier, (name, now_ns, encode_value(command))))
+    return Applied(None, writes, [At(now_ns + kept_s * 10**9, ExpireUnclaimed(ids[-1], name, now_ns))])
+
+
+def claim(
+    state: Mapping[str, Value], id_: str, start: Issued | None
+) -> tuple[list[Answer | Operate], dict[str, Value | None]]:
+    """Return the messages for a run that has just started, and the writes that remove all that waited for it."""
+    commands, writes = _take(state, _waiting(state, id_))
+    claimed: list[Answer | Operate] = []
+    for each in commands:
+        if isinstance(each, Answer):
+            claimed.append(Answer(id_, each.name, each.value, each.who))
+        elif start and isinstance(each.issued, Issued) and start.was_overtaken_by(each.issued):
+            claimed.append(Operate(id_, each.what, each.who))
+    return claimed, writes
+
+
+def expire(state: Mapping[str, Value], timer: ExpireUnclaimed, now_ns: int) -> Applied[Value]:
+    """Remove messages whose time is over. An answer gets a last try as a timer, whose failure is its dead letter."""
+    due = tuple(each for each in _waiting(state, timer.id) if each[:2] == (timer.name, timer.arrived_ns))
+    commands, writes = _take(state, due)
+    return Applied(None, writes, [At(now_ns, each) for each in commands if isinstance(each, Answer)])
+
+
+def _take(
+    state: Mapping[str, Value], taken: tuple[_Waiting, ...]
+) -> tuple[list[Answer | Operate], dict[str, Value | None]]:
+    commands, writes = [_MESSAGES.decode(each[2]) for each in taken], dict[str, Value | None]()
+    for id_ in dict.fromkeys(id_ for each in commands for id_ in _ids_of(each)):
+        rest = tuple(each for each in _waiting(state, id_) if each not in taken)
+        writes[_key(id_)] = Unclaimed(rest) if rest else None
+    return commands, writes
+
+
+def _ids_of(command: Answer | Operate) -> list[str]:
+    return [command.id, str(command.keyed_id)] if isinstance(command, Answer) else [command.id]
+
+
+def _waiting(state: Mapping[str, Value], id_: str) -> tuple[_Waiting, ...]:
+    return stored.messages if isinstance(stored := state.get(_key(id_)), Unclaimed) else ()
+
+
+def _key(id_: str) -> str:
+    return entry_key(id_, "unclaimed", "")

@@ -1,0 +1,134 @@
+"""A command's answer or cancellation reaches its run, by id or by key, even if it arrives first."""
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.errors import NotAccepted
+from ropewalk.runtime.replica_set import ReplicaSet
+from tests.waiting import until
+
+app, shop, seen = App("answers"), App("shop"), []
+HOUR = timedelta(hours=1)
+
+
+@app.workflow
+async def fulfil(flow: Flow) -> str | None:
+    return await flow.wait("approve", timeout_s=86_400)
+
+
+@app.workflow
+async def chase(flow: Flow) -> None:
+    await flow.do(remind)
+
+
+@app.job
+def dun() -> None:
+    seen.append("ran")
+
+
+@app.command(internal=True)
+def remind() -> None:
+    seen.append("ran")
+
+
+@app.command
+def begin(name: str, key: str | None) -> str:
+    return app.code.functions[name].using(key=key, after=HOUR).enqueue()
+
+
+@shop.command
+def order(key: str | None) -> list[str]:
+    return [fulfil.using(key=key).enqueue(), *(each.using(key=key, after=HOUR).enqueue() for each in (dun, chase))]
+
+
+@app.command
+def approve(run: str, value: str) -> None:
+    fulfil.answer(run, "approve", value)
+
+
+@app.command
+def cancel(run: str) -> None:
+    app.cancel(run)
+
+
+@pytest.fixture(params=[1, 3])
+def test(request):
+    seen.clear()
+    with app.test(partitions=request.param, together=[shop]) as test:
+        yield test
+
+
+@pytest.mark.parametrize("key", ["7", "order:7", "fulfil:7", "Zoë", "k" * 128])
+@pytest.mark.parametrize("is_early", [False, True])
+def test_the_first_answer_by_key_counts_and_others_are_harmless(test, key, is_early, caplog):
+    if not is_early:
+        begin.call_sync("fulfil", key)
+    approve.call_sync(key, "first")
+    approve.call_sync(key, "second")
+    test.restart()
+    assert fulfil.run_with_id(begin.call_sync("fulfil", key)).result_sync() == "first"
+    approve.call_sync(key, "late")
+    test.advance(2 * HOUR)
+    assert "dead letter" not in caplog.text
+
+
+def test_an_unclaimed_answer_becomes_a_dead_letter_after_an_hour(test, caplog):
+    approve.call_sync("7", "yes")
+    test.advance(minutes=59)
+    assert not caplog.text
+    test.advance(minutes=1)
+    assert "No run with the id or key '7' has claimed the answer 'approve'" in caplog.text
+    assert fulfil.using(key="7").call_sync() is None
+
+
+@pytest.mark.parametrize("name", ["dun", "chase", "remind"])
+def test_a_cancellation_by_key_reaches_the_run_or_is_refused(test, name):
+    for key in "order:7", f"{name}:8", "9":
+        begin.call_sync(name, key)
+    cancel.call_sync("order:7")
+    cancel.call_sync(f"{name}:8")
+    with pytest.raises(Refuse, match="not the key"):
+        cancel.call_sync("9")
+    test.advance(2 * HOUR)
+    assert seen == ["ran"]
+
+
+def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test):
+    begin.call_sync("chase", "dun:a")
+    for id_ in "dun:a", "chase:a", "dun:b", "chase:b", "removed:a":
+        cancel.call_sync(id_)
+    begin.call_sync("dun", "a")
+    begin.call_sync("chase", "a")
+    order.call_sync("b")
+    test.advance(days=3)
+    assert (len(seen), test.next_due_in) == (5, None)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", [None, "7"])
+def test_an_answer_and_a_cancellation_wait_for_the_start_of_another_app(monkeypatch, key):
+    deliver, held = ReplicaSet.deliver, {"shop/0"}
+
+    async def delayed(replicas, delivery):
+        if delivery.sender in held:
+            raise NotAccepted("It is held.")
+        return await deliver(replicas, delivery)
+
+    async def main():
+        async with app.open("memory:", together=[shop]) as node:
+            answered, *cancelled = await order.call(key)
+            await approve.call(answered, "yes")
+            for each in cancelled:
+                await cancel.call(each)
+            await until(lambda: not node.replicas[0].partition.mailbox.waiting)
+            held.clear()
+            assert await fulfil.run_with_id(answered).result(timeout_s=60) == "yes"
+            for function, id_ in zip((dun, chase), cancelled, strict=True):
+                with pytest.raises(Refuse, match="cancelled"):
+                    await function.run_with_id(id_).result(timeout_s=60)
+
+    monkeypatch.setattr(ReplicaSet, "deliver", delayed)
+    asyncio.run(main())

@@ -1,0 +1,162 @@
+"""Work that a restore repeats keeps its idempotency keys, and `--hold-timers` keeps it from running."""
+
+from copy import deepcopy
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from shutil import copytree
+
+import pytest
+
+from ropewalk import App, Flow, this_step
+from tests import patient_httpx as httpx
+from tests.cli.running import asked, ropewalk, running
+from tests.waiting import until_sync
+
+app, charges, plans = App("renewals"), [], ["a", "b", "b"]
+
+BACKUP = Path(__file__).parent / "stored/renewals.backup"
+"""Two partitions of machine version 4, just after `subscribe` for each of `NAMES`. Its timers are long overdue."""
+
+NAMES = "ada", "bob", "eve"
+
+
+@dataclass
+class Trial:
+    name: str
+    until: datetime
+
+
+trials = app.table(Trial, key="name", expires="until")
+
+
+@app.job
+def charge(plan: str) -> None:
+    charges.append((plan, this_step().key))
+
+
+@app.command(internal=True)
+def bill(plan: str) -> None:
+    charge.enqueue(plan)
+
+
+@app.workflow
+async def child(flow: Flow) -> None:
+    await flow.do(charge, "child")
+
+
+@app.schedule("0 3 1 1 *")
+@app.workflow
+async def collect(flow: Flow) -> None:
+    await flow.do(charge, "step")
+    await flow.do(bill, "command step")
+    await flow.do(child)
+
+
+@app.schedule("0 2 1 1 *")
+@app.command
+def renew() -> None:
+    for plan in plans:
+        charge.enqueue(plan)
+    bill.using(after=timedelta(seconds=1)).enqueue("chained")
+    collect.enqueue()
+
+
+@app.workflow
+async def approval(flow: Flow) -> str | None:
+    return await flow.wait("approve", timeout_s=10)
+
+
+@app.command
+def subscribe(name: str) -> None:
+    trials.add(Trial(name, until := app.now() + timedelta(seconds=10)))
+    renew.using(at=until).enqueue()
+    approval.using(key=name).enqueue()
+
+
+@app.query
+def trial_counts() -> tuple[int, int]:
+    return len(trials), sum(name in trials for name in NAMES)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_repeated_timers_and_schedules_give_their_jobs_the_same_keys(partitions):
+    charges.clear()
+    with app.test(now=datetime(2020, 1, 1, tzinfo=UTC)) as test:
+        subscribe.call_sync("ada")
+        subscribe.call_sync("bob")
+        backup = deepcopy(test._logs)
+        test.advance(hours=4)
+        before = sorted(charges)
+        assert len({key for _, key in before}) == len(before) == 3 * 7 + 3
+        charges.clear()
+        plans.reverse()
+        test._logs, test._group.now_ns = backup, test._now_ns - (4 * 3_600 - 1) * 10**9
+        test.restart()
+        if partitions > 1:
+            test.split(partitions=partitions)
+        test._group.now_ns += 9 * 3_600 * 10**9
+        test.advance(seconds=1)
+        assert sorted(charges) == before
+
+
+def test_a_request_key_that_is_used_again_gives_new_keys():
+    charges.clear()
+    with app.test(now=datetime(2020, 2, 1, tzinfo=UTC)) as test:
+        for _ in range(2):
+            renew.using(key="k").call_sync()
+            test.advance(days=3)
+            subscribe.call_sync("ada")
+    assert len({key for _, key in charges}) == 3 * 7
+
+
+@pytest.mark.slow
+def test_an_event_that_is_delivered_again_gives_its_job_the_same_key(tmp_path):
+    source, subscriber, keys = App("source"), App("subscriber"), []
+
+    @source.command
+    def sell() -> None:
+        source.publish("sold", "ada")
+
+    @subscriber.job
+    def mail() -> None:
+        keys.append(this_step().key)
+
+    @subscriber.subscribe(source, "sold")
+    def thank(name: str) -> None:
+        mail.enqueue()
+
+    with source.open(f"sqlite:{tmp_path}/1"):
+        sell.call_sync()
+        sell.call_sync()
+    copytree(tmp_path / "1", tmp_path / "2")
+    for copy in 1, 2:
+        with subscriber.open(f"sqlite:{tmp_path}/{copy}", together=[source]):
+            until_sync(lambda count: len(keys) == count, 2 * copy)
+    assert len(set(keys)) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), (f"{__name__}:app", "--partitions", "4")])
+def test_held_timers_outlast_a_restart_and_a_split_until_they_are_resumed(tmp_path, options):
+    engine = "--engine", f"sqlite:{tmp_path}/new"
+    restored = ropewalk("restore", str(BACKUP), *options, *engine, "--hold-timers")
+    assert "ropewalk job resume-timers" in restored.stdout, restored.stderr
+    with app.open(engine[1]):
+        assert trial_counts.call_sync() == (3, 3)
+    with running("serve", f"{__name__}:app", *engine) as node, app.connect(node.url):
+
+        def count_bills():
+            return sum(each["id"].startswith("charge:") for each in asked(node, "job", "list"))
+
+        def held_logs():
+            return sum("resume-timers" in str(each) for each in httpx.get(f"{node.url}/health").json()["attention"])
+
+        if not options:
+            asked(node, "split", "--partitions", "4")
+        until_sync(lambda: held_logs() == 4, limit_s=30, every_s=0.1)
+        assert (trial_counts.call_sync(), count_bills()) == ((3, 3), 0)
+        approval.run_with_id("approval:ada").answer_sync("approve", "still in time")
+        assert [asked(node, "job", "resume-timers")[0]["were_held"] for _ in range(2)] == [True, False]
+        assert trial_counts.call_sync() == (0, 0)
+        until_sync(lambda: count_bills() == 3 * 4 and not held_logs())
