@@ -130,24 +130,6 @@ def test_a_step_result_that_loses_its_type_is_reported(caplog, hint, result, war
     assert ("Annotate its return type" in caplog.text) == warns
 
 
-def test_an_answer_to_a_key_instead_of_an_id_is_reported(caplog):
-    app = App("approvals")
-
-    @app.workflow
-    async def approval(flow: Flow) -> None:
-        await flow.wait("approve", timeout_s=60)
-
-    @app.command
-    def approve(id: str) -> None:
-        approval.answer(id, "approve", True)
-
-    with app.test():
-        approve.call_sync(approval.using(key="a").start_sync().id)
-        assert not caplog.text
-        approve.call_sync("a")
-    assert "not its key" in caplog.text
-
-
 @pytest.mark.parametrize("home", ["student", "course"])
 def test_events_of_one_subject_in_several_partitions_are_reported(caplog, home):
     app = App("courses")

@@ -35,7 +35,9 @@ class Partitions:
 
     def write(self, number, requests=(), mail=()):
         self.records.append((number, self.time_ns, requests, mail))
-        batch = Batch(1, self.time_ns, [Request(NO_ID, each) for each in requests], [Received(*x) for x in mail], self.version)
+        batch = Batch(
+            1, self.time_ns, [Request(NO_ID, each) for each in requests], [Received(*x) for x in mail], self.version
+        )
         outcome = self.machines[number].apply(batch)
         assert not outcome.failures
         for each in outcome.sent:
