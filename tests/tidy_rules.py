@@ -84,6 +84,7 @@ SUPERVISORS = {
     "ropewalk/runtime/partition/lifecycle.py::PartitionLifecycle.run",
     "ropewalk/runtime/partition/recovery.py::_apply",
     "ropewalk/runtime/node.py::_supervise",
+    "ropewalk/observability/attention.py::AttentionList._findings",
     "ropewalk/host/tasks.py::open_tasks",
     "ropewalk/net/unix_sockets.py::_serve",
     "ropewalk/console/monitor.py::_kept_up",

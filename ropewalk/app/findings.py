@@ -15,10 +15,10 @@ from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import sentence
 
-_BEHIND_S: Final = 300.0
+_BEHIND_S: Final = 300
 """How late a queue's first command may be without a known obstacle."""
 
-_OTHERS_WORK_S: Final = 600.0
+_OTHERS_WORK_S: Final = 600
 """How long a split's coordinator waits for others to copy or clean up. It can't see their progress."""
 
 _REMOVE_CAUSE: Final = "It goes on by itself once the cause is gone: see the other entries of `ropewalk status`."

@@ -17,8 +17,8 @@ from ropewalk.console.discovery import LONG_TIMES, HoldingsOf, RunOf, SagaOf
 from ropewalk.console.formatting import lasting, number, pluralize, since
 from ropewalk.console.markup import link
 from ropewalk.console.masking import masked_text
+from ropewalk.core.attention import distinct_entries
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
-from ropewalk.observability.attention import distinct_entries
 
 SHOWN: Final = 5
 """The number of alerts listed individually for each rule. The rest are only counted."""

@@ -16,7 +16,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.console.messages import Seen, SeenNode
-from ropewalk.observability.attention import AttentionEntry, distinct_entries
+from ropewalk.core.attention import AttentionEntry, distinct_entries
 
 SLOT_S: Final = 5
 """The number of seconds that one chart point covers."""

@@ -7,11 +7,12 @@ Checked by: tests/runtime/test_attention.py
 """
 
 from collections.abc import Iterable
+from datetime import datetime
 from typing import Final, Self
 
 import msgspec
 
-STALLED_S: Final = 30.0
+STALLED_S: Final = 30
 """How long work may fail to progress before it is listed. A failover or a restart takes less."""
 
 
@@ -30,7 +31,7 @@ class Finding(msgspec.Struct, frozen=True):
     reason: str = ""
     action: str = ""
     since_ns: int | None = None
-    patience_s: float = 0.0
+    patience_s: int = 0
     progress: object = None
 
     @classmethod
@@ -43,6 +44,34 @@ class Finding(msgspec.Struct, frozen=True):
     def text(self) -> str:
         """The problem, its reason and the action as one text."""
         return " ".join(filter(None, (self.problem, self.reason, self.action)))
+
+
+class AttentionEntry(msgspec.Struct, frozen=True):
+    """Something that needs an operator: the `problem`, `since` when, its `reason`, and the `action` to take.
+
+    `kind` is the type of task, such as `jobs` or `archive`, and `subject` names the task. Where the data doesn't say
+    when a problem began, `since` is when this process first saw it.
+    """
+
+    kind: str
+    subject: str
+    since: datetime
+    problem: str
+    reason: str = ""
+    action: str = ""
+
+    @property
+    def text(self) -> str:
+        """The entry as it appears in `warnings`."""
+        return " ".join(filter(None, (self.problem, self.reason, self.action)))
+
+
+def distinct_entries(entries: Iterable[AttentionEntry]) -> list[AttentionEntry]:
+    """Return the oldest entry with each text, in the order of their first appearance."""
+    oldest: dict[str, AttentionEntry] = {}
+    for entry in entries:
+        oldest[entry.text] = min(oldest.get(entry.text, entry), entry, key=lambda each: each.since)
+    return list(oldest.values())
 
 
 class ReportingMachine:

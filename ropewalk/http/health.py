@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from ropewalk.observability.attention import AttentionEntry
+from ropewalk.core.attention import AttentionEntry
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import Leader
 from ropewalk.runtime.placed_partition import replica_of

@@ -14,9 +14,9 @@ from prometheus_client import generate_latest
 from prometheus_client.core import GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from ropewalk.core.attention import Finding
+from ropewalk.core.attention import Finding, distinct_entries
 from ropewalk.http.health import Health, WholeHealth, health_of, whole_health_of, with_attention
-from ropewalk.observability.attention import distinct_entries, entry_of
+from ropewalk.observability.attention import entry_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.worker import Worker

@@ -24,7 +24,7 @@ import msgspec
 from prometheus_client.core import GaugeMetricFamily
 from prometheus_client.registry import Collector
 
-from ropewalk.core.attention import Finding
+from ropewalk.core.attention import AttentionEntry, Finding, distinct_entries
 from ropewalk.observability.metrics import REGISTRY
 
 LOG = logging.getLogger("ropewalk")
@@ -38,26 +38,6 @@ _NUMBERS: Final = re.compile(r"[\d,.]+")
 
 FindingSource = Callable[[], Iterable[Finding | str]]
 """A cheap function that doesn't block. It runs on the event loop."""
-
-
-class AttentionEntry(msgspec.Struct, frozen=True):
-    """Something that needs an operator: the `problem`, `since` when, its `reason`, and the `action` to take.
-
-    `kind` is the type of task, such as `jobs` or `archive`, and `subject` names the task. Where the data doesn't say
-    when a problem began, `since` is when this process first saw it.
-    """
-
-    kind: str
-    subject: str
-    since: datetime
-    problem: str
-    reason: str = ""
-    action: str = ""
-
-    @property
-    def text(self) -> str:
-        """The entry as it appears in `warnings`."""
-        return " ".join(filter(None, (self.problem, self.reason, self.action)))
 
 
 class FindingReporter:
@@ -183,14 +163,6 @@ def entry_of(finding: Finding, since_ns: int) -> AttentionEntry:
     """Return the entry of a finding that began at this time."""
     since = datetime.fromtimestamp(since_ns // 10**9, UTC)
     return AttentionEntry(finding.kind, finding.subject, since, finding.problem, finding.reason, finding.action)
-
-
-def distinct_entries(entries: Iterable[AttentionEntry]) -> list[AttentionEntry]:
-    """Return the oldest entry with each text, in the order of their first appearance."""
-    oldest: dict[str, AttentionEntry] = {}
-    for entry in entries:
-        oldest[entry.text] = min(oldest.get(entry.text, entry), entry, key=lambda each: each.since)
-    return list(oldest.values())
 
 
 class _AttentionCollector(Collector):

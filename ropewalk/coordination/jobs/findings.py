@@ -12,7 +12,7 @@ from ropewalk.coordination.jobs.state import Catalog
 from ropewalk.coordination.jobs.views import worker_counts
 from ropewalk.core.attention import STALLED_S, Finding
 
-_BUSY_S: Final = 600.0
+_BUSY_S: Final = 600
 """How long busy workers may start no job of a queue whose limits would allow one."""
 
 

@@ -10,7 +10,7 @@ from ropewalk.core.attention import Finding
 from ropewalk.errors import sentence
 from ropewalk.events.webhooks.messages import State
 
-_FAILING_S: Final = 600.0
+_FAILING_S: Final = 600
 """How long a message may wait for retries before it is listed. A receiver's deploy takes less."""
 
 

@@ -12,10 +12,10 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.core.attention import AttentionEntry, distinct_entries
 from ropewalk.core.machine import Program
 from ropewalk.errors import OutcomeUnknown, Rejected
 from ropewalk.net.resilience.outcomes import Unreachable
-from ropewalk.observability.attention import AttentionEntry, distinct_entries
 from ropewalk.runtime.cluster.rpc import GATHER_S, ClusterRpc
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.log import LocatedLog
