@@ -180,7 +180,7 @@ class Application:
                     and (problem := cross_site_problem(scope, compares_origin=not operation.checks_origin))
                 ):
                     operation = _refusing(operation, problem)
-                if operation.path not in EXEMPT_PATHS and not isinstance(operation.handler, _Refusal):
+                if _needs_budget(operation):
                     try:
                         claim = admit(scope, scope.get(VERIFIED))
                         send = partial(claim.send, send)
@@ -468,6 +468,13 @@ class _Refusal(msgspec.Struct, frozen=True):
         if self.report is not None:
             await self.report(handle, request, self.problem)
         raise self.problem
+
+
+def _needs_budget(operation: Operation) -> bool:
+    """Return False for health checks, and for refusals that don't wait for an audit trail."""
+    if isinstance(operation.handler, _Refusal):
+        return operation.handler.report is not None
+    return operation.path not in EXEMPT_PATHS
 
 
 async def _send_page(page: Response, _: object, __: Request) -> Response:

@@ -29,7 +29,7 @@ it with ROPEWALK_CONNECTIONS.
 BUFFERED_BYTES_MAX: Final = 512 * 1_048_576
 """Bodies, unread responses and live results that one process holds for all callers. Set it with ROPEWALK_BUFFER_MB.
 
-Copies can take as much memory again.
+With their copies, they can take about three times as much memory.
 """
 
 UNCOUNTED_BYTES: Final = 16_384

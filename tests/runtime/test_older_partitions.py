@@ -11,7 +11,7 @@ from ropewalk.cli.main import main
 from ropewalk.errors import Damaged
 from ropewalk.storage.sqlite import SqliteEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
-from tests.waiting import pause
+from tests.waiting import until
 
 pytestmark = pytest.mark.slow
 
@@ -21,8 +21,7 @@ def run(folder, *commands):
         async with asyncio.timeout(60), open_node(town(5), SqliteEngine(folder)) as node:
             for command in commands:
                 await node.call(command)
-            while any(each.partition.mailbox.waiting for each in node.local_replicas):
-                await pause()
+            await until(lambda: not any(each.partition.mailbox.waiting for each in node.local_replicas))
             return (await node.get(SOURCE)).value
 
     return asyncio.run(body())

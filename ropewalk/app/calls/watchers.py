@@ -47,6 +47,10 @@ class Watcher:
             self._error, self._has_ended = error, True
             self._wake()
 
+    def abandon(self) -> None:
+        """Keep no update any more, since the reader has left."""
+        self._latest = deque(maxlen=0)
+
     async def updates(self) -> Updates:
         """Yield the latest update whenever there is one."""
         while not self._has_ended or self._latest:
@@ -87,6 +91,7 @@ class Subscriptions:
                     yield update
         finally:
             self._producers.discard(producer)
+            watcher.abandon()
             producer.cancel()
 
     def close(self) -> None:

@@ -11,6 +11,7 @@ Checked by: tests/app/test_live.py, tests/app/partitions/test_queries.py
 """
 
 import asyncio
+from collections import deque
 from contextlib import suppress
 from contextvars import Context
 from typing import Any, Final, cast
@@ -44,6 +45,9 @@ _POLL_S: Final = 0.25
 _FRESH: Final = Stale(2.0)
 _SILENT_S: Final = 5.0
 """A replica that is cut off must notice, so that its watchers can go to another."""
+
+_BURST_BYTES: Final = 4 * 1_048_576
+"""Size of results after which runs pause, so that streams beyond their caller's budget end before more pile up."""
 
 _RUNS_AT_ONCE: Final = 16
 _SLOW_RUN_S: Final = 0.25
@@ -107,11 +111,13 @@ async def subscribe(
         try:
             with live_query_watchers.labels(node.name, number).track_inprogress():
                 await membership.has_moved.wait()
+            last = membership.last
         finally:
+            # A cancelled task keeps this frame until the garbage collector runs.
+            membership.last = None
             feed.runs.leave(query, membership)
             if not feed.runs.queries and _FEEDS.get(key) is feed:
                 _FEEDS.pop(key).task.cancel()
-        last = membership.last
         if rerouter is None or membership.has_result:
             rerouter = Rerouter(node, asyncio.get_running_loop().time() + deadline_s)
         await rerouter.pause()
@@ -127,7 +133,7 @@ class _Feed:
         self._running: set[bytes] = set()
         self._outdated: set[bytes] = set()
         """The running queries that must run again."""
-        self._newest_read = self._joins = 0
+        self._newest_read = self._joins = self._new_bytes = 0
         # It outlives the request of its first watcher, so it must not have that one's trace or connection.
         self.task = asyncio.get_running_loop().create_task(self._follow(), context=Context())
         self.task.add_done_callback(self._end_watchers)
@@ -169,16 +175,27 @@ class _Feed:
                     ticks_s = began_s + LIVE_CLOCK_S
                     self.runs.invalidate([CLOCK])
                 stale = sorted(self.runs.stale - self._running)
-                for start in range(0, len(stale), _RUNS_AT_ONCE):
-                    runs = [tasks.create_task(self._run(each)) for each in stale[start : start + _RUNS_AT_ONCE]]
-                    for slow in (await asyncio.wait(runs, timeout=_SLOW_RUN_S if self._is_partitioned else None))[1]:
-                        slow.add_done_callback(lambda _: self.has_work.set())
+                await self._run_all(deque(stale), tasks)
                 if not self._is_partitioned:
                     self.runs.admit(self._cursors[self._number].position)
                 # Commands keep at least half of the time, and writes that nobody watches are examined in bulk.
                 await asyncio.sleep(max(LIVE_PAUSE_S, now_s() - began_s) if stale else 2 * LIVE_PAUSE_S)
                 self._start_polls(tasks)
                 await self.has_work.wait()
+
+    async def _run_all(self, queries: deque[bytes], tasks: Tasks) -> None:
+        async def run_next() -> None:
+            if queries and self._new_bytes < _BURST_BYTES and (query := queries.popleft()) in self.runs.queries:
+                await self._run(query)
+
+        self._new_bytes = 0
+        while queries:
+            runs = [tasks.create_task(run_next()) for _ in range(min(len(queries), _RUNS_AT_ONCE))]
+            for slow in (await asyncio.wait(runs, timeout=_SLOW_RUN_S if self._is_partitioned else None))[1]:
+                slow.add_done_callback(lambda _: self.has_work.set())
+            if queries and self._new_bytes >= _BURST_BYTES:
+                await asyncio.sleep(LIVE_PAUSE_S)
+                self._new_bytes = 0
 
     def _take_polls(self) -> None:
         for number in [number for number, poll in self._polls.items() if poll.done()]:
@@ -221,6 +238,7 @@ class _Feed:
             if read.answer == REROUTE:
                 self.runs.end(query, _Moved())
             self._newest_read = max(self._newest_read, read.position)
+            self._new_bytes += len(read.answer)
             self.runs.publish(query, read.answer, str(partition.token(read.position)))
             if self._is_partitioned:
                 self.runs.admit(joins, only=query)
