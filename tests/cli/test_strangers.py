@@ -138,6 +138,7 @@ sql .tables
 purge --before now
 split --partitions 2
 job split mail
+job resume-timers
 rewind
 saga answer 1 pay done
 saga compensate 1
