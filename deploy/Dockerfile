@@ -16,6 +16,6 @@ WORKDIR /srv/service
 COPY ${SERVICE} ./
 ARG REQUIREMENTS
 RUN if [ -n "${REQUIREMENTS}" ]; then pip install --no-cache-dir --requirement "${REQUIREMENTS}"; fi \
-    && useradd --uid 1000 ropewalk && install --directory --owner ropewalk /var/lib/ropewalk
+    && useradd --create-home --uid 1000 ropewalk && install --directory --owner ropewalk /var/lib/ropewalk
 USER 1000
 ENTRYPOINT ["ropewalk", "serve", "--host", "0.0.0.0"]

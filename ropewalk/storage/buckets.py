@@ -260,6 +260,8 @@ def _s3_error(text: str, where: str, action: str, otherwise: type[NotAccepted | 
     message = re.search(r"<Message>([^<]+)", text)
     reason = " ".join((f"{code}: {unescape(message[1])}" if message else text.partition("Debug source")[0]).split())
     problem = f"Can't {action} objects in {where}: {sentence(reason[:400])}"
+    if "No CA certificates" in text:
+        return BucketUnusable(f"Can't use {where}: there are no CA certificates. Install them, or set SSL_CERT_FILE.")
     if code == "NoSuchBucket":
         return BucketUnusable(f"The bucket of {where} does not exist.", code)
     if code in _REGION_CODES or "redirect without LOCATION" in text:

@@ -160,3 +160,10 @@ def test_a_bucket_that_would_keep_expired_data_is_reported_from_the_start(s3, tm
 def test_absent_or_accepted_versions_are_not_reported(where):
     asyncio.run((archiver := Archiver(where, None, None)).check(["town"]))
     assert not asyncio.run(archiver.bucket.keeps_deleted("probe"))
+
+
+def test_missing_ca_certificates_are_named(s3, tmp_path, monkeypatch):
+    monkeypatch.setenv("SSL_CERT_FILE", "/dev/null")
+    monkeypatch.setenv("SSL_CERT_DIR", str(tmp_path))
+    with pytest.raises(Rejected, match="no CA certificates"):
+        open_bucket(s3.where)
