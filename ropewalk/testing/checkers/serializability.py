@@ -2,14 +2,15 @@
 
 Each committed command runs again, alone, with the time and the random numbers of its last run, in the order in which
 the records were appended. A record is appended between a call and its reply, so that order proves strict
-serializability. The serial run uses no lock, guess or message.
+serializability. The serial run uses no lock, guess or message. Across a deploy it has the later code throughout,
+which may add indexes and fields with defaults.
 
 Not given:  a verdict on functions that read the system's clock or global state; the expiry of histories.
 Checked by: tests/testing/canaries/test_app_partitions.py
 """
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from math import inf
 from typing import Any, Final
 
@@ -28,9 +29,11 @@ from ropewalk.app.sharding.placement import Placement
 from ropewalk.app.sharding.view import View
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import CommandOverlay, Overlay, Readable, scan
-from ropewalk.app.store.schema import PREFIX_BYTES, QUEUE, QUEUE_KEYS, Schema
+from ropewalk.app.store.schema import GENERATION_BYTES, PREFIX_BYTES, QUEUE, QUEUE_KEYS, SCHEMA, Schema, decode_schema
+from ropewalk.app.store.version_store import decode_version, encode_version
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
+from ropewalk.app.transactions.inbox import INBOX
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
@@ -42,6 +45,9 @@ from ropewalk.testing.virtual_time import seeded
 _REPLY_CHARS: Final = 100
 _EMPTY: Final = OrderedStore()
 
+RowId = tuple[str, bytes]
+"""A table's name, and an encoded key."""
+
 _Runnable = Function[Any, Any] | BuiltInCommand
 
 
@@ -50,17 +56,43 @@ class AppMistake(Broken):
 
 
 class CommandRun(msgspec.Struct):
-    """A leader's run of a command. `timer` is its key in the queue, and `cause` is as in `Results`."""
+    """A leader's run of a command. `timer` is its key in the queue, and `cause` is as in `Results`.
+
+    It has begun after `follows` commits, and is in a record with the time `committed_ns`.
+    """
 
     call: Call
     place: PartitionId
     time_ns: int
     seed: int
     id: bytes | None = None
-    writes: Mapping[bytes, bytes] = {}
+    writes: Mapping[RowId, bytes] = {}
     timer: bytes = b""
     cause: int = 0
     reply: bytes = b""
+    follows: int = 0
+    committed_ns: int = 0
+
+
+class Replayed(msgspec.Struct, frozen=True):
+    """A run on the serial run's state number `at`. A refused one has `used` rows too, but its `effects` lack them."""
+
+    run: CommandRun
+    at: int
+    reply: bytes
+    effects: Transaction
+    used: frozenset[RowId]
+    written: Mapping[RowId, bytes]
+
+
+def rows_written(transaction: Transaction) -> dict[RowId, bytes]:
+    """Return the JSON of the rows that a transaction has written. That of a deleted row is empty."""
+    names = {table.prefix: table.definition.name for table in transaction.tables.values()}
+    return {
+        (names[key[:PREFIX_BYTES]], key[PREFIX_BYTES:]): value[GENERATION_BYTES:]
+        for key, value in transaction.store.writes.items()
+        if key[:PREFIX_BYTES] in names
+    }
 
 
 class _SingleStoreView(View):
@@ -84,6 +116,8 @@ class SerialRun:
         self._placement = Placement(self._tables.values(), PartitionId("serial", 0, 1))
         self.states = [Overlay(_EMPTY)]
         self.story: list[str] = []
+        self.commands: list[Replayed] = []
+        self.queries: list[Replayed] = []
 
     def rows(self) -> dict[str, Sequence[Mapping[str, Any]]]:
         """Return each table's rows as JSON values."""
@@ -99,58 +133,68 @@ class SerialRun:
         function = self._code.commands.get(run.call.name) or BUILT_IN[run.call.name]
         shown = f"{'enqueued: ' * bool(run.timer)}{_shown(function, run.call)}"
         self.story.append(f"{run.place.log_name}  {shown}  →  {_text(run.reply)}")
-        reply, transaction = self._run(run)
-        rows = self._rows_in(transaction.store.writes)
-        if (reply, rows) != (run.reply, self._rows_in(run.writes)):
-            second_reply, second = self._run(run)
-            if (reply, rows) != (second_reply, self._rows_in(second.store.writes)):
+        serial = self.replay(run)
+        if serial.reply != run.reply or not self._are_equal(serial.written, run.writes):
+            if (serial.reply, serial.written) != ((second := self.replay(run)).reply, second.written):
                 raise _unrepeatable(function, run.call)
-            difference = "wrote other rows" if reply == run.reply else f"gave {_text(run.reply)}, not {_text(reply)}"
+            replies = f"gave {_text(run.reply)}, not {_text(serial.reply)}"
+            difference = "wrote other rows" if serial.reply == run.reply else replies
             raise Broken(f"commands are serializable [{shown} {difference}]")
         histories = {prefix: table for prefix, table in self._by_prefix.items() if table.history is not None}
-        record_versions(transaction, run.call.name, histories)
-        self.states.append(Overlay(_EMPTY, self.states[-1].writes | transaction.store.writes))
-        for check in self._code.invariants if rows else ():
+        record_versions(serial.effects, run.call.name, histories)
+        self.commands.append(serial)
+        self.states.append(Overlay(_EMPTY, self.states[-1].writes | serial.effects.store.writes))
+        for check in self._code.invariants if serial.written else ():
             self._check_invariant(check, run)
-        return transaction
+        return serial.effects
 
-    def check_query(self, run: CommandRun, states: Sequence[Readable]) -> None:
-        """Raise Broken unless a query's reply is that of one of these states."""
+    def check_query(self, runs: Sequence[CommandRun]) -> None:
+        """Raise Broken unless a query's reply is that of a state since it began. It came from one of these runs."""
+        run, last = runs[0], len(self.states) - 1
+        for at in range(last, run.follows - 1, -1):
+            for each in runs:
+                if (serial := self.replay(each, at)).reply == run.reply:
+                    self.queries.append(serial)
+                    return
         function = self._code.queries[run.call.name]
-
-        def reply_in(state: Readable) -> bytes:
-            return _reply(function, self._begin(state, run, function.line), run)
-
-        if not any(reply_in(state) == run.reply for state in reversed(states)):
-            if reply_in(states[-1]) != reply_in(states[-1]):
-                raise _unrepeatable(function, run.call)
-            shown = f"{_shown(function, run.call)} gave {_text(run.reply)}"
-            raise Broken(f"a query sees one moment of a serializable run, during its call [{shown}]")
+        if self.replay(run).reply != self.replay(run).reply:
+            raise _unrepeatable(function, run.call)
+        shown = f"{_shown(function, run.call)} gave {_text(run.reply)}"
+        raise Broken(f"a query sees one moment of a serializable run, during its call [{shown}]")
 
     def check_stores(self, stores: Sequence[Readable]) -> None:
         """Raise Broken unless the partitions together have this run's rows, indexes, counts, histories and queue."""
-        parts = [("the queue", QUEUE, 1), ("the queue", QUEUE_KEYS, 1)]
+        stored, expected = Counter[tuple[str, bytes, bytes]](), Counter(_queue_in(self.states[-1]))
+        for store in stores:
+            stored.update(_queue_in(store))
+            for table in tables_under(decode_schema(store.get(SCHEMA)), self._code).values():
+                stored.update(_contents(store, table))
+                stored[f"the count of {table.definition.name}", b"", b""] += int(store.get(table.count_key) or 0)
         for table in self._tables.values():
-            name, copies = table.definition.name, len(stores) if table.schema.is_replicated else 1
-            count = sum(int(store.get(table.count_key) or 0) for store in stores)
-            if count != copies * _count(self.states[-1], table):
-                raise Broken(f"the stored data is that of a serializable run [the count of {name}]")
-            parts += [(name, each.prefix, copies) for each in table.indexes] + [(name, table.prefix, copies)]
-            parts += [(f"the history of {name}", table.history.earlier, copies)] if table.history else []
-        for name, prefix, copies in parts:
-            stored = Counter(pair for store in stores for pair in scan(store, prefix, prefix + END))
-            if stored != dict.fromkeys(scan(self.states[-1], prefix, prefix + END), copies):
-                raise Broken(f"the stored data is that of a serializable run [{name}]")
+            copies = len(stores) if table.schema.is_replicated else 1
+            expected.update(dict.fromkeys(_contents(self.states[-1], table), copies))
+            expected[f"the count of {table.definition.name}", b"", b""] = copies * _count(self.states[-1], table)
+        for kind, differing in ("lacks", expected - stored), ("also has", stored - expected):
+            for name, key, value in differing:
+                raise Broken(f"the stored data is that of a serializable run [{name} {kind} {key!r}: {value!r}]")
 
-    def _run(self, run: CommandRun) -> tuple[bytes, Transaction]:
-        function = self._code.commands.get(run.call.name) or BUILT_IN[run.call.name]
-        transaction, undone = (self._begin(self.states[-1], run, function.line) for _ in range(2))
-        if run.timer and not (queue.dequeue(transaction, run.timer) and queue.dequeue(undone, run.timer)):
-            raise Broken(f"an enqueued command runs once, unless it is cancelled [{_shown(function, run.call)}]")
+    def replay(self, run: CommandRun, at: int = -1) -> Replayed:
+        """Run a command or query on one of the states, and change nothing."""
+        name, state = run.call.name, self.states[at]
+        function = self._code.commands.get(name) or self._code.queries.get(name) or BUILT_IN[name]
+        transaction, undone = (self._begin(state, run, function.line) for _ in range(2))
+        # No command enqueues a row of the inbox.
+        for each in (transaction, undone) if run.timer and name != INBOX else ():
+            if not queue.dequeue(each, run.timer):
+                raise Broken(f"an enqueued command runs once, unless it is cancelled [{_shown(function, run.call)}]")
         # Limits of size and time are not part of the serial run.
-        is_over_limit = run.reply.startswith((b'!["too_large"', b'!["timeout"'))
+        is_over_limit = run.id is not None and run.reply.startswith((b'!["too_large"', b'!["timeout"'))
         reply = run.reply if is_over_limit else _reply(function, transaction, run)
-        return reply, transaction if reply.startswith(messages.RESULT) else undone
+        effects = transaction if reply.startswith(messages.RESULT) else undone
+        used = frozenset(
+            (table.definition.name, key) for table, keys in transaction.used_rows.items() for key in keys
+        )
+        return Replayed(run, at % len(self.states), reply, effects, used, rows_written(effects))
 
     def _begin(self, state: Readable, run: CommandRun, line: str) -> Transaction:
         store = CommandOverlay(state)
@@ -161,8 +205,12 @@ class SerialRun:
         )
         return Transaction(store, self._tables, run.place, run.time_ns, line, run.id, view=view)
 
-    def _rows_in(self, writes: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-        return {key: value for key, value in writes.items() if key[:PREFIX_BYTES] in self._by_prefix}
+    def _are_equal(self, rows: Mapping[RowId, bytes], others: Mapping[RowId, bytes]) -> bool:
+        def with_defaults(table: str, json: bytes) -> bytes:
+            codec = self._code.tables[table].codec
+            return json and codec.dump(codec.load(json))
+
+        return rows == others or rows == {row: with_defaults(row[0], json) for row, json in others.items()}
 
     def _check_invariant(self, check: Callable[[], object], run: CommandRun) -> None:
         transaction = self._begin(self.states[-1], msgspec.structs.replace(run, id=None), line_of(check))
@@ -172,6 +220,24 @@ class SerialRun:
             raise _mistake(error) from error
         if not holds:
             raise AppMistake(f"{line_of(check)}: the invariant {check.__name__} returned False")
+
+
+def _queue_in(store: Readable) -> Iterable[tuple[str, bytes, bytes]]:
+    return [("the queue", *pair) for prefix in (QUEUE, QUEUE_KEYS) for pair in scan(store, prefix, prefix + END)]
+
+
+def _contents(store: Readable, table: StoredTable) -> Iterator[tuple[str, bytes, bytes]]:
+    """Yield a table's keys and values without their prefixes and generations, which depend on its deploys."""
+    name = table.definition.name
+    for key, row in scan(store, table.prefix, table.prefix + END):
+        yield name, key[PREFIX_BYTES:], row.removeprefix(table.generation)
+    for index in table.indexes:
+        for key, value in scan(store, index.prefix, index.prefix + END):
+            yield f"the index {index.definition.name} of {name}", key[PREFIX_BYTES:], value
+    for key, value in scan(store, table.history.earlier, table.history.earlier + END) if table.history else ():
+        version = decode_version(value)
+        version = msgspec.structs.replace(version, row=version.row.removeprefix(table.generation))
+        yield f"the history of {name}", key[PREFIX_BYTES:], encode_version(version)
 
 
 def _count(store: Readable, table: StoredTable) -> int:

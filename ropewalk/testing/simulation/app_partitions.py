@@ -1,7 +1,7 @@
 """An app's partitions in virtual time, with real leaders and mailboxes, compared with a serial run as they commit.
 
 Until the faults end, a leader may crash at any record, stop, or get a rival. Appends and deliveries are refused,
-lost, late or repeated, links are cut, and clocks differ. The app may be split meanwhile.
+lost, late or repeated, links are cut, and clocks differ. The app may be split and deployed meanwhile.
 
 Promise:    the same seed gives the same run.
 Not given:  jobs and workflows: their messages are checked, but they don't run; weaker read levels; the fetching of
@@ -32,7 +32,7 @@ from ropewalk.app.resharding.resharder import SPLIT_TAG
 from ropewalk.app.store.schema import QUEUE, QUEUE_END, WAITING
 from ropewalk.app.transactions import queue
 from ropewalk.core.chain import Head, Position
-from ropewalk.core.codec import VERSION_MAX, Record, decode_record
+from ropewalk.core.codec import VERSION_MAX, decode_record
 from ropewalk.core.machine import NO_ID, Failure, Request
 from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partitioning import PartitionId, Partitioning, count_of
@@ -41,8 +41,8 @@ from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import STRONG
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.testing.checkers.history import Broken
-from ropewalk.testing.checkers.serializability import CommandRun, SerialRun
-from ropewalk.testing.simulation.app_recording import COMMITTED, recording_machine
+from ropewalk.testing.checkers.serializability import SerialRun
+from ropewalk.testing.simulation.app_recording import COMMITTED, Recording, recording_machine
 from ropewalk.testing.simulation.faults import CALM, Fate, FaultyTransport, draw_ways
 from ropewalk.testing.simulation.harness import Harness
 from ropewalk.testing.simulation.partition import SimulatedPartition, Site, SiteLog
@@ -68,13 +68,14 @@ class AppSimulation(Harness):
         super().__init__(seed, is_calm=is_calm)
         self.app, self.serial = app, SerialRun(app.code)
         self.has_replicas, self.crash_at = seed % 2 == 0, 0
-        self.query_time_ns = 0
-        """The value of `app.now()` in queries. It may change only while none runs."""
+        self.skew_max_ns = _SKEW_NS
+        self._deployed: dict[int, App] = {}
         self.down: set[int] = set()
         self.replies: dict[bytes, bytes] = {}
         self.failures: list[Failure] = []
-        self._runs: list[CommandRun] = []
-        self._machine_type = recording_machine(self._runs, seed)
+        self._commits = 0
+        self.recording = Recording(lambda: self._commits)
+        self._machine_type = recording_machine(self.recording, seed)
         self._crash_rate = self.random.choice((0.0, 0.01, 0.03))
         self.odds = msgspec.structs.replace(self.odds, read_damaged=0.0, snapshot_damaged=0.0)
         odds = CALM if is_calm else draw_ways(self.random, rough=(0.0, 0.03, 0.1), delays_max_s=(0.002, 0.02))
@@ -88,7 +89,7 @@ class AppSimulation(Harness):
         self._heads: list[Head] = []
         for number in range(partitions):
             self._add(PartitionId(app.name, number, partitions))
-        self._unchecked = deque[Record]()
+        self._unchecked = deque[tuple[Sequence[Request], Results]]()
         self._violation: Exception | None = None
         self._logs: list[SiteLog] = []
 
@@ -118,6 +119,12 @@ class AppSimulation(Harness):
             with suppress(NotAccepted, OutcomeUnknown):
                 await self.leader(COORDINATOR).submit([Request(NO_ID, command)])
             await asyncio.sleep(_POLL_S)
+
+    def deploy(self, number: int, app: App) -> None:
+        """Restart a partition with other code."""
+        self.note(f"partition {number} gets new code")
+        self._deployed[number] = app
+        self.crash(number)
 
     def _machines_of(self, number: int) -> list[AppMachine]:
         return [cast(AppMachine, each.partition.machine) for each in self.partitions[number].leaders]
@@ -154,16 +161,15 @@ class AppSimulation(Harness):
 
     async def query(self, call: Call, *, deadline_s: float) -> bytes:
         """Make one attempt of a Strong query, and return its checked reply."""
-        self.check_records()
-        first, home = len(self.serial.states) - 1, self.leader(self.home_of(call))
-        run = CommandRun(call, home.identity.place, self.query_time_ns, self.seed)
+        follows, first, reply = self._commits, len(self.recording.queries), b""
         with suppress(Failed):
-            read = await home.read(messages.encode_query(call, None), level=STRONG, deadline_s=deadline_s)
-            run.reply = read.answer
-        self._check_accepted(run.reply)
+            query = messages.encode_query(call, None)
+            reply = (await self.leader(self.home_of(call)).read(query, level=STRONG, deadline_s=deadline_s)).answer
+        self._check_accepted(reply)
         self.check_records()
-        self.serial.check_query(run, self.serial.states[first:])
-        return run.reply
+        runs = [each for each in self.recording.queries[first:] if (each.call, each.reply) == (call, reply)]
+        self.serial.check_query([msgspec.structs.replace(each, follows=follows) for each in runs])
+        return reply
 
     async def deliver(self, delivery: Delivery) -> int:
         """Deliver messages without faults. Those for the job queue and the workflows' journal are only accepted."""
@@ -191,8 +197,8 @@ class AppSimulation(Harness):
             log.odds = CALM
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
-        store = self.app._machine(shelf, place).store
-        machine = self._machine_type(self.app.code, store, place, now_ns=lambda: self.query_time_ns)
+        app = self._deployed.get(place.partition, self.app)
+        machine = self._machine_type(app.code, app._machine(shelf, place).store, place, now_ns=virtual_loop().now_ns)
         machine.replica_of, machine.is_only_replica = self._replica_of, False
 
         def pace() -> None:
@@ -221,7 +227,7 @@ class AppSimulation(Harness):
 
     async def _lead(self, partition: SimulatedPartition, site: Site) -> None:
         await asyncio.sleep(self.random.choice(_DOWN_S) if partition.has_led and not self.is_calm else 0)
-        skew_ns = 0 if self.is_calm else self.random.randint(-_SKEW_NS, _SKEW_NS)
+        skew_ns = 0 if self.is_calm else self.random.randint(-self.skew_max_ns, self.skew_max_ns)
         self._logs.append(log := partition.network(site, self.odds))
         with suppress(NotAccepted, OutcomeUnknown):
             async with partition.leading(site, log, skew_ns=skew_ns, transport=self.links) as leader:
@@ -236,7 +242,10 @@ class AppSimulation(Harness):
         self.counts["records"] += 1
         if stored.link.follows == self._heads[number]:
             self._heads[number] = Head(position, stored.link.checksum)
-            self._unchecked.append(stored.record)
+            for note in stored.record.notes:
+                if isinstance(note, Evaluated) and note.results:
+                    self._unchecked.append((stored.record.requests, results := _RESULTS.decode(note.results)))
+                    self._commits += sum(each.kind == COMMITTED for each in results.events)
         else:
             self.counts["skipped"] += 1
         if self.counts["records"] == self.crash_at or self.strikes(self._crash_rate):
@@ -251,9 +260,7 @@ class AppSimulation(Harness):
             raise self._violation
         try:
             while self._unchecked:
-                for note in (record := self._unchecked.popleft()).notes:
-                    if isinstance(note, Evaluated) and note.results:
-                        self._check_results(record.requests, _RESULTS.decode(note.results))
+                self._check_results(*self._unchecked.popleft())
         except (Broken, Rejected) as error:
             # Other callers go on for a moment, and would report its consequences.
             self._violation = error
@@ -261,9 +268,9 @@ class AppSimulation(Harness):
 
     def _check_results(self, requests: Sequence[Request], results: Results) -> None:
         events, sent = [], []
-        for run in [self._runs[int(each.subject)] for each in results.events if each.kind == COMMITTED]:
+        for run in [self.recording.commands[int(each.subject)] for each in results.events if each.kind == COMMITTED]:
             transaction = self.serial.commit(run)
-            self.note(self.serial.story[-1])
+            self.note(f"#{len(self.serial.story) - 1} at {run.time_ns % 10**12 / 1e9:.4f}  {self.serial.story[-1]}")
             events += transaction.events
             sent += transaction.sent
             if run.cause:
@@ -299,6 +306,8 @@ class AppSimulation(Harness):
             store = cast(AppMachine, leaders[0].partition.machine).store
             if self._machines_of(number)[0].topology.is_splitting:
                 return f"a split ends [{name}]"
+            if any(each.backfill or each.is_moving for each in self._machines_of(number)[0].schema.tables.values()):
+                return f"a migration ends [{name}]"
             if any(stored_locks(store)):
                 return f"no lock remains [{name}]"
             if store.get(WAITING) or leaders[0].partition.mailbox.waiting:

@@ -5,7 +5,7 @@ Checked by: tests/testing/canaries/test_app_partitions.py
 
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -19,15 +19,27 @@ from ropewalk.app.partitions.query_view import Moment
 from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.resharding.requests import BEGIN_SPLIT
 from ropewalk.app.store.schema import Schema
-from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.app.transactions.transaction import Deferred, Transaction, current
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import Event
 from ropewalk.core.proposal import Waiter
-from ropewalk.testing.checkers.serializability import CommandRun
+from ropewalk.testing.checkers.serializability import CommandRun, rows_written
 from ropewalk.testing.virtual_time import seeded
 
 COMMITTED: Final = "(committed)"
 """The kind of the event whose subject is the number of a committed run."""
+
+
+T = TypeVar("T")
+
+
+class Recording(msgspec.Struct):
+    """The runs of all leaders, and the queue keys that were `deferred`. `commits` counts the appended commands."""
+
+    commits: Callable[[], int]
+    commands: list[CommandRun] = []
+    queries: list[CommandRun] = []
+    deferred: set[bytes] = set()
 
 
 class _RecordingRunner:
@@ -35,8 +47,8 @@ class _RecordingRunner:
 
     inner: CommandRunner
 
-    def __init__(self, runs: list[CommandRun], seeds: Iterator[int]) -> None:
-        self._runs, self._seeds = runs, seeds
+    def __init__(self, recording: Recording, seeds: Iterator[int]) -> None:
+        self._recording, self._runs, self._seeds = recording, recording.commands, seeds
         self._kept: dict[Waiter | None, CommandRun | None] = {}
         self._last: CommandRun | None = None
 
@@ -48,7 +60,7 @@ class _RecordingRunner:
             with seeded(run.seed):
                 return record.execute(transaction, call, is_enqueued)
         finally:
-            run.id, run.writes = transaction.id, dict(transaction.store.writes)
+            run.id, run.writes, run.follows = transaction.id, rows_written(transaction), self._recording.commits()
 
     def begin_record(self, record: AppEvaluation) -> None:
         self._record = record
@@ -73,6 +85,9 @@ class _RecordingRunner:
         except MustWait as waiting:
             self._kept[waiting.waiter] = self._last
             raise
+        except Deferred:
+            self._recording.deferred.add(timer)
+            raise
         except AnsweredElsewhere:
             raise
         except Exception as error:
@@ -87,18 +102,34 @@ class _RecordingRunner:
         if (run := self._last) is not None and run.call.name != BEGIN_SPLIT:
             self._record.results.events.append(Event(COMMITTED, str(len(self._runs)), b"\xc0"))
             self._record.results.published_by.append(0)
+            run.committed_ns = self._record.time_ns
             writes = run.writes if reply.startswith(messages.RESULT) else {}
             self._runs.append(msgspec.structs.replace(run, reply=reply, cause=cause, timer=timer, writes=writes))
 
 
-def recording_machine(runs: list[CommandRun], seed: int) -> type[AppMachine]:
-    """Return a machine class that adds committed runs to `runs`. Each has its own seed, and queries have `seed`."""
+def recording_machine(recording: Recording, seed: int) -> type[AppMachine]:
+    """Return a machine class that records its runs. Each command has its own seed, and queries have `seed`."""
     seeds = iter(range(seed << 32, seed + 1 << 32))
 
     class SeededQueries(QueryRunner):
+        _time_ns = 0
+
         def read_at(self, moment: Moment | None, query: bytes, *, timeout_s: float = inf) -> bytes:
-            with seeded(seed):
-                return super().read_at(moment, query, timeout_s=timeout_s)
+            run = CommandRun(messages.CALLS.decode(query), self._state.place, 0, seed)
+            try:
+                with seeded(seed):
+                    run.reply = super().read_at(moment, query, timeout_s=timeout_s)
+                return run.reply
+            finally:
+                run.time_ns = self._time_ns
+                recording.queries.append(run)
+
+        def reading(self, name: str, line: str, work: Callable[[], T], **options: Any) -> T:
+            def timed() -> T:
+                self._time_ns = current("").time_ns
+                return work()
+
+            return super().reading(name, line, timed, **options)
 
     class RecordingMachine(AppMachine):
         query_runner = SeededQueries
@@ -106,7 +137,7 @@ def recording_machine(runs: list[CommandRun], seed: int) -> type[AppMachine]:
         expires_versions = False
 
         def _begin_leading(self, **options: Any) -> LeaderState:
-            recorder = _RecordingRunner(runs, seeds)
+            recorder = _RecordingRunner(recording, seeds)
             leader = super()._begin_leading(**options, execute=recorder.execute)
             recorder.inner = leader.runner
             return msgspec.structs.replace(leader, runner=recorder)

@@ -66,65 +66,27 @@ def run_concurrently(app: App, seed: int, *, partitions: int, splits: bool = Fal
     return verdict
 
 
-class _ConcurrentCalls(AppSimulation):
+class RetryingCallers(AppSimulation):
+    """A simulation whose callers retry, send calls twice, and may give up while there are faults."""
+
     def __init__(self, app: App, partitions: int, seed: int) -> None:
         super().__init__(app, partitions, seed)
-        self.grows_to = partitions
-        self.calls: defaultdict[str, Counter[str]] = defaultdict(Counter)
-        self._generator = CallGenerator(app.code, self.random)
-        self._functions = callable_functions(app)
-        self._weights = [
-            self.random.choice((1, 2, 6)) if isinstance(each, Command) else 2 for each in self._functions
-        ]
         self._sent: dict[bytes, Call] = {}
         self._refused: dict[bytes, str] = {}
         """The requests of which each attempt so far was told that it had no effect."""
 
-    def clients(self) -> Iterable[Activity]:
-        return [self._phases()]
+    async def call(self, call: Call) -> bytes | None:
+        """Return the checked reply of a command or query, or None if its caller has given up."""
+        id_ = self.random.randbytes(16)
+        self._refused[id_], self._sent[id_] = call.name, call
+        if call.name in self.app.code.commands and self.strikes(_SENT_TWICE):
+            self.spawn(self._duplicate(call, id_))
+        return await self._call(call, id_)
 
-    async def _phases(self) -> None:
-        for phase, has_faults in enumerate((True, True, False)):
-            if not has_faults:
-                self.end_faults()
-                await self.settle()
-            if 0 < (due_in_s := self.next_due_in_s or 0) < _LEAP_MAX_S:
-                virtual_loop().leap(due_in_s + self.random.random())
-            self.query_time_ns = virtual_loop().now_ns()
-            if phase == 1 and self.grows_to > len(self.partitions):
-                await self._split()
-            await self._call_at_once()
-        if self.grows_to > self.partitions[0].place.partitions:
-            for id_ in list(self.replies)[::_RETRIED_ONE_IN]:
-                await self._call(self._sent[id_], id_)
-
-    async def _split(self) -> None:
-        await self.begin_split(partitions=self.grows_to)
-        for _ in range(_SPLIT_ROUNDS_MAX):
-            if count_of(self.partitioning) < self.grows_to:
-                await self._call_at_once()
-
-    async def _call_at_once(self) -> None:
-        await asyncio.wait([self.tasks.create_task(self._caller()) for _ in range(_CALLERS)])
-
-    async def _caller(self) -> None:
-        for _ in range(_CALLS_EACH):
-            self._generator.rows = self.serial.rows()
-            [function] = self.random.choices(self._functions, self._weights)
-            call = function.call_from(msgspec.json.encode(self._generator.arguments_for(function)))
-            used, id_ = self._generator.used, self.random.randbytes(16)
-            self._refused[id_], self._sent[id_] = function.name, call
-            if isinstance(function, Command) and self.strikes(_SENT_TWICE):
-                self.spawn(self._duplicate(call, id_))
-            if (reply := await self._call(call, id_)) is None:
-                continue
-            try:
-                result, outcome = value_in(reply), SUCCEEDED
-            except Refuse as refusal:
-                result, outcome = None, refusal.code
-            self._generator.learn(function, result, used)
-            self.calls[function.name][outcome] += 1
-            self.counts["acknowledged" if isinstance(function, Command) else "reads"] += 1
+    async def retry_some(self) -> None:
+        """Send committed commands again. They must meet their stored replies."""
+        for id_ in list(self.replies)[::_RETRIED_ONE_IN]:
+            await self._call(self._sent[id_], id_)
 
     async def _call(self, call: Call, id_: bytes) -> bytes | None:
         ends_s = self.now_s() + PATIENCE_S
@@ -156,9 +118,66 @@ class _ConcurrentCalls(AppSimulation):
         return reply
 
     async def check(self) -> None:
+        """Also check the calls that were never accepted."""
         await super().check()
         for id_, name in self._refused.items():
             if id_ in self.replies:
                 raise Broken(f"a call that was not accepted has no effect [{name}]")
+
+
+class _ConcurrentCalls(RetryingCallers):
+    def __init__(self, app: App, partitions: int, seed: int) -> None:
+        super().__init__(app, partitions, seed)
+        self.grows_to = partitions
+        self.calls: defaultdict[str, Counter[str]] = defaultdict(Counter)
+        self._generator = CallGenerator(app.code, self.random)
+        self._functions = callable_functions(app)
+        self._weights = [
+            self.random.choice((1, 2, 6)) if isinstance(each, Command) else 2 for each in self._functions
+        ]
+
+    def clients(self) -> Iterable[Activity]:
+        return [self._phases()]
+
+    async def _phases(self) -> None:
+        for phase, has_faults in enumerate((True, True, False)):
+            if not has_faults:
+                self.end_faults()
+                await self.settle()
+            if 0 < (due_in_s := self.next_due_in_s or 0) < _LEAP_MAX_S:
+                virtual_loop().leap(due_in_s + self.random.random())
+            if phase == 1 and self.grows_to > len(self.partitions):
+                await self._split()
+            await self._call_at_once()
+        if self.grows_to > self.partitions[0].place.partitions:
+            await self.retry_some()
+
+    async def _split(self) -> None:
+        await self.begin_split(partitions=self.grows_to)
+        for _ in range(_SPLIT_ROUNDS_MAX):
+            if count_of(self.partitioning) < self.grows_to:
+                await self._call_at_once()
+
+    async def _call_at_once(self) -> None:
+        await asyncio.wait([self.tasks.create_task(self._caller()) for _ in range(_CALLERS)])
+
+    async def _caller(self) -> None:
+        for _ in range(_CALLS_EACH):
+            self._generator.rows = self.serial.rows()
+            [function] = self.random.choices(self._functions, self._weights)
+            call = function.call_from(msgspec.json.encode(self._generator.arguments_for(function)))
+            used = self._generator.used
+            if (reply := await self.call(call)) is None:
+                continue
+            try:
+                result, outcome = value_in(reply), SUCCEEDED
+            except Refuse as refusal:
+                result, outcome = None, refusal.code
+            self._generator.learn(function, result, used)
+            self.calls[function.name][outcome] += 1
+            self.counts["acknowledged" if isinstance(function, Command) else "reads"] += 1
+
+    async def check(self) -> None:
+        await super().check()
         for failure in self.failures:
             raise AppMistake(f"An enqueued command has become a dead letter: {failure.error}")

@@ -1,0 +1,217 @@
+"""The history of one seed: calls of a generated app, with stalls, restarts, splits, a deploy and a subscriber.
+
+Each seed has its own mix of operations, and its own small pages and limits, so that a few rows meet their boundaries.
+"""
+
+import asyncio
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from random import Random
+
+import msgspec
+import pytest
+
+from ropewalk.app.background.event_delivery import deliver_events
+from ropewalk.app.execution.scheduler import QueueScheduler
+from ropewalk.app.messages import Call
+from ropewalk.app.store.keys import encode_key
+from ropewalk.app.transactions.expiry import EXPIRE
+from ropewalk.runtime.node import Node
+from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.testing.checkers.serializability import SerialRun
+from ropewalk.testing.simulation.app_partitions import PATIENCE_S
+from ropewalk.testing.simulation.concurrent_calls import RetryingCallers
+from ropewalk.testing.simulation.harness import Activity
+from ropewalk.testing.verdict import Passed, Violation
+from ropewalk.testing.virtual_time import seeded
+from tests.generated import apps
+
+_CALLERS = 4
+_CALLS_EACH = 2
+_POLL_S = 0.11
+
+
+async def seconds_pass(seconds: float) -> None:
+    """Let virtual time pass."""
+    with suppress(TimeoutError):
+        await asyncio.wait_for(asyncio.Future(), seconds)
+
+
+class GeneratedHistory(RetryingCallers):
+    """Rounds of concurrent calls, each beside one of the `incidents`, and a last round without faults."""
+
+    def __init__(self, seed: int) -> None:
+        random = Random(f"shape {seed}")
+        self.shape = apps.draw_shape(random)
+        self.incidents = random.sample(("stall", "stall", "outage", "split", "split", "pin", "deploy", "deploy"), 2)
+        super().__init__(apps.build(self.shape, is_second=False), random.choice((1, 1, 2, 3, 4)), seed)
+        self._second = apps.build(self.shape, is_second=True) if "deploy" in self.incidents else self.app
+        self.serial = SerialRun(self._second.code)
+        self.skew_max_ns = random.choice((0, 0, 10**8, 10**9))
+        self.copied_per_step, self.swept_per_step = random.choice((7, 40)), random.choice((15, 60))
+        self.limits = {
+            "ENQUEUED_AT_ONCE": random.choice((1, 2, 3, 256)),
+            "BACKFILL_ROWS": random.choice((1, 3)),
+            "WAITING_COMMANDS_MAX": random.choice((3, 4_096, 4_096)),
+            # In the real ratio to each other.
+            "EXPIRY_STEP_ROWS": (step := random.choice((4, 8))),
+            "REMOTE_READS_MAX": 49 * step,
+        }
+        self._weights = {name: random.choice((0.1, 0.1, 1, 6)) for name in apps.READS + apps.WRITES}
+        self._weights |= {name: random.choice((0.1, 0.1, 3, 20)) for name in apps.EFFECTS}
+        self._homes, self._pause_s = random.choice((2, 8)), random.choice((0.01, 0.3, 1.0))
+        self._subscribes_at_s = random.choice((0, 0, 10))
+
+    def run(self) -> Passed | Violation:
+        with seeded(self.seed), self.limited():
+            return super().run()
+
+    @contextmanager
+    def limited(self) -> Iterator[None]:
+        modules = [module for name, module in sys.modules.items() if name.startswith("ropewalk.app.")]
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(QueueScheduler, "page_size", self.limits["ENQUEUED_AT_ONCE"])
+            for name, value in self.limits.items():
+                users = [each for each in modules if name in vars(each)]
+                assert users, f"There is no limit {name}."
+                for module in users:
+                    patch.setattr(module, name, value)
+            yield
+
+    def totals(self) -> dict[str, int]:
+        runs = [each.run for each in self.serial.commands]
+        return {
+            "commands": len(runs),
+            "queries": len(self.serial.queries),
+            "timers": sum(bool(each.timer) and each.call.name in ("plain", "hinted") for each in runs),
+            "expiries": sum(each.call.name == EXPIRE for each in runs),
+            "events": sum(each.call.name == "handle" for each in runs),
+            "deferred": len(self.recording.deferred - {b""}),
+            "crashes": self.counts["crashes"],
+            "added partitions": len(self.partitions) - self.partitions[0].place.partitions,
+            "deploys": "deploy" in self.incidents,
+        }
+
+    def clients(self) -> Iterable[Activity]:
+        self.tasks.create_task(self._subscribe())
+        return [self._rounds()]
+
+    # Calls.
+
+    async def _rounds(self) -> None:
+        await self._round()
+        for incident in self.incidents:
+            self.note(f"incident: {incident}")
+            await self._round(getattr(self, f"_{incident}")())
+        self.end_faults()
+        await self._round()
+        await self.retry_some()
+
+    async def _round(self, *others: Activity) -> None:
+        callers = [self._caller() for _ in range(_CALLERS)]
+        await asyncio.wait([self.tasks.create_task(each) for each in (*others, *callers, self._reader())])
+
+    async def _caller(self) -> None:
+        for _ in range(_CALLS_EACH):
+            await seconds_pass(self.random.random() * self._pause_s)
+            name = self.random.choice(("plain", "plain", "hinted", "rehomed"))
+            await self.call(self._draw_call(name, tuple(self._weights)))
+
+    async def _reader(self) -> None:
+        for _ in range(3 * _CALLS_EACH):
+            await seconds_pass(self.random.random() * self._pause_s)
+            await self.call(self._draw_call("look", self.random.choice((apps.READS, ("get",)))))
+
+    def _draw_call(self, name: str, operations: tuple[str, ...]) -> Call:
+        homes = {each: self.random.randrange(self._homes) for each in ("home", "other")[: 1 + (name == "rehomed")]}
+        steps = [self._draw_step(operations) for _ in range(self.random.randint(1, 3))]
+        return self.app.code.functions[name].call_from(msgspec.json.encode({**homes, "steps": steps}))
+
+    def _draw_step(self, operations: tuple[str, ...]) -> str:
+        [name] = self.random.choices(operations, [self._weights[each] for each in operations])
+        table, key, value = map(self.random.randrange, (len(self.shape.tables), self.shape.keys, apps.VALUES))
+        if name not in apps.EFFECTS:
+            return f"{name} {table} {key} {value}"
+        following = operations if self.random.random() < 0.3 else apps.READS + apps.WRITES
+        return f"{name} {table} {key} {value} {self._draw_step(following)}"
+
+    async def _attempt(self, call: Call, id_: bytes) -> bytes:
+        # A retry after the deploy is routed by the new code.
+        return await super()._attempt(self.app.code.functions[call.name].call_from(call.arguments), id_)
+
+    # Incidents.
+
+    async def _stall(self) -> None:
+        logs = [each.place.log_name for each in self.partitions]
+        stalled = self.random.choice(logs)
+        await seconds_pass(self.random.random() * self._pause_s)
+        self.links.cut |= (links := {(stalled, each) for each in logs})
+        await seconds_pass(self.random.choice((0.4, 1.5, 4)))
+        self.links.cut -= links
+
+    async def _outage(self) -> None:
+        await seconds_pass(self.random.random() * self._pause_s)
+        numbers = range(len(self.partitions))
+        for number in self.random.choice((numbers, [self.random.choice(numbers)])):
+            self.down.add(number)
+            self.crash(number)
+        await seconds_pass(self.random.choice((1, 6)))
+        self.down.clear()
+
+    async def _split(self) -> None:
+        if await self._may_split():
+            await self.begin_split(partitions=len(self.partitions) + self.random.randint(1, 2))
+
+    async def _pin(self) -> None:
+        if await self._may_split():
+            await self.begin_split(key=encode_key(self.random.randrange(2)).hex())
+
+    async def _may_split(self) -> bool:
+        """Wait a while for the end of migrations and splits, as an operator must."""
+        for _ in range(100):
+            machines = [
+                machine for number in range(len(self.partitions)) for machine in self._machines_of(number)[-1:]
+            ]
+            if sum(not (each.schema.is_migrating or each.topology.is_splitting) for each in machines) == len(
+                self.partitions
+            ):
+                return True
+            await seconds_pass(_POLL_S)
+        return False
+
+    async def _deploy(self) -> None:
+        """Restart the partitions in turn with the second release."""
+        pause_s = self.random.choice((0, 0.5))
+        for number in self.random.sample(range(len(self.partitions)), len(self.partitions)):
+            await seconds_pass(self.random.random() * pause_s)
+            self.deploy(number, self._second)
+        self.app = self._second
+
+    # The subscriber, and the end.
+
+    async def _subscribe(self) -> None:
+        """Deliver events as a node with all leaders does. It restarts whenever it has a new one."""
+        await seconds_pass(self._subscribes_at_s)
+        service = self.app.service(work=False, partitions=self.partitions[0].place.partitions)
+        leaders: dict[int, LocalPartition] = {}
+        delivery: asyncio.Task[None] | None = None
+        while True:
+            newest = leaders | {n: each.leaders[-1] for n, each in enumerate(self.partitions) if each.leaders}
+            if newest != leaders and len(newest) == len(self.partitions):
+                leaders, node = newest, Node(service, [newest[each] for each in sorted(newest)])
+                node.colocated = {apps.NAME: node}
+                if delivery is not None:
+                    delivery.cancel()
+                delivery = self.tasks.create_task(deliver_events(self.app.code, node))
+            await seconds_pass(_POLL_S)
+
+    async def settle(self) -> None:
+        """Also wait for all timers and events."""
+        ends_s = self.now_s() + 3 * PATIENCE_S
+        while self.now_s() < ends_s and (self.next_due_in_s is not None or self._has_unhandled_events()):
+            await seconds_pass(1)
+        await super().settle()
+
+    def _has_unhandled_events(self) -> bool:
+        return sum(len(each.effects.events) - (each.run.call.name == "handle") for each in self.serial.commands) > 0
