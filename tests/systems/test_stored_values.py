@@ -10,7 +10,7 @@ from ropewalk.systems.logistics.arrivals.machine import Trip
 from ropewalk.systems.logistics.shipments.messages import Place, Shipment
 from ropewalk.systems.logistics.shipments.state import RETURNED, Notations, Planned, Step, Upgrade
 from ropewalk.systems.logistics.tracks.messages import SetAside
-from ropewalk.systems.media.messages import File, MediaList
+from ropewalk.systems.media.messages import Feed, File, MediaList
 
 PLACE = Place(1.0, 2.0, 3.0)
 VALUES = (
@@ -24,7 +24,7 @@ VALUES = (
     Trip("van", PLACE, 1, departs_ms=2),
     SetAside("van", 1, 0.0, 0.0, "why", 2, "text"),
     File((), "ab12cd"),
-    MediaList(2, (), encoder="ab12cd", fed_ns=3),
+    MediaList(2, (), feed=Feed("ab12cd", 3)),
 )
 STORED = bytes.fromhex(
     "9b93a16d919207fe0593a16f0781a4726f7365940102030491a16f82a474797065a94e6f746174696f6e73a46570637391a575726e3a78"
@@ -35,8 +35,8 @@ STORED = bytes.fromhex(
     "7374617274c0a36e6f77c0a46d61646590aa617272697665645f6d73c0a866697273745f6d73c0a7636865636b6564c0aa646570617274"
     "735f6d730287a6646576696365a376616ea774696d655f6d7301a36c6174cb0000000000000000a36c6f6ecb0000000000000000a67265"
     "61736f6ea3776879ab72656365697665645f6d7302a76d657373616765a47465787483a474797065a446696c65a876657273696f6e7390"
-    "a7656e636f646572a6616231326364de0005a474797065a94d656469614c697374a87461726765745f7302a87365676d656e747390a765"
-    "6e636f646572a6616231326364a66665645f6e7303"
+    "a7656e636f646572a661623132636484a474797065a94d656469614c697374a87461726765745f7302a87365676d656e747390a4666565"
+    "6492a661623132636403"
 )
 
 

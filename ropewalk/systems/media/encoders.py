@@ -32,7 +32,7 @@ def upload_path(state: State, command: PutFile) -> str:
     if not (command.encoder and isinstance(file, File) and file.encoder not in ("", command.encoder)):
         return path
     playlists = [each for _, each in playlists_of(state, command.title) if isinstance(each, MediaList)]
-    followed = {each.encoder for each in playlists if each.was_live or not each.is_ended}
+    followed = {each.feed.encoder for each in playlists if each.feed and (each.was_live or not each.is_ended)}
     is_contested = file.versions[-1].blob != command.blob and (
         file.encoder in followed or command.encoder in followed
     )
@@ -41,7 +41,7 @@ def upload_path(state: State, command: PutFile) -> str:
 
 def is_rival(known: MediaList, given: MediaList, encoder: str) -> bool:
     """Return True if a playlist is another encoder's. One that continues the stored playlist is the same stream."""
-    if not (encoder and known.segments and given.segments) or known.encoder in ("", encoder):
+    if not (encoder and known.segments and given.segments) or known.feed is None or known.feed.encoder == encoder:
         return False
     last = known.segments[-1]
     return not any((each.source, each.file) == (last.source, last.file) for each in reversed(given.segments))
@@ -49,7 +49,7 @@ def is_rival(known: MediaList, given: MediaList, encoder: str) -> bool:
 
 def is_silent(playlist: MediaList, time_ns: int) -> bool:
     """Return True if a playlist's encoder has ended it, or has sent no segment for a target duration."""
-    return playlist.is_ended or time_ns - playlist.fed_ns > playlist.target_s * 10**9
+    return playlist.is_ended or time_ns - _fed_ns(playlist) > playlist.target_s * 10**9
 
 
 def unplayed(state: State, title: str, known: MediaList, given: MediaList) -> MediaList:
@@ -57,11 +57,15 @@ def unplayed(state: State, title: str, known: MediaList, given: MediaList) -> Me
 
     def is_new(segment: Segment) -> bool:
         file = state.get(f"{title}/{segment.file.path}")
-        return not isinstance(file, File) or file.versions[-1].put_ns > known.fed_ns
+        return not isinstance(file, File) or file.versions[-1].put_ns > _fed_ns(known)
 
     segments = [*takewhile(is_new, reversed(given.segments))][::-1]
     segments[:1] = [replace(each, is_discontinuous=True) for each in segments[:1]]
     return replace(given, segments=tuple(segments), number=given.number + len(given.segments) - len(segments))
+
+
+def _fed_ns(playlist: MediaList) -> int:
+    return playlist.feed.time_ns if playlist.feed else 0
 
 
 def _own_path(encoder: str, path: str) -> str:

@@ -370,7 +370,7 @@ def _put_live(
 def _fed(playlist: MediaList, command: messages.PutList, time_ns: int) -> MediaList:
     """Note which encoder has just extended a playlist. The publisher of a folder is no encoder."""
     encoder = "" if command.uploaded else command.encoder
-    return msgspec.structs.replace(playlist, encoder=encoder, fed_ns=time_ns if encoder else 0)
+    return msgspec.structs.replace(playlist, feed=messages.Feed(encoder, time_ns) if encoder else None)
 
 
 def _is_final(playlist: MediaList) -> bool:

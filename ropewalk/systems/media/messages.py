@@ -130,14 +130,20 @@ class TitleIndex(msgspec.Struct, frozen=True, tag=True):
     removal: Removal | msgspec.UnsetType = msgspec.UNSET
 
 
+class Feed(msgspec.Struct, frozen=True, array_like=True):
+    """The encoder that a live playlist follows, and when it sent its last segment."""
+
+    encoder: str
+    time_ns: int
+
+
 class MediaList(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     """A media playlist. `number` is the media sequence number of its first segment.
 
     `playlist_type` is EXT-X-PLAYLIST-TYPE: EVENT, VOD or empty. `longest_us` is the longest duration that the
     playlist has had. `tags` apply to the whole playlist, and are passed to players unchanged. `files` are the paths
     that those tags may name. `was_live` marks a playlist that its encoder has ended, and may continue.
-    With `earlier`, it has only its newest segments, and the others are in chunks. `encoder` is the one that it
-    follows, and `fed_ns` when it got its last segment.
+    With `earlier`, it has only its newest segments, and the others are in chunks.
     """
 
     target_s: int
@@ -153,8 +159,8 @@ class MediaList(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
     files: tuple[str, ...] = ()
     was_live: bool = False
     earlier: Earlier | None = None
-    encoder: str = ""
-    fed_ns: int = 0
+    # With one more field, msgspec would write a longer header, and replays would store other bytes.
+    feed: Feed | None = None
 
     @property
     def length(self) -> int:
