@@ -108,6 +108,7 @@ ROWS: Final = {
     "machines": Row("machines", 2_400),
     "streams": Row("machines", 300, function="run_rates"),
     "ach": Row("ach", 150, can_pause=True),
+    "ach-delivery": Row("ach_delivery", 240, can_pause=True),
     "age-payments": Row("age_payments", 1_800),
     "age-media": Row("age_media", 1_800),
     "catalogue": Row("catalogue", 120),
