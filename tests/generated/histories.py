@@ -26,6 +26,7 @@ from ropewalk.testing.simulation.harness import Activity
 from ropewalk.testing.verdict import Passed, Violation
 from ropewalk.testing.virtual_time import seeded
 from tests.generated import apps
+from tests.waiting import until
 
 _CALLERS = 4
 _CALLS_EACH = 2
@@ -209,8 +210,10 @@ class GeneratedHistory(RetryingCallers):
     async def settle(self) -> None:
         """Also wait for all timers and events."""
         ends_s = self.now_s() + 3 * PATIENCE_S
-        while self.now_s() < ends_s and (self.next_due_in_s is not None or self._has_unhandled_events()):
-            await seconds_pass(1)
+        await until(
+            lambda: self.now_s() >= ends_s or (self.next_due_in_s is None and (not self._has_unhandled_events())),
+            every_s=1,
+        )
         await super().settle()
 
     def _has_unhandled_events(self) -> bool:

@@ -13,7 +13,7 @@ from ropewalk.systems.clinical.service import clinical_with
 from tests.access.issuer import Issuer, open_issuer
 from tests.access.secured import Secured, access_folder, secured
 from tests.systems.clinical.sites import Json, Site, consent, document, keys_in, observation, patient
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = pytest.mark.anyio
 
@@ -73,8 +73,9 @@ class Clinic:
     async def export(self, headers: dict, path: str) -> tuple[str, Json]:
         url = (await self.site.ask("GET", f"/fhir/{path}", **headers)).headers["content-location"]
         async with asyncio.timeout(60):
+            wait = Wait()
             while (response := await self.site.ask("GET", url, **headers)).status_code == 202:
-                await pause()
+                await wait.pause()
         return url, response.json()
 
 

@@ -19,7 +19,7 @@ from ropewalk.systems.clinical.versions import Versions
 from tests.access.secured import secured
 from tests.systems.clinical.sites import Site, consent, document, observation, open_site, patient
 from tests.systems.clinical.test_machine import machine
-from tests.waiting import pause, until
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
 
@@ -77,8 +77,9 @@ async def test_a_patient_is_erased_at_every_site_and_others_keep_their_records()
         ]
         await north.put(patient("last"))
         async with asyncio.timeout(60):
+            wait = Wait()
             while "Patient/last" not in await south.keys("Patient"):
-                await pause()
+                await wait.pause()
         for site in (north, south):
             assert sorted(await site.keys("_history")) == [
                 *("Binary/2", "Consent/1", "Observation/both", "Observation/moved", "Patient/2", "Patient/last")

@@ -17,7 +17,7 @@ from ropewalk.systems.clinical.service import clinical_with
 from tests import patient_httpx as httpx
 from tests.access.secured import secured
 from tests.systems.clinical.sites import WAIT, Site, keys_in, link_in, observation, open_site, patient
-from tests.waiting import pause
+from tests.waiting import Wait
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 
@@ -25,15 +25,17 @@ pytestmark = [pytest.mark.slow, pytest.mark.anyio]
 async def drain(http: httpx.AsyncClient, url: str, headers: dict[str, str]) -> None:
     """Keep the balancer from moving the index to a node, and wait until that node answers searches."""
     async with asyncio.timeout(120):
+        wait = Wait()
         while True:
             members = (await http.get(f"{url}/cluster", headers=headers)).json()["members"]
             [own] = [each for each in members if each["url"] == url]
             if own["drained"] and not any(each["leads"] for each in own["partitions"]):
                 break
             await http.post(f"{url}/cluster/drain", json={"node": own["name"]}, headers=headers)
-            await pause()
+            await wait.pause()
+        wait = Wait()
         while not (await http.get(f"{url}/conflicts", headers=headers)).is_success:
-            await pause()
+            await wait.pause()
 
 
 @pytest.fixture
@@ -81,8 +83,9 @@ async def test_an_export_is_served_by_another_node(nodes: tuple[Site, Site]) -> 
     await other.put(patient())
     url = (await other.ask("GET", "/fhir/$export", Prefer="respond-async")).headers["content-location"]
     async with asyncio.timeout(120):
+        wait = Wait()
         while (status := await other.ask("GET", url)).status_code == HTTPStatus.ACCEPTED:
-            await pause()
+            await wait.pause()
     [file] = status.json()["output"]
     assert file["url"].startswith(other.url)
     assert (await other.ask("GET", file["url"])).json()["id"] == "1"

@@ -21,7 +21,7 @@ from tests.cli.running import running
 from tests.runtime.served import client_of
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
 from tests.systems.payments.routes.test_access import BANKS, Network
-from tests.waiting import pause_up_to
+from tests.waiting import Wait, pause_up_to
 
 pytestmark = pytest.mark.slow
 
@@ -153,8 +153,9 @@ def test_a_node_that_is_killed_in_mid_window_delivers_every_entry_once(tmp_path:
                         await client.post("/files", content=mixed_file(bank, modifier=modifier))
                 number = (await client.post("/windows", json={"through_ns": 4 * 10**18})).json()["window"]
                 async with asyncio.timeout(60):
+                    wait = Wait()
                     while not (await client.get(f"/windows/{number}")).json()["posted"]:
-                        pass
+                        await wait.pause()
                 node.process.kill()
                 killed_ns = time.time_ns()
         with running(*words) as node:
