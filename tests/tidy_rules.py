@@ -36,6 +36,7 @@ HTTPX_SENDERS = {
     "delete",
 }
 SUPERVISORS = {
+    "ropewalk/app/cli/mirror_command.py::open_run",
     "ropewalk/http/request_cycle.py::RequestCycle.run",
     "ropewalk/core/trace_context.py::_contained",
     "ropewalk/core/trace_context.py::_contained.contained",

@@ -1,7 +1,7 @@
 """The change that a submitted resource becomes: its conditional references resolved, and an import's origin added.
 
 Promise:    an import replaces no record by an older version of its source, even if two imports run at once.
-Checked by: tests/systems/clinical/test_links.py, cli/test_import_sources.py
+Checked by: tests/systems/clinical/test_links.py, tests/systems/clinical/cli/test_import_sources.py
 """
 
 from collections.abc import Mapping, Sequence
