@@ -1,5 +1,6 @@
 """Runs generated apps and histories: `python -m tests.generated --seeds 500`, or `--seed 7` with its trace."""
 
+import gc
 import sys
 from collections import Counter
 from time import process_time
@@ -17,6 +18,7 @@ from tests.generated.histories import GeneratedHistory
 def main(count: int, first: int, only: int | None) -> None:
     seeds = range(first, first + count) if only is None else [only]
     failed, totals = Counter[str](), Counter[str]()
+    gc.freeze()
     for seed in seeds:
         found = violations(history := GeneratedHistory(seed))
         if only is not None:

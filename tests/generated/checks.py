@@ -17,7 +17,7 @@ from ropewalk.app.store.schema import PREFIX_BYTES, QUEUE
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.expired_rows import is_expired
 from ropewalk.app.transactions.expiry import EXPIRE
-from ropewalk.app.transactions.transaction import Deferred, Transaction
+from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.checkers.serializability import Replayed, RowId, SerialRun
 from ropewalk.testing.verdict import Violation
@@ -47,7 +47,7 @@ def time_order(history: GeneratedHistory) -> Iterator[str]:
     for each in sorted(history.serial.commands, key=lambda each: each.run.time_ns):
         try:
             serial.commit(each.run)
-        except (Broken, Deferred) as error:
+        except Broken as error:
             yield f"#{each.at} differs in the order of times: {error}"
 
 

@@ -58,6 +58,9 @@ class GeneratedHistory(RetryingCallers):
             # In the real ratio to each other.
             "EXPIRY_STEP_ROWS": (step := random.choice((4, 8))),
             "REMOTE_READS_MAX": 49 * step,
+            # The real clock must not affect a run.
+            "RECORD_RUN_S": 3_600,
+            "SLOW_COMMAND_S": 3_600,
         }
         self._weights = {name: random.choice((0.1, 0.1, 1, 6)) for name in apps.READS + apps.WRITES}
         self._weights |= {name: random.choice((0.1, 0.1, 3, 20)) for name in apps.EFFECTS}

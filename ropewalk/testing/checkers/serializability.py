@@ -34,7 +34,7 @@ from ropewalk.app.store.version_store import decode_version, encode_version
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
 from ropewalk.app.transactions.inbox import INBOX
-from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
@@ -251,6 +251,8 @@ def _reply(function: _Runnable, transaction: Transaction, run: CommandRun) -> by
             return messages.RESULT + run_in(transaction, run.call.name, inf, function.run, *arguments)
     except Refuse as refusal:
         return messages.refusal(refusal)
+    except Deferred as reason:
+        return messages.later(str(reason))
     except Exception as error:
         if run.reply:
             return b""
