@@ -15,7 +15,7 @@ from ropewalk import App, Refuse
 
 NAME = "generated"
 VALUES = 4
-LIFETIMES_S = (0.2, 0.8, 2.0, 5.0)
+LIFETIMES_S = (0.2, 0.8, 1.5, 3.0)
 _DELAYS_S = (0, 0.05, 0.5, 2.0)
 _APPOINTMENT_S = 8
 
@@ -47,9 +47,38 @@ class AppShape:
     changes_home: bool
 
 
-def draw_shape(random: Random) -> AppShape:
+@dataclass(frozen=True)
+class Focus:
+    """A bias towards some features, as in swarm testing: an even mix seldom gives one of them a hard case."""
+
+    operations: tuple[str, ...] = ()
+    incidents: tuple[str, ...] = ("stall", "outage", "split", "pin", "deploy")
+    partitions: tuple[int, ...] = (2, 3, 4)
+    tables: tuple[int, ...] = (1, 2, 3)
+    keys: tuple[int, ...] = (2, 4, 8)
+    expiring: float = 0.4
+    empty_referrers: tuple[int, ...] = (0,)
+
+
+FOCUSES = (
+    Focus(partitions=(1, 2, 3)),
+    Focus(("renew", "get", "now"), ("stall",), tables=(1,), keys=(4,), expiring=1),
+    Focus(("publish",), keys=(2, 4), expiring=0.2),
+    Focus(("appoint",), ("split", "pin"), partitions=(1, 1, 2), keys=(2, 4), expiring=0.1),
+    Focus(("fill", "delete"), tables=(2, 3), keys=(4, 8), expiring=0.6, empty_referrers=(0, 8)),
+    Focus(("take", "bulk", "put", "first", "between", "count", "ranked"), tables=(1,), keys=(8,), expiring=0.2),
+    Focus(
+        ("later", "keyed", "cancel", "publish", "fill", "ranked"),
+        ("outage", "deploy"),
+        partitions=(1, 2),
+        expiring=0.6,
+    ),
+)
+
+
+def draw_shape(random: Random, focus: Focus) -> AppShape:
     tables: list[TableShape] = []
-    count = random.randint(1, 3)
+    count = random.choice(focus.tables)
     for number in range(count):
         parent = random.randrange(number) if number and random.random() < 0.8 else None
         parent_expires = parent is not None and _can_expire(tables, parent)
@@ -57,15 +86,15 @@ def draw_shape(random: Random) -> AppShape:
             TableShape(
                 parent,
                 cascades=parent_expires or random.random() < 0.7,
-                expires=random.random() < (0.6 if parent is None else 0.3),
+                expires=random.random() < focus.expiring / (1 if parent is None else 2),
                 has_history=random.random() < 0.4,
                 is_replicated=random.random() < 0.15,
                 is_grouped=number == count - 1 and random.random() < 0.4,
                 change=random.choice(("", "index", "unique", "field", "replicated")),
             )
         )
-    referrers = 0 if tables[-1].is_grouped else random.choice((0, 0, 0, 8))
-    return AppShape(tables, random.choice((2, 4, 8)), referrers, changes_home=random.random() < 0.3)
+    referrers = 0 if tables[-1].is_grouped else random.choice(focus.empty_referrers)
+    return AppShape(tables, random.choice(focus.keys), referrers, changes_home=random.random() < 0.3)
 
 
 def _can_expire(tables: list[TableShape], number: int | None) -> bool:

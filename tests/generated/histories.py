@@ -19,6 +19,7 @@ from ropewalk.app.store.keys import encode_key
 from ropewalk.app.transactions.expiry import EXPIRE
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.checkers.serializability import SerialRun
 from ropewalk.testing.simulation.app_partitions import PATIENCE_S
 from ropewalk.testing.simulation.concurrent_calls import RetryingCallers
@@ -31,6 +32,8 @@ from tests.waiting import until
 _CALLERS = 4
 _CALLS_EACH = 2
 _POLL_S = 0.11
+_RECORDS_MAX = 8_000
+_DURATION_MAX_S = 400
 
 
 async def seconds_pass(seconds: float) -> None:
@@ -44,9 +47,11 @@ class GeneratedHistory(RetryingCallers):
 
     def __init__(self, seed: int) -> None:
         random = Random(f"shape {seed}")
-        self.shape = apps.draw_shape(random)
-        self.incidents = random.sample(("stall", "stall", "outage", "split", "split", "pin", "deploy", "deploy"), 2)
-        super().__init__(apps.build(self.shape, is_second=False), random.choice((1, 1, 2, 3, 4)), seed)
+        focus = apps.FOCUSES[seed % len(apps.FOCUSES)]
+        self.shape = apps.draw_shape(random, focus)
+        self.incidents = [random.choice(focus.incidents), random.choice(apps.Focus.incidents)]
+        first = apps.build(self.shape, is_second=False)
+        super().__init__(first, random.choice(focus.partitions), seed, is_calm=random.random() < 0.5)
         self._second = apps.build(self.shape, is_second=True) if "deploy" in self.incidents else self.app
         self.serial = SerialRun(self._second.code)
         self.skew_max_ns = random.choice((0, 0, 10**8, 10**9))
@@ -63,9 +68,10 @@ class GeneratedHistory(RetryingCallers):
             "SLOW_COMMAND_S": 3_600,
         }
         self._weights = {name: random.choice((0.1, 0.1, 1, 6)) for name in apps.READS + apps.WRITES}
-        self._weights |= {name: random.choice((0.1, 0.1, 3, 20)) for name in apps.EFFECTS}
+        self._weights |= {name: random.choice((0.1, 1, 6)) for name in apps.EFFECTS}
+        self._weights |= {name: 100 / len(focus.operations) for name in focus.operations}
         self._homes, self._pause_s = random.choice((2, 8)), random.choice((0.01, 0.3, 1.0))
-        self._subscribes_at_s = random.choice((0, 0, 10))
+        self._subscribes_at_s = random.choice((0, 10))
 
     def run(self) -> Passed | Violation:
         with seeded(self.seed), self.limited():
@@ -87,6 +93,7 @@ class GeneratedHistory(RetryingCallers):
         runs = [each.run for each in self.serial.commands]
         return {
             "commands": len(runs),
+            "records": self.counts["records"],
             "queries": len(self.serial.queries),
             "timers": sum(bool(each.timer) and each.call.name in ("plain", "hinted") for each in runs),
             "expiries": sum(each.call.name == EXPIRE for each in runs),
@@ -99,7 +106,14 @@ class GeneratedHistory(RetryingCallers):
 
     def clients(self) -> Iterable[Activity]:
         self.tasks.create_task(self._subscribe())
+        self.tasks.create_task(self._bound())
         return [self._rounds()]
+
+    async def _bound(self) -> None:
+        while self.counts["records"] < _RECORDS_MAX and self.now_s() < _DURATION_MAX_S:
+            await seconds_pass(_POLL_S)
+            self.check_records()
+        raise Broken(f"a history ends [{self.counts['records']} records, {self.now_s():.0f} s: {self._unsettled()}]")
 
     # Calls.
 
@@ -125,7 +139,7 @@ class GeneratedHistory(RetryingCallers):
     async def _reader(self) -> None:
         for _ in range(3 * _CALLS_EACH):
             await seconds_pass(self.random.random() * self._pause_s)
-            await self.call(self._draw_call("look", self.random.choice((apps.READS, ("get",)))))
+            await self.call(self._draw_call("look", apps.READS))
 
     def _draw_call(self, name: str, operations: tuple[str, ...]) -> Call:
         homes = {each: self.random.randrange(self._homes) for each in ("home", "other")[: 1 + (name == "rehomed")]}
@@ -151,7 +165,7 @@ class GeneratedHistory(RetryingCallers):
         stalled = self.random.choice(logs)
         await seconds_pass(self.random.random() * self._pause_s)
         self.links.cut |= (links := {(stalled, each) for each in logs})
-        await seconds_pass(self.random.choice((0.4, 1.5, 4)))
+        await seconds_pass(self.random.choice((0.8, 2, 4)))
         self.links.cut -= links
 
     async def _outage(self) -> None:
@@ -169,7 +183,7 @@ class GeneratedHistory(RetryingCallers):
 
     async def _pin(self) -> None:
         if await self._may_split():
-            await self.begin_split(key=encode_key(self.random.randrange(2)).hex())
+            await self.begin_split(key=encode_key(len(self.partitions) - self.partitions[0].place.partitions).hex())
 
     async def _may_split(self) -> bool:
         """Wait a while for the end of migrations and splits, as an operator must."""

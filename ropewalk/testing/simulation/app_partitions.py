@@ -68,7 +68,7 @@ class AppSimulation(Harness):
         super().__init__(seed, is_calm=is_calm)
         self.app, self.serial = app, SerialRun(app.code)
         self.has_replicas, self.crash_at = seed % 2 == 0, 0
-        self.skew_max_ns = _SKEW_NS
+        self.skew_max_ns = 0 if is_calm else _SKEW_NS
         self._deployed: dict[int, App] = {}
         self.down: set[int] = set()
         self.replies: dict[bytes, bytes] = {}
@@ -189,7 +189,7 @@ class AppSimulation(Harness):
 
     def end_faults(self) -> None:
         """Make logs and links reliable. The leaders stay, since new ones would release forgotten locks."""
-        self.is_calm = True
+        self.is_calm, self.skew_max_ns = True, 0
         self.note("the faults end")
         self.odds = self.links.odds = CALM
         self.links.cut.clear()
@@ -227,7 +227,7 @@ class AppSimulation(Harness):
 
     async def _lead(self, partition: SimulatedPartition, site: Site) -> None:
         await asyncio.sleep(self.random.choice(_DOWN_S) if partition.has_led and not self.is_calm else 0)
-        skew_ns = 0 if self.is_calm else self.random.randint(-self.skew_max_ns, self.skew_max_ns)
+        skew_ns = self.skew_max_ns and self.random.randint(-self.skew_max_ns, self.skew_max_ns)
         self._logs.append(log := partition.network(site, self.odds))
         with suppress(NotAccepted, OutcomeUnknown):
             async with partition.leading(site, log, skew_ns=skew_ns, transport=self.links) as leader:

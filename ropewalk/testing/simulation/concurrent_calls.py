@@ -69,8 +69,8 @@ def run_concurrently(app: App, seed: int, *, partitions: int, splits: bool = Fal
 class RetryingCallers(AppSimulation):
     """A simulation whose callers retry, send calls twice, and may give up while there are faults."""
 
-    def __init__(self, app: App, partitions: int, seed: int) -> None:
-        super().__init__(app, partitions, seed)
+    def __init__(self, app: App, partitions: int, seed: int, *, is_calm: bool = False) -> None:
+        super().__init__(app, partitions, seed, is_calm=is_calm)
         self._sent: dict[bytes, Call] = {}
         self._refused: dict[bytes, str] = {}
         """The requests of which each attempt so far was told that it had no effect."""
