@@ -52,7 +52,7 @@ class Focus:
     """A bias towards some features, as in swarm testing: an even mix seldom gives one of them a hard case."""
 
     operations: tuple[str, ...] = ()
-    incidents: tuple[str, ...] = ("stall", "outage", "split", "pin", "deploy")
+    incidents: tuple[str, ...] = ("stall", "outage", "blackout", "split", "pin", "deploy")
     partitions: tuple[int, ...] = (2, 3, 4)
     tables: tuple[int, ...] = (1, 2, 3)
     keys: tuple[int, ...] = (2, 4, 8)
@@ -65,14 +65,10 @@ FOCUSES = (
     Focus(("renew", "get", "now"), ("stall",), tables=(1,), keys=(4,), expiring=1),
     Focus(("publish",), keys=(2, 4), expiring=0.2),
     Focus(("appoint",), ("split", "pin"), partitions=(1, 1, 2), keys=(2, 4), expiring=0.1),
-    Focus(("fill", "delete"), tables=(2, 3), keys=(4, 8), expiring=0.6, empty_referrers=(0, 8)),
+    Focus(("fill", "delete"), tables=(2, 3), keys=(4, 8), expiring=0.6, empty_referrers=(0, 8, 8)),
     Focus(("take", "bulk", "put", "first", "between", "count", "ranked"), tables=(1,), keys=(8,), expiring=0.2),
-    Focus(
-        ("later", "keyed", "cancel", "publish", "fill", "ranked"),
-        ("outage", "deploy"),
-        partitions=(1, 2),
-        expiring=0.6,
-    ),
+    Focus(("later", "fill", "publish"), ("blackout",), partitions=(1, 2), tables=(2,), keys=(8,), expiring=1),
+    Focus(("later", "keyed", "cancel", "publish", "ranked"), ("deploy",), partitions=(1, 2, 3), keys=(4,)),
 )
 
 
@@ -86,7 +82,7 @@ def draw_shape(random: Random, focus: Focus) -> AppShape:
             TableShape(
                 parent,
                 cascades=parent_expires or random.random() < 0.7,
-                expires=random.random() < focus.expiring / (1 if parent is None else 2),
+                expires=random.random() < focus.expiring / (1 if parent is None else 3),
                 has_history=random.random() < 0.4,
                 is_replicated=random.random() < 0.15,
                 is_grouped=number == count - 1 and random.random() < 0.4,

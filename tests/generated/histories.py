@@ -29,8 +29,8 @@ from ropewalk.testing.virtual_time import seeded
 from tests.generated import apps
 from tests.waiting import until
 
-_CALLERS = 4
-_CALLS_EACH = 2
+_COMMANDS = 8
+_QUERIES = 8
 _POLL_S = 0.11
 _RECORDS_MAX = 8_000
 _DURATION_MAX_S = 400
@@ -126,20 +126,16 @@ class GeneratedHistory(RetryingCallers):
         await self._round()
         await self.retry_some()
 
-    async def _round(self, *others: Activity) -> None:
-        callers = [self._caller() for _ in range(_CALLERS)]
-        await asyncio.wait([self.tasks.create_task(each) for each in (*others, *callers, self._reader())])
+    async def _round(self, *incident: Activity) -> None:
+        names = self.random.choices(("plain", "plain", "hinted", "rehomed"), k=_COMMANDS)
+        calls = [self._call_within(self._pause_s, name, tuple(self._weights)) for name in names]
+        reading_s = apps.LIFETIMES_S[-1] if incident else self._pause_s
+        calls += [self._call_within(reading_s, "look", apps.READS) for _ in range(_QUERIES)]
+        await asyncio.wait([self.tasks.create_task(each) for each in (*incident, *calls)])
 
-    async def _caller(self) -> None:
-        for _ in range(_CALLS_EACH):
-            await seconds_pass(self.random.random() * self._pause_s)
-            name = self.random.choice(("plain", "plain", "hinted", "rehomed"))
-            await self.call(self._draw_call(name, tuple(self._weights)))
-
-    async def _reader(self) -> None:
-        for _ in range(3 * _CALLS_EACH):
-            await seconds_pass(self.random.random() * self._pause_s)
-            await self.call(self._draw_call("look", apps.READS))
+    async def _call_within(self, seconds: float, name: str, operations: tuple[str, ...]) -> None:
+        await seconds_pass(self.random.random() * seconds)
+        await self.call(self._draw_call(name, operations))
 
     def _draw_call(self, name: str, operations: tuple[str, ...]) -> Call:
         homes = {each: self.random.randrange(self._homes) for each in ("home", "other")[: 1 + (name == "rehomed")]}
@@ -163,18 +159,22 @@ class GeneratedHistory(RetryingCallers):
     async def _stall(self) -> None:
         logs = [each.place.log_name for each in self.partitions]
         stalled = self.random.choice(logs)
-        await seconds_pass(self.random.random() * self._pause_s)
         self.links.cut |= (links := {(stalled, each) for each in logs})
-        await seconds_pass(self.random.choice((0.8, 2, 4)))
+        await seconds_pass(self.random.choice((0.8, 3, 5)))
         self.links.cut -= links
 
     async def _outage(self) -> None:
+        await self._take_down([self.random.randrange(len(self.partitions))])
+
+    async def _blackout(self) -> None:
+        await self._take_down(range(len(self.partitions)))
+
+    async def _take_down(self, numbers: Iterable[int]) -> None:
         await seconds_pass(self.random.random() * self._pause_s)
-        numbers = range(len(self.partitions))
-        for number in self.random.choice((numbers, [self.random.choice(numbers)])):
+        for number in numbers:
             self.down.add(number)
             self.crash(number)
-        await seconds_pass(self.random.choice((1, 6)))
+        await seconds_pass(self.random.choice((1, 4, 4)))
         self.down.clear()
 
     async def _split(self) -> None:
