@@ -52,6 +52,8 @@ ROWS: Final = {
     "tpcc": Row("tpcc", 900),
     "app-partitions": Row("app_partitions", 400),
     "app-local": Row("app_partitions", 120, function="run_local"),
+    "rush": Row("contention", 180),
+    "rush-postgresql": Row("contention", 180, function="run_postgresql"),
     "tpcc-partitions": Row("tpcc", 1_200, function="run_partitions"),
     "split": Row("splits", 600),
     "split-memory": Row("splits", 1_800, function="run_memory"),

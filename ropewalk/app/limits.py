@@ -93,7 +93,7 @@ CRASHES_MAX: Final = 3
 """How often an enqueued command may end or hang its process while it runs alone. Then it is a dead letter."""
 
 REMOTE_READS_MAX: Final = 50_000
-"""Keys that one command reads from other partitions, each under a lock. A page of a scan counts as eight."""
+"""Rows that one command reads by key from other partitions, and also its lookups or pages there. Each is locked."""
 
 REMOTE_BYTES_MAX: Final = 32 * 1_048_576
 """Size of the rows that one command reads from other partitions. They pass through both logs."""
@@ -106,6 +106,9 @@ RUNS_MAX: Final = 1_000
 
 WAITING_COMMANDS_MAX: Final = 4_096
 """Calls, and also enqueued commands, that wait for locks in one partition. Further ones are retried later."""
+
+TURN_COMMANDS_MAX: Final = 256
+"""Further commands that a partition commits under its locks on a hot row or range, before others get their turn."""
 
 READ_SNAPSHOT_BYTES_MAX: Final = 32 * 1_048_576
 """Memory of one replica for the replaced rows that queries over several partitions may still read."""

@@ -7,14 +7,16 @@ Waiting commands exist only in the leader's memory. The store says whether there
 releases all of this home's locks. A commit is in the outbox before that release.
 
 Promise:    a command commits only if all its reads are current, and no other holder has a conflicting lock.
-Checked by: tests/app/partitions/test_commands.py
+Checked by: tests/app/partitions/test_coordinator.py, test_commands.py
 """
 
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping
 from functools import lru_cache
 from typing import Final, cast
 
+from ropewalk.app.locking.convoys import Convoy, Convoys
 from ropewalk.app.locking.leases import Lease, Leases, WaitingCommand
 from ropewalk.app.locking.lock_messages import (
     PART_BYTES,
@@ -31,6 +33,7 @@ from ropewalk.app.locking.lock_messages import (
 )
 from ropewalk.app.messages import Call
 from ropewalk.app.partitions.participant import LockParticipant
+from ropewalk.app.partitions.prefetch import Prefetcher
 from ropewalk.app.partitions.speculation import Replicas, SpeculativeView
 from ropewalk.app.sharding.placement import Content, Keyspace, Placement
 from ropewalk.app.sharding.view import Pairs, Scan
@@ -47,6 +50,9 @@ The table "" has a function's totals, and its "calls". "writes" counts commits t
 RoutedWrites = list[tuple[int, Keyspace, bytes, bytes | int]]
 """A command's writes: the owner, the keyspace, the key, and its value or the number to add to a count."""
 
+_RANGES_AT_ONCE: Final = 16_384
+"""Range locks that one command asks for in one record. It asks for the next when it has these."""
+
 _TICK_NS: Final = 250_000_000
 """How often a leader with waiting commands writes a record, to release the locks of those that have expired."""
 
@@ -55,13 +61,14 @@ class LockCoordinator:
     """The protocol's state in one leader. It is valid only while each record that it has seen counts."""
 
     store: Overlay
-    placement: Placement
 
     def __init__(self, applied: Readable, placement: Placement, replicas: Replicas, contention: Contention) -> None:
         self.replicas = lru_cache(None)(replicas)
         self.contention, self._own = contention, placement.own
         self._outgoing: Outgoing = defaultdict(list)
         self.leases = Leases(placement.own, self._outgoing)
+        self.convoys, self.placement = Convoys(self.leases), placement
+        self.prefetchers: dict[WaitingCommand, Prefetcher] = {}
         self.participant = LockParticipant(applied, self._outgoing)
         self._written: set[tuple[str, bytes]] = set()
         """The functions, each with a table that it has written. Its blind reads there take exclusive locks."""
@@ -72,6 +79,8 @@ class LockCoordinator:
     def begin_record(self, store: Overlay, placement: Placement, *, position: int, time_ns: int) -> None:
         """Work on the record whose writes are in `store`."""
         self.store = self.participant.store = store
+        if placement is not self.placement:
+            self.participant.table.wake_all()
         self.placement = self.participant.placement = placement
         self.participant.time_ns = time_ns
         self.leases.begin_record(position, time_ns)
@@ -106,14 +115,18 @@ class LockCoordinator:
 
     def end_record(self, time_ns: int, *, has_timers: bool) -> dict[int, list[LockMessage]]:
         """Release and grant locks, store when the next record is due, and return the messages to send."""
-        is_changed = bool(self._outgoing or self.leases.by_id or self.participant.table.waiting)
+        is_changed = bool(self._outgoing or self.leases.by_id or self.participant.table.undecided)
+        if self.convoys.by_key:
+            self.convoys.evict_stalled()
         while is_changed:
             self.leases.release_idle()
             self._take_own()
             self.participant.grant()
             is_changed = self._take_own()
         self.participant.end_record()
-        has_work = bool(self.leases.ready) or self.participant.has_backlog
+        has_work = (
+            bool(self.leases.ready or (self.leases.unused and self.leases.by_id)) or self.participant.has_backlog
+        )
         was_waiting, self.is_waiting = self.is_waiting, has_work or has_timers or self.leases.commands > 0
         if self.is_waiting:
             self.store.writes[WAITING] = (time_ns if has_work else time_ns + _TICK_NS).to_bytes(8)
@@ -132,11 +145,11 @@ class LockCoordinator:
     # One command.
 
     def is_unhindered(self, view: SpeculativeView, writes: Mapping[bytes, bytes]) -> bool:
-        """Return True if a run has used only this partition, and nothing near a lock."""
+        """Return True if a run has used only this partition, and no locked key."""
         replicated, granted = self.placement.replicated, self.participant.table.granted
         if view.spans or (replicated and any(key.startswith(replicated) for key in writes)):
             return False
-        if granted.ranges and any(key[:PREFIX_BYTES] in granted.ranges for key in writes):
+        if granted.ranges.by_length and any(map(granted.ranges.containing, writes)):
             return False
         if not (locked := granted.by_key.keys()):
             return True
@@ -144,7 +157,7 @@ class LockCoordinator:
             locked.isdisjoint(view.local_reads)
             and locked.isdisjoint(writes)
             and not (view.added and any(key in locked for _, key in view.added))
-            and not (view.scans and any(scan.start[:PREFIX_BYTES] in granted.keys for _, scan in view.scans))
+            and not (view.scans and any(granted.keys_in(scan.start, scan.stop) for _, scan in view.scans))
         )
 
     def stored_elsewhere(self, command: WaitingCommand, call: Call) -> bytes | None:
@@ -184,8 +197,8 @@ class LockCoordinator:
                 self._lock_local(command, mode, key)
             else:
                 self._lock(command, owner, mode, space, key)
-        stale = list(self._stale_keys(command, view))
-        return self.placement.space_of(stale[0]) if stale else None
+        view.stale = list(self._stale_keys(command, view))
+        return self.placement.space_of(view.stale[0]) if view.stale else None
 
     def _stale_keys(self, command: WaitingCommand, view: SpeculativeView) -> Iterator[bytes]:
         locked = self.participant.table.granted.by_key
@@ -203,42 +216,84 @@ class LockCoordinator:
                 lease = self._lock(command, owner, Mode.EXCLUSIVE if is_exclusive else Mode.SHARED, space, key)
             if lease.grant is not None and (lease.rows[0][1] if lease.rows else None) != value:
                 yield key
-        for (owner, scan), rows in view.scans.items():
-            if (current := self._locked_rows(command, owner, scan)) is not None and current != rows:
-                yield scan.start
+        missing_max = command.missing + _RANGES_AT_ONCE
+        # After a conflict, the used part may move with each commit. Only the owner knows where it ends by then.
+        may_shorten = command.holder == POOL and not (view.is_blind or command.conflicts)
+        for (owner, whole), seen in view.scans.items():
+            if command.missing >= missing_max:
+                return
+            scan, rows = whole, seen
+            if (
+                may_shorten
+                and whole in view.last_used
+                and (POOL, owner, Mode.SHARED, whole) not in self.leases.by_key
+            ):
+                scan = whole.through(view.last_used[whole])
+                rows = [each for each in seen if scan.start <= each[0] < scan.stop]
+            if (current := self._locked_rows(command, owner, scan, view.extra_rows)) is not None and current != rows:
+                yield whole.start
 
-    def _locked_rows(self, command: WaitingCommand, owner: int, scan: Scan) -> Pairs | None:
+    def _locked_rows(self, command: WaitingCommand, owner: int, scan: Scan, extra_rows: int) -> Pairs | None:
         """Lock a scan's range, and return its rows if they are known."""
-        space = self.placement.space_of(scan.start)
+        space, limit = self.placement.space_of(scan.start), scan.limit
         if owner == self._own:
+            if command.is_held:
+                return None
             rows = scan.read(self.store)
             if space.content is not Content.HISTORY:
                 self._lock_local(command, Mode.SHARED, *scan.extent(rows))
             return rows
-        rows = []
-        while (grant := (lease := self._lock(command, owner, Mode.SHARED, space, scan)).grant) is not None:
-            rows += lease.rows
-            if not grant.is_partial:
+        rows, scan = [], scan.longer(extra_rows)
+        while (lease := self._lock(command, owner, Mode.SHARED, space, scan)).grant is not None:
+            rows += lease.rows[: limit - len(rows)]
+            if lease.rest is None or len(rows) == limit:
                 return rows
-            scan = scan.after(lease.rows)
+            scan = lease.rest
         return None
 
     def _lock(self, command: WaitingCommand, owner: int, mode: Mode, space: Keyspace, keys: bytes | Scan) -> Lease:
         command.contention[space.name, "spans"] = None
-        lease = self.leases.acquire(command, owner, mode, space, keys)
-        if (space.content is Content.HISTORY and mode is Mode.SHARED) or not isinstance(keys, bytes):
-            self.leases.derived[lease] = None
-        return lease
+        return self.leases.acquire(command, owner, mode, space, keys)
 
     def _lock_local(self, command: WaitingCommand, mode: Mode, start: bytes, stop: bytes | None = None) -> None:
         granted = self.participant.table.granted
-        if command.holder == POOL:
-            if stop is None and start not in granted.by_key and not granted.ranges:
+        # The locks of a turn's first command keep the rivals away from the others.
+        if command.holder == POOL or ((convoy := self.convoys.by_command.get(command)) and convoy.commits):
+            if stop is None and start not in granted.by_key and not granted.ranges.by_length:
                 return
-            if not any(granted.conflicts((self._own, POOL), mode, start, stop)):
+            if not any(granted.conflicts((self._own, command.holder), mode, start, stop)):
                 return
         keys = start if stop is None else Scan(start, stop, 0, reverse=False)
         self.leases.acquire(command, self._own, mode, self.placement.space_of(start), keys)
+
+    def plan(self, convoy: Convoy, view: SpeculativeView, writes: RoutedWrites) -> None:
+        """Add a run's writes to those that the later commands of its turn expect."""
+        for owner, _, key, value in writes:
+            planned = convoy.plan.setdefault((owner, key[:PREFIX_BYTES]), {})
+            if isinstance(value, bytes):
+                planned[key] = value
+            elif key in view.local_reads:
+                count = view.local_reads[key] if owner == self._own else view.remote_reads.get((owner, key))
+                planned[key] = b"%d" % (int(count or 0) + value)
+
+    def lock_indexed_rows(self, convoy: Convoy, view: SpeculativeView) -> bool:
+        """Ask for the unknown rows at the front of a turn's hot index range. Return True if any was lacking."""
+        command, index = convoy.turn[0], self.placement.space_of(convoy.key)
+        if index.table is None or index.index is None:
+            return False
+        space, missing = self.placement.by_prefix[index.table.prefix], command.missing
+        mode = Mode.EXCLUSIVE if (command.name, space.prefix) in self._written else Mode.SHARED
+        entries: Pairs = []
+        scans = {owner: scan for owner, scan in view.scans if scan.start == convoy.key}
+        for owner, scan in scans.items():
+            if owner == self._own:
+                entries += scan.longer(view.extra_rows).read(self.store)
+            elif lease := self.leases.by_key.get((command.holder, owner, Mode.SHARED, scan.longer(view.extra_rows))):
+                entries += lease.rows
+        for _, key in sorted(entries, reverse=any(each.reverse for each in scans.values()))[: len(convoy.turn)]:
+            if view.is_blind_to(owner := view.owner(space.prefix + key), space):
+                self.leases.use(convoy.turn[-1], self._lock(command, owner, mode, space, space.prefix + key))
+        return command.missing > missing
 
     def replaced_bytes(self, command: WaitingCommand, writes: RoutedWrites) -> int:
         """Return the size of the remote rows that a validated run moves into histories."""
@@ -252,7 +307,7 @@ class LockCoordinator:
 
     def commit(self, command: WaitingCommand, writes: RoutedWrites, change: StoredVersion) -> None:
         """Send a validated run's remote writes, and update or release the leases that they outdate."""
-        by_key, holder = self.leases.by_key, command.holder
+        by_key, holder, is_in_turn = self.leases.by_key, command.holder, command in self.convoys.by_command
         commits: dict[int, Commit] = {}
         outdated: dict[Lease, None] = {}
         size = 0
@@ -273,30 +328,49 @@ class LockCoordinator:
                 commit.writes[remote_key] = value and space.with_generation(value, grant.generation)
                 lease.rows = [(key, value)] if value else []
                 size += len(key) + len(value)
-            if (shared := by_key.get((holder, owner, Mode.SHARED, key))) is not None:
-                outdated[shared] = None
-            for each in self.leases.derived:
-                if each.key[:2] == (holder, owner) and _depends_on(each, space, key):
+            shared = by_key.get((holder, owner, Mode.SHARED, key))
+            for each in filter(None, [shared, *self.leases.ranges[owner].containing(key)]):
+                if each.key[0] == holder and not (is_in_turn and _update(each, key, value)):
+                    outdated[each] = None
+            for each in self.leases.histories:
+                if each.key[:2] == (holder, owner) and _is_history_of(each, space, key):
                     outdated[each] = None
         for lease in outdated:
             for user in lease.users:
                 user.conflicts += 1
+                user.changed.add(keys if isinstance(keys := lease.key[3], bytes) else keys.start)
             self.leases.release(lease)
+        if is_in_turn:
+            self.convoys.note_commit(command)
 
     def end(self, command: WaitingCommand) -> None:
         """End a command if it has not ended, and count its contention."""
         if command.has_ended:
             return
         self.leases.end(command)
+        if command in self.convoys.by_command:
+            self.convoys.remove(command)
+        if command in self.prefetchers:
+            self.leases.leave_all(self.prefetchers.pop(command).reader)
         self.contention[command.name, "", "calls"] += 1
         for table, event in (*command.contention, *{("", event): None for _, event in command.contention}):
             self.contention[command.name, table, event] += 1
 
 
-def _depends_on(lease: Lease, space: Keyspace, key: bytes) -> bool:
-    """Return True if writing a key may change the rows of a lease on a range or a history."""
-    keys = lease.key[3]
-    if lease.space.content is Content.HISTORY:
-        start = keys if isinstance(keys, bytes) else keys.start
-        return lease.space.name == space.name and start.startswith(key[PREFIX_BYTES:], PREFIX_BYTES + 1)
-    return not isinstance(keys, bytes) and keys.start <= key < keys.stop
+def _update(lease: Lease, key: bytes, value: bytes | int) -> bool:
+    """Apply a holder's write to its shared lease. Return False if that is impossible: a grant may be on its way."""
+    scan, rows, rest = lease.key[3], lease.rows, lease.rest
+    if lease.grant is None or (isinstance(scan, Scan) and scan.row_key):
+        return False
+    if isinstance(value, int):
+        lease.rows = [(key, b"%d" % (value + (int(rows[0][1]) if rows else 0)))]
+    elif rest is None or not rest.start <= key < rest.stop:
+        is_descending = isinstance(scan, Scan) and scan.reverse
+        at = bisect_left(rows, True, key=lambda row: row[0] <= key if is_descending else row[0] >= key)
+        rows[at : at + (at < len(rows) and rows[at][0] == key)] = [(key, value)] if value else []
+    return True
+
+
+def _is_history_of(lease: Lease, space: Keyspace, key: bytes) -> bool:
+    start = keys if isinstance(keys := lease.key[3], bytes) else keys.start
+    return lease.space.name == space.name and start.startswith(key[PREFIX_BYTES:], PREFIX_BYTES + 1)

@@ -34,6 +34,7 @@ from ropewalk.app.limits import (
     RUNS_MAX,
     WAITING_COMMANDS_MAX,
 )
+from ropewalk.app.locking.convoys import Convoy
 from ropewalk.app.locking.leases import WaitingCommand
 from ropewalk.app.locking.lock_messages import POOL, Commit, decode_mail, encode_mail, sender_of_mail
 from ropewalk.app.messages import Call
@@ -41,6 +42,7 @@ from ropewalk.app.partitions.agreement import report_of
 from ropewalk.app.partitions.backfill import PAUSE_MAX_NS, LockedBackfill
 from ropewalk.app.partitions.coordinator import LockCoordinator, RoutedWrites
 from ropewalk.app.partitions.participant import write_commit
+from ropewalk.app.partitions.prefetch import Prefetcher
 from ropewalk.app.partitions.speculation import SpeculativeView
 from ropewalk.app.resharding.requests import BEGIN_SPLIT
 from ropewalk.app.rows.definitions import StoredTable
@@ -49,6 +51,7 @@ from ropewalk.app.sharding.placement import Placement
 from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.schema import QUEUE, SCHEMA, Schema, SchemaReport, decode_schema
 from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.expiry import EXPIRE
 from ropewalk.app.transactions.history import change_of, history_too_large
 from ropewalk.app.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.transactions.transaction import Deferred, Transaction
@@ -62,6 +65,9 @@ _CONFLICTS_SHARED: Final = 2
 
 _BLIND_RUNS: Final = 3
 """Runs after which wrong guesses no longer explain a restart: other commands or the time may be the cause."""
+
+_PREFETCH_RUNS: Final = 2
+"""Runs after which a loop over remote rows may be the cause."""
 
 _RANDOM_RUNS: Final = 8
 """Runs after which `random` may be the cause, so that further runs draw the same numbers."""
@@ -280,7 +286,7 @@ class LockingRunner:
         self, command: WaitingCommand, call: Call, caller: Caller | None, task: QueueTask | None
     ) -> _Attempt | None:
         """Return a run whose reads are current and locked, or None if the command must wait."""
-        coordinator, leases = self._coordinator, self._coordinator.leases
+        coordinator, leases, convoys = self._coordinator, self._coordinator.leases, self._coordinator.convoys
         if command.denial:
             raise Deferred(command.denial)
         if command.attempt is not None and not self._placement.has_keyspaces_of(command.attempt.view.placement):
@@ -288,30 +294,68 @@ class LockingRunner:
             leases.leave_all(command)
         time_ns = 0
         while True:
-            if command.attempt is None:
-                if len(command.leases) > 4 * REMOTE_READS_MAX:
+            if command.is_held and command.holder == POOL:
+                return None
+            if is_new := command.attempt is None:
+                if len(command.leases) > (3 + self._placement.partitions) * REMOTE_READS_MAX:
                     leases.leave_all(command)
                 command.attempt = self._routed(self._attempt(call, caller, command, task, time_ns), call)
             attempt: _Attempt = command.attempt
+            convoy = convoys.by_command.get(command)
+            if (
+                convoys.by_key
+                and not convoy
+                and convoys.join(command, convoys.key_for(command, attempt.view.keys_read()))
+            ):
+                return None
             if command.request_id != NO_ID and (entry := coordinator.stored_elsewhere(command, call)) is not None:
                 raise AnsweredElsewhere(entry)
             stale = coordinator.validate(command, attempt.view, attempt.writes)
+            if convoy and convoy.commits and (command.missing or command.is_held):
+                self._wait_in_turn(convoy, command, attempt, is_new=is_new)
+                return None
+            if command.missing and command.conflicts and convoys.join(command, self._hot_key(command, attempt.view)):
+                return None
             # Or each command of a batch would need round trips of its own.
             looks_ahead = attempt.view.is_blind and command.runs < _BLIND_RUNS
             command.looks_ahead = looks_ahead and command.missing > 0
             if command.missing and command.holder == POOL and command.conflicts >= _CONFLICTS_SHARED:
                 leases.isolate(command)
             elif command.missing or not (command.lane[0] is command or (looks_ahead and stale is not None)):
+                if attempt.view.misses and command.runs >= _PREFETCH_RUNS and not self.congested:
+                    if command not in coordinator.prefetchers:
+                        coordinator.prefetchers[command] = Prefetcher(leases)
+                    coordinator.prefetchers[command].fetch(command, attempt.view)
                 return None
             elif stale is None:
                 return attempt
             else:
                 command.attempt = command.contention[stale.name, "restarts"] = None
                 command.runs += 1
+                command.has_stalled = False
                 command.conflicts += not attempt.view.is_blind or command.runs > _BLIND_RUNS
+                command.changed = set(attempt.view.stale if command.conflicts else ())
                 # A later time may mean another range, as in `between(None, app.now())`, and so another guess.
                 keeps_time = attempt.view.is_blind and command.runs >= _BLIND_RUNS
                 time_ns = attempt.transaction.time_ns if keeps_time else 0
+
+    def _hot_key(self, command: WaitingCommand, view: SpeculativeView) -> bytes:
+        """Return a read that has changed under a command, if others here seem to compete for it."""
+        has_rivals = len(command.lane) > 1 or any(len(each.users) > 1 for each in command.leases)
+        if has_rivals or (command.conflicts >= _CONFLICTS_SHARED and self._coordinator.leases.commands > 1):
+            return next((key for key in view.keys_read() if key in command.changed), b"")
+        return b""
+
+    def _wait_in_turn(self, convoy: Convoy, command: WaitingCommand, attempt: _Attempt, *, is_new: bool) -> None:
+        """Let the later commands of a turn run ahead on a run that can't commit yet."""
+        coordinator = self._coordinator
+        if not command.is_held:
+            if is_new and not convoy.has_indexed_rows and coordinator.lock_indexed_rows(convoy, attempt.view):
+                command.attempt, convoy.has_indexed_rows = None, True
+                return
+            coordinator.convoys.wait(convoy, replans=is_new)
+        if is_new and command.attempt is attempt:
+            coordinator.plan(convoy, attempt.view, attempt.writes)
 
     def _attempt(
         self,
@@ -330,6 +374,14 @@ class LockingRunner:
         )
         if command is not None:
             view.holder, view.stand_ins = command.holder, _STAND_INS * (command.runs % 3 == 2)
+            if (convoy := coordinator.convoys.by_command.get(command)) is not None:
+                view.extra_rows, view.plan = convoy.size, convoy.plan if command.is_held else None
+                view.stand_ins *= not convoy.commits
+            if (prefetcher := coordinator.prefetchers.get(command)) is not None:
+                prefetcher.collect()
+                view.guesses = prefetcher.guesses
+        # A step of an expiry bounds its own work, and nobody could divide it further.
+        view.has_limits = call.name != EXPIRE
         transaction = (_StandInTransaction if view.stand_ins else Transaction)(
             CommandOverlay(view), record.tables, record.place, time_ns or record.time_ns, "", b"", caller, view
         )
@@ -337,7 +389,7 @@ class LockingRunner:
         try:
             if task and not (queue.dequeue(transaction, task.key) and record.may_run(task)):
                 return attempt
-            if command is not None and command.runs >= RUNS_MAX:
+            if command is not None and command.runs >= RUNS_MAX and view.has_limits:
                 detail = f"{call.name} still needs other rows after the limit of {RUNS_MAX} runs across partitions."
                 raise Refuse("too_large", f"{detail} Do the work in parts, or keep its rows in one partition.", 413)
             if command is None or command.runs < _RANDOM_RUNS:

@@ -132,12 +132,13 @@ class LockParticipant:
         elif isinstance(message, Release):
             self._remove(lock)
         else:
-            lock.age, self._unsaved[lock] = message.age, None
+            self.table.reprioritize(lock, message.age)
+            self._unsaved[lock] = None
 
     def grant(self, *, only_own: bool = False) -> None:
         """Grant the locks that can be granted, and wound the holders that others wait for."""
         own = self.placement.own
-        if not self.table.waiting or (only_own and all(each.home != own for each in self.table.waiting)):
+        if not self.table.undecided or (only_own and all(each.home != own for each in self.table.undecided)):
             return
         for lock, age in self.table.decide(self._locate, lambda lock: not only_own or lock.home == own):
             if age is not None:
@@ -163,7 +164,7 @@ class LockParticipant:
             if lock.home != self.placement.own:
                 self.store.writes[_key_of(lock)] = msgspec.msgpack.encode(lock)
         self._unsaved.clear()
-        self.has_backlog, self._room = self._room <= 0 and bool(self.table.waiting), RECORD_RESULT_BYTES
+        self.has_backlog, self._room = self._room <= 0 and bool(self.table.undecided), RECORD_RESULT_BYTES
 
     def _remove(self, lock: KeyLock) -> None:
         self.table.remove(lock)

@@ -49,6 +49,15 @@ class Scan(NamedTuple):
         start, stop = (self.start, rows[-1][0]) if self.reverse else (rows[-1][0] + b"\0", self.stop)
         return Scan(start, stop, self.limit - len(rows), self.reverse, self.row_key)
 
+    def through(self, key: bytes) -> "Scan":
+        """Return the part of the scan that ends with a key."""
+        start, stop = (key, self.stop) if self.reverse else (self.start, key + b"\0")
+        return Scan(start, stop, self.limit, self.reverse, self.row_key)
+
+    def longer(self, rows: int) -> "Scan":
+        """Return the scan with a higher limit."""
+        return Scan(self.start, self.stop, self.limit + rows, self.reverse, self.row_key) if rows else self
+
     def under(self, prefix: bytes) -> "Scan":
         """Return the same scan of a table or index that has another prefix."""
         return Scan(prefix + self.start[PREFIX_BYTES:], prefix + self.stop[PREFIX_BYTES:], *self[2:])
@@ -92,6 +101,9 @@ class View(msgspec.Struct, eq=False):
         if len(owners) == 1:
             return self.page_in(owners[0], scan)
         return sorted([row for owner in owners for row in self.page_in(owner, scan)], reverse=reverse)[:limit]
+
+    def note_unread(self, page: Pairs, last: bytes) -> None:
+        """Note that a loop has ended at the key `last`, without reading the rest of its page."""
 
     def count(self, table: StoredTable) -> int:
         """Return the number of a table's rows."""

@@ -473,7 +473,12 @@ class Rows(Generic[R]):
                 if (row := transaction.track(table, key, stored).row) is not None:
                     if self._table.expires_by and is_expired(transaction, table, key):
                         continue
-                    yield position, row
+                    try:
+                        yield position, row
+                    except GeneratorExit:
+                        if transaction.view is not None:
+                            transaction.view.note_unread(page, stored_key)
+                        raise
                     if transaction.has_ended:
                         raise AppUsageError("These rows belong to an earlier command or query. Look them up again.")
 

@@ -248,7 +248,7 @@ def test_a_full_outbox_does_not_block_a_release(monkeypatch):
         (speculation, "REMOTE_READS_MAX", 7, (last_of, A[0], B[0])),
         (speculation, "REMOTE_BYTES_MAX", 333, (total, A[0])),
         (locking_runner, "REMOTE_WRITE_BYTES_MAX", 777, (add, A[0], B[:10])),
-        (locking_runner, "RUNS_MAX", 6, (last_of, A[0], B[0])),
+        (locking_runner, "RUNS_MAX", 4, (last_of, A[0], B[0])),
     ],
 )
 def test_a_refusal_names_its_limit(monkeypatch, module, limit, value, call):
