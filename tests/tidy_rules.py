@@ -36,6 +36,7 @@ HTTPX_SENDERS = {
     "delete",
 }
 SUPERVISORS = {
+    "ropewalk/runtime/archive/archiver.py::Archiving._prune",
     "ropewalk/app/cli/mirror_command.py::open_run",
     "ropewalk/http/request_cycle.py::RequestCycle.run",
     "ropewalk/core/trace_context.py::_contained",
@@ -334,6 +335,9 @@ def keeps_hold_of_its_tasks(given: Module) -> Found:
                 yield "", f"line {node.lineno} calls asyncio.{name}: use a TaskGroup, which waits for its tasks"
 
 
+_BARE_PAUSES = ("await asyncio.sleep(0)", "await pause()", "pause_thread()")
+
+
 def neither_waits_nor_pretends(given: Module) -> Found:
     if not given.path.startswith("tests/"):
         return
@@ -344,6 +348,10 @@ def neither_waits_nor_pretends(given: Module) -> Found:
                 continue
             case ast.Call(func=ast.Attribute(attr="sleep"), args=[time, *_]) if ast.unparse(time) != "0":
                 yield "", f"line {node.lineno} sleeps: wait for what is to happen"
+            case ast.While(test=test, body=[step]) if (
+                ast.unparse(step) in _BARE_PAUSES and ast.unparse(test) != "True"
+            ):
+                yield "", f"line {node.lineno} polls without a limit: use tests.waiting"
             case ast.Attribute(attr="skip" | "skipif" | "xfail" | "importorskip" as name):
                 yield "", f"line {node.lineno} uses {name}: skip only through tests.requirements"
             case ast.ImportFrom(module="unittest.mock") | ast.ImportFrom(module="unittest"):
@@ -373,7 +381,7 @@ RULES: Mapping[Callable[[Module], Found], re.Pattern[str]] = {
     catches_what_it_names: re.compile(r"except:|except .*Exception"),
     asserts_only_in_tests: re.compile(r"^\s*assert\b", re.MULTILINE),
     keeps_hold_of_its_tasks: re.compile(r"asyncio\.(?:create_task|ensure_future)"),
-    neither_waits_nor_pretends: re.compile(r"\.(?:sleep\((?!0\))|skip|xfail|importorskip)|unittest"),
+    neither_waits_nor_pretends: re.compile(r"\.(?:sleep\((?!0\))|skip|xfail|importorskip)|unittest|while "),
     names_its_http_timeouts: re.compile(r"^\s*import httpx$", re.MULTILINE),
     has_a_name_that_says_something: re.compile(""),
 }

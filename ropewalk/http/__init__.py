@@ -8,6 +8,7 @@ if TYPE_CHECKING:
     from ropewalk.http.application import METRICS, Application, Edge, all_operations_of, health_response
     from ropewalk.http.blob_response import BlobResponse, blob_header_lines, blob_headers
     from ropewalk.http.blocking_client import BlockingClient
+    from ropewalk.http.budgets import hold_bytes
     from ropewalk.http.client import ServiceClient, connect
     from ropewalk.http.command_batcher import CommandBatcher, CommandFailure
     from ropewalk.http.companions import ask_as, call_companion, with_companions
@@ -117,6 +118,7 @@ __all__ = [
     "has_media_type",
     "header",
     "health_response",
+    "hold_bytes",
     "is_closing",
     "json_response",
     "level_of",

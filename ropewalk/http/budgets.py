@@ -116,7 +116,7 @@ def admit(scope: Scope, caller: Caller | None) -> "Claim":
     return claim
 
 
-def hold(scope: Scope, size: int, *, has_effect: bool = False) -> None:
+def hold_bytes(scope: Scope, size: int, *, has_effect: bool = False) -> None:
     """Count bytes that a handler keeps until its response exists. Raises as `Claim.hold` does."""
     if (claim := scope.get(CLAIM)) is not None:
         claim.hold(size, has_effect=has_effect)

@@ -25,7 +25,7 @@ from ropewalk.core.machine import NO_ID
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
 from ropewalk.http.authorization import VERIFIED
-from ropewalk.http.budgets import hold
+from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.problems import Problem, bad_request
 from ropewalk.http.responses import whole_response
@@ -90,14 +90,14 @@ def has_media_type(request: Request, media: str) -> bool:
 async def body_of(request: Request, *, bytes_max: int = COMMAND_BYTES_MAX, advice: str = _ADVICE) -> bytes:
     """Read and return the whole request body. Raises Problem: 413 if it exceeds `bytes_max`, 429 beyond a budget."""
     if (announced := _check_announced(request, bytes_max, advice)) > UNCOUNTED_BYTES:
-        hold(request.scope, announced)
+        hold_bytes(request.scope, announced)
     body, has_more = await _piece(request)
     if not has_more and len(body) <= bytes_max:
         return body
     pieces, size = [body], len(body)
     while has_more and size <= bytes_max:
         if not announced:
-            hold(request.scope, len(pieces[-1]))
+            hold_bytes(request.scope, len(pieces[-1]))
         piece, has_more = await _piece(request)
         pieces.append(piece)
         size += len(piece)

@@ -230,17 +230,17 @@ def test_streams_through_a_router_count_for_the_caller_that_a_dependency_names()
     api, budgets, tasks = FastAPI(), Budgets(8), []
     api.include_router(app.router(report, dependencies=[Depends(sign_in)]))
 
-    async def status_of(tenant):
+    async def status_of(group, tenant):
         inbox, outbox = asyncio.Queue(), asyncio.Queue()
         inbox.put_nowait({"type": "http.request"})
         scope = {"type": "http", "method": "GET", "path": "/queries/report", BUDGETS: budgets}
         scope |= {"query_string": f"tenant={tenant}&size=1".encode(), "headers": [(b"accept", b"text/event-stream")]}
-        tasks.append(asyncio.create_task(api(scope, inbox.get, outbox.put)))
+        tasks.append(group.create_task(api(scope, inbox.get, outbox.put)))
         return (await outbox.get())["status"]
 
     async def body():
-        async with asyncio.timeout(60), app.open("memory:"):
-            assert [await status_of(each) for each in "aaab"] == [200, 200, 429, 200]
+        async with asyncio.timeout(60), app.open("memory:"), asyncio.TaskGroup() as group:
+            assert [await status_of(group, each) for each in "aaab"] == [200, 200, 429, 200]
             for task in tasks:
                 task.cancel()
             await until(lambda: not budgets.accounts)

@@ -17,6 +17,7 @@ from ropewalk.runtime.partition.event_waiters import EventWaiters
 from ropewalk.runtime.service import Follower, Service
 from ropewalk.storage.memory import MemoryEngine
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
+from tests.waiting import Wait
 
 
 async def turns() -> None:
@@ -172,8 +173,9 @@ def test_a_follower_goes_on_where_its_own_state_says() -> None:
             for amount in amounts:
                 await pay(node, amount)
             kept = Note(0, 0)
+            wait = Wait()
             while kept.total != total:
-                await asyncio.sleep(0)
+                await wait.pause()
                 kept = (await node.companions["town.adder"].get("")).value or kept  # type: ignore[assignment]
 
     asyncio.run(main([1, 2], 3))

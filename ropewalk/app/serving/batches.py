@@ -44,7 +44,7 @@ from ropewalk.core.partitioning import partition_of
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.authorization import check_permission, count_batch, verified_caller
-from ropewalk.http.budgets import hold
+from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, json_response, priority_of, request_id_of
 from ropewalk.runtime.handles import PartitionHandle
@@ -343,7 +343,7 @@ class _Batch:
             return
         self.token = self.token.merged(partition.token(answers.position))
         # Twice, for their copies in the response.
-        hold(self._http.scope, 2 * sum(map(len, filter(None, answers.replies))), has_effect=True)
+        hold_bytes(self._http.scope, 2 * sum(map(len, filter(None, answers.replies))), has_effect=True)
         later = []
         for (place, request), reply in zip(waiting, answers.replies, strict=True):
             if reply == messages.REROUTE:

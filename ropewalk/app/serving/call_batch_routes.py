@@ -36,7 +36,7 @@ from ropewalk.core.partitioning import PartitionMap, count_of
 from ropewalk.errors import OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import is_set_within
 from ropewalk.http.authorization import count_batch, verified_caller
-from ropewalk.http.budgets import hold
+from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.problems import ERROR_RESPONSE, bad_request
 from ropewalk.http.requests import (
@@ -299,7 +299,7 @@ class _CallBatch:
 
     def _hold(self, result: bytes, *, has_effect: bool) -> None:
         # Twice, for its copy in the response.
-        hold(self._http.scope, 2 * len(result), has_effect=has_effect)
+        hold_bytes(self._http.scope, 2 * len(result), has_effect=has_effect)
 
     def _reroute(self, place: int, call: Call, request_id: bytes, priority: Priority) -> None:
         if not self._has_ended:

@@ -25,8 +25,7 @@ from starlette.routing import compile_path
 from ropewalk.access import count_batch
 from ropewalk.core import COMMAND_BYTES_MAX, NO_ID
 from ropewalk.errors import RopewalkError
-from ropewalk.http import FORWARDING_HEADERS, deadline_s_of, with_body
-from ropewalk.http.budgets import hold
+from ropewalk.http import FORWARDING_HEADERS, deadline_s_of, hold_bytes, with_body
 from ropewalk.runtime import Operation, ServiceHandle
 from ropewalk.systems.clinical.binaries import BINARY
 from ropewalk.systems.clinical.bodies import body_in, check_whole, parsed, raise_if_wrong, value_in
@@ -149,7 +148,7 @@ def dispatching(operations: Sequence[Operation]) -> Dispatch:
                 if each.method == method:
                     response = await each.handler(service, http)
                     # Twice, for its copy in the bundle's response.
-                    hold(http.scope, 2 * len(getattr(response, "body", b"")), has_effect=method != "GET")
+                    hold_bytes(http.scope, 2 * len(getattr(response, "body", b"")), has_effect=method != "GET")
                     return response
             told = f"{path.removeprefix('/fhir/')} can't be asked with {method}."
             unknown = refused(HTTPStatus.METHOD_NOT_ALLOWED, told)

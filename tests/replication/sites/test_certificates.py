@@ -220,8 +220,9 @@ def test_what_a_site_wrote_before_it_had_a_certificate_it_signs_itself_or_an_arc
     async def refused(_: Site, south: Site, __: str) -> None:
         async with asyncio.timeout(60.0):
             error = ""
+            wait = Wait()
             while "north has not signed its change 1" not in error:
-                await asyncio.sleep(0)
+                await wait.pause()
                 [*peers] = (await south.get("/exchange")).json()["peers"]
                 error = " ".join(each["error"] for each in peers)
 

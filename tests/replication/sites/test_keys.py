@@ -24,6 +24,7 @@ from ropewalk.replication.sites.signatures import with_own_seal
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import NOTES, Site, open_site, value_at, written
+from tests.waiting import Wait
 
 KEYS = {name: create_keys(name) for name in ("north", "middle", "south")}
 KNOWN = ",".join(each.public for each in KEYS.values())
@@ -108,8 +109,9 @@ def test_a_site_whose_key_is_revoked_is_refused_and_what_it_wrote_is_passed_on()
             assert await value_at(north, "drink", token) == "tea"
             error = ""
             async with asyncio.timeout(60.0):
+                wait = Wait()
                 while "The key of south was revoked" not in error:
-                    await asyncio.sleep(0)
+                    await wait.pause()
                     error = (await south.get("/exchange")).text
 
     asyncio.run(main())

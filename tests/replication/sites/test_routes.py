@@ -10,7 +10,7 @@ from ropewalk.replication.sites.protocol import Asked, packed
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.replication.sites.notes import Put, apply, open_site
-from tests.waiting import pause
+from tests.waiting import Wait
 
 
 def test_the_exchange_shows_what_has_arrived_and_what_waits() -> None:
@@ -97,8 +97,9 @@ def test_sites_of_different_services_exchange_nothing() -> None:
             await north.put("drink", "tea")
             async with open_site("south", peers=[north.url], notes=other) as south:
                 peers: list[Any] = []
+                wait = Wait()
                 while not any(peer["error"] or peer["position"] for peer in peers):
-                    await pause()
+                    await wait.pause()
                     peers = (await south.get("/exchange")).json()["peers"]
                 assert "south is a site of other, and north of notes" in peers[0]["error"]
                 assert (await north.get("/exchange")).json()["peers"] == []
