@@ -27,14 +27,14 @@ async def begin_split(node, **target):
     assert node.topology.logs > before, answers.replies
 
 
-async def wait_for_split(node):
+async def wait_for_split(node, *, spare=0):
     """Wait until the split in progress has ended. Partition 0 must be led in this process, by any node."""
     async with asyncio.timeout(120):
         wait = Wait()
         while await _IS_SPLITTING.of(node.partitions[0], None, deadline_s=60, on_leader=True):
             await wait.pause()
     await node.refresh_topology(deadline_s=60)
-    assert count_of(node.partitioning) == len(node.partitions)
+    assert count_of(node.partitioning) == len(node.partitions) - spare
 
 
 async def split(node, **target):

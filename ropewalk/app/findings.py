@@ -65,6 +65,9 @@ def split_findings(state: AppState) -> Iterator[Finding]:
     progress: object = split.stage, split.awaited, work and work.passed, copy and copy.replies_start
     if split.waits_for_migration:
         reason, progress = "It waits for a migration.", None
+    elif split.fraction == 1 and resharder.state.participant.pending is SplitStage.COPY:
+        receivers = ", ".join(state.mailbox.receivers())
+        reason = f"It waits for its messages to {receivers}." if receivers else "It waits for enqueued commands."
     elif split.timeouts > 1 and split.stage < SplitStage.SWITCH:
         reason, progress = f"Its partitions have failed {split.timeouts} times to pause together.", None
     elif resharder.state.participant.pending is not None or resharder.state.outgoing:

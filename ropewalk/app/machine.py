@@ -42,6 +42,7 @@ from ropewalk.app.partitions.query_view import (
 from ropewalk.app.partitions.retries import RuleHistory
 from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.registry import Registry
+from ropewalk.app.resharding.requests import CANCEL_SPLIT
 from ropewalk.app.resharding.shares import Locality
 from ropewalk.app.sharding.placement import Placement
 from ropewalk.app.state import AppState
@@ -150,7 +151,8 @@ class AppMachine(AppState, ReportingMachine):
         leader = self.leader = self.leader or self._begin_leading(is_new_term=new_terms > 0, time_ns=time_ns)
         evaluation = AppEvaluation(leader, tables, time_ns=time_ns, follows=Position(inherited.position + follows))
         if resharder.is_active:
-            evaluation.take_split_step(resharder.plan(self.mailbox, self._locality), resharder.state.outgoing)
+            step = resharder.plan(self.mailbox, self._locality, leader.scheduler.locking_tasks)
+            evaluation.take_split_step(step, resharder.state.outgoing)
             evaluation.pause_ns = resharder.pause_ns
         if is_frozen and needed is not self.schema and isinstance(leader.waiting, LockingRunner):
             leader.waiting.postpone_grants()
@@ -303,7 +305,7 @@ class AppMachine(AppState, ReportingMachine):
     def _reroutes(self, call: messages.Call, time_ns: int) -> bool:
         """Return True if a split has paused this partition, or has taken a call's key from it."""
         if self.resharder.is_active and self.resharder.is_paused:
-            return True
+            return call.name != CANCEL_SPLIT
         state, function = self.resharder.state, self.code.commands.get(call.name)
         if call.partition_key:
             return self.has_left(call.partition_key)

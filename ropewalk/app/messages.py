@@ -55,12 +55,14 @@ class SplitStep(msgspec.Struct, frozen=True, array_like=True):
     """A record's work for `app.resharding`: how many `keys` to pass, and the `shares.Locality` of the leader's code.
 
     The outbox before the record `is_congested` if it is filling up, and `is_flushed` if no other service has mail.
+    The partition `is_ready` for a pause if it has passed the check of `resharding.readiness`.
     """
 
     keys: int
     locality: int
     is_congested: bool
     is_flushed: bool
+    is_ready: bool = False
 
 
 class Results(msgspec.Struct, frozen=True, array_like=True):

@@ -1,4 +1,4 @@
-"""`ropewalk split --url`: starts the split of a running app, and shows its progress. The app needs no help with it.
+"""`ropewalk split --url`: starts or cancels the split of a running app, and shows its progress.
 
 Checked by: tests/cli/test_online_split.py
 """
@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 import click
 import msgspec
+from rich.console import Console
 from rich.progress import Progress
 
 from ropewalk.cli_toolkit.client import (
@@ -36,7 +37,7 @@ _BRIEF_S: Final = 1.0
 """A shorter wait is not reported."""
 _REMIND_S: Final = 10.0
 """The least time between two lines about what the split waits for, which may contain a changing count."""
-_GOES_ON: Final = "A split that has started goes on. Run the same command to follow it."
+_GOES_ON: Final = "A split that has started goes on. Run the same command to follow it, or use --cancel."
 
 
 def split_online(url: str, request: SplitRequest, *, as_json: bool) -> None:
@@ -58,6 +59,41 @@ def split_online(url: str, request: SplitRequest, *, as_json: bool) -> None:
         ) from error
     result = plan if request.dry_run else {**plan, "state": "done"}
     print_result(result, _summary(msgspec.convert(plan, SplitPlan), request), as_json=as_json)
+
+
+def cancel_online(url: str, service: str | None, *, as_json: bool) -> None:
+    """Cancel a split, and print the result when all partitions have dropped their copies."""
+    with ExitStack() as stack:
+        nodes, waits = _Nodes(url, stack), _WaitReporter(error_console())
+        try:
+            body = {"service": service}
+            status = nodes.ask(lambda client: client.post(f"{_PATH}/cancel", body, json_of(SplitStatus)))
+        except WrongService as error:
+            raise click.ClickException("This node's release can't cancel a split. Update all nodes.") from error
+        name, count = status["service"], status["partitions"]
+        if not as_json:
+            say("The split is cancelled. Deleting its copies, which goes on without this command.", err=True)
+        while status["phase"] == "cancelling":
+            waits.show(status["waits_for"])
+            time.sleep(_POLL_S)
+            status = nodes.ask(lambda client: client.get(_PATH, json_of(SplitStatus), service=name))
+    print_result(status, f"{name} keeps its {count} partition{'s' * (count > 1)}.", as_json=as_json)
+
+
+class _WaitReporter:
+    """Prints what a split waits for, unless the wait is brief or was just reported."""
+
+    def __init__(self, console: Console) -> None:
+        self._console, self._shown, self._remind_s = console, list[str](), time.monotonic() + _BRIEF_S
+
+    def show(self, reasons: list[str]) -> None:
+        """Take the reasons of the newest status."""
+        if not reasons:
+            self._remind_s = time.monotonic() + _BRIEF_S
+        elif reasons != self._shown and time.monotonic() > self._remind_s:
+            self._shown, self._remind_s = reasons, time.monotonic() + _REMIND_S
+            for reason in reasons:
+                self._console.print(f"Waiting: {reason}", soft_wrap=True, highlight=False)
 
 
 class _Nodes:
@@ -107,7 +143,8 @@ def _alternatives(url: str, members: list[str]) -> list[str]:
 
 def _follow(nodes: _Nodes, plan: Json, *, is_quiet: bool) -> None:
     """Wait for the split's end. A terminal gets a bar, and a log gets a line for each tenth of a phase."""
-    console, shown, waits, remind_s = error_console(), ("", 0), list[str](), time.monotonic() + _BRIEF_S
+    console, shown = error_console(), ("", 0)
+    waits = _WaitReporter(console)
     if not is_quiet:
         verb = "Splitting" if plan["state"] == "started" else "Following the split of"
         say(f"{verb} {plan['service']} into {plan['partitions']} partitions.", err=True)
@@ -117,6 +154,8 @@ def _follow(nodes: _Nodes, plan: Json, *, is_quiet: bool) -> None:
             status = nodes.ask(lambda client: client.get(_PATH, json_of(SplitStatus), service=plan["service"]))
             phase, percent = status["phase"], status["percent"]
             if status["partitions"] < plan["partitions"]:
+                if status.get("is_cancelled"):
+                    raise click.ClickException("The split was cancelled.")
                 raise click.ClickException("The app has no such split any more. Was it restored from a backup?")
             if phase == "done" or status["partitions"] > plan["partitions"]:
                 return
@@ -126,12 +165,7 @@ def _follow(nodes: _Nodes, plan: Json, *, is_quiet: bool) -> None:
             if (step := (phase, (percent or 0) // 10)) != shown and not (is_quiet or console.is_terminal):
                 say(f"{phase}: {percent} %" if percent else phase, err=True)
             shown = step
-            if not status["waits_for"]:
-                remind_s = time.monotonic() + _BRIEF_S
-            elif status["waits_for"] != waits and time.monotonic() > remind_s:
-                waits, remind_s = status["waits_for"], time.monotonic() + _REMIND_S
-                for reason in waits:
-                    console.print(f"Waiting: {reason}", soft_wrap=True, highlight=False)
+            waits.show(status["waits_for"])
             time.sleep(_POLL_S)
 
 

@@ -21,7 +21,7 @@ from click.core import ParameterSource
 from rich.progress import Progress
 from rich.table import Table
 
-from ropewalk.cli.online_split import split_online
+from ropewalk.cli.online_split import cancel_online, split_online
 from ropewalk.cli.repartition import next_step, to_divide
 from ropewalk.cli_toolkit.client import client_options
 from ropewalk.cli_toolkit.terminal import error_console, open_console, say
@@ -61,6 +61,7 @@ class Split(msgspec.Struct, frozen=True):
 @click.option("--key", help="Give the rows whose key begins with this value, such as a tenant, their own partition.")
 @click.option("--table", help="Read --key as the type of this table's first key field.")
 @click.option("--dry-run", is_flag=True, help="Check the nodes and show the disk space needed. Change nothing.")
+@click.option("--cancel", is_flag=True, help="Cancel a running app's split, unless it has switched.")
 @click.option("--folder", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
               help="Split a stopped service, in the folder that `--engine sqlite:FOLDER` names.")  # fmt: skip
 @client_options
@@ -71,20 +72,26 @@ def split(
     key: str | None,
     table: str | None,
     dry_run: bool,
+    cancel: bool,
     folder: Path | None,
     url: str,
     as_json: bool,
 ) -> None:
     """Add partitions to a running app or a stopped service.
 
-    With --url, an app is split while it serves. That can't be undone, and goes on if this command or a node ends.
-    Repeat the command to follow it again. SERVICE is the app's name, if the node runs several.
+    With --url, an app is split while it serves. That goes on if this command or a node ends, and can't be undone
+    after its switch. Repeat the command to follow it again. SERVICE is the app's name, if the node runs several.
 
     With --folder, SERVICE is MODULE:SERVICE, or one of `commerce`, `coordination`, `logistics` and `payments`. The
     divided data is written to a new folder and compared with the old, and then takes its place. The old data is kept
     in FOLDER.before-split.
     """
     url_source = click.get_current_context().get_parameter_source("url")
+    if cancel:
+        if dry_run or any(each is not None for each in (partitions, key, table, folder)):
+            raise click.UsageError("--cancel takes only --url, and the app's name if the node runs several.")
+        cancel_online(url, service, as_json=as_json)
+        return
     if (partitions is None) == (key is None):
         raise click.UsageError("Give either --partitions or --key.")
     if table is not None and key is None:

@@ -5,6 +5,7 @@ A split can't be undone, so it needs an admin.
     POST /cluster/split {"partitions": 8}       {"state": "started", "partitions": 8, …}
     POST /cluster/split {"key": "acme"}         {"state": "started", "partitions": 9, "partition": 8, …}
     GET  /cluster/split                         {"phase": "copying", "percent": 40, "waits_for": [], …}
+    POST /cluster/split/cancel {}               {"phase": "cancelling", "is_cancelled": true, …}
 
 Checked by: tests/cli/test_online_split.py
 """
@@ -30,18 +31,34 @@ class GetSplit(msgspec.Struct, frozen=True):
     service: str | None = None
 
 
+class CancelSplit(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """`service` selects one of several apps on a node."""
+
+    service: str | None = None
+
+
 async def _begin(node: Node, body: SplitRequest, options: CallOptions) -> SplitPlan:
     if (body.partitions is None) == (body.key is None) or (body.table is not None and body.key is None):
         raise bad_request("Give either `partitions`, or `key` and perhaps its `table`.")
     plan = await _splitter(node, body.service).begin(body, options.caller)
     if plan.state == "started":
-        who = "An operator" if options.caller is None else options.caller.name
         # The key may be personal data, and a purge doesn't reach these logs.
-        what = f"a split of {plan.service} into {plan.partitions} partitions"
-        LOG.warning("%s has started %s.", who, what)
-        if node.record_action is not None:
-            await node.record_action(who, "split", plan.service, f"Started {what}.")
+        await _audit(node, options, plan.service, "started", f" into {plan.partitions} partitions")
     return plan
+
+
+async def _cancel(node: Node, body: CancelSplit, options: CallOptions) -> SplitStatus:
+    splitter = _splitter(node, body.service)
+    if await splitter.cancel(options.caller):
+        await _audit(node, options, splitter.service, "cancelled")
+    return await splitter.status()
+
+
+async def _audit(node: Node, options: CallOptions, service: str, verb: str, detail: str = "") -> None:
+    who = "An operator" if options.caller is None else options.caller.name
+    LOG.warning("%s has %s a split of %s%s.", who, verb, service, detail)
+    if node.record_action is not None:
+        await node.record_action(who, "split", service, f"{verb.capitalize()} a split of {service}{detail}.")
 
 
 async def _status(node: Node, body: GetSplit, _: CallOptions) -> SplitStatus:
@@ -73,5 +90,6 @@ _ROUTER: Final = Router(
 )
 _ROUTER.endpoint("/cluster/split", "Show the progress of an app's split", handler=_status)
 _ROUTER.endpoint("/cluster/split", "Add partitions to a running app", handler=_begin, method="POST")
+_ROUTER.endpoint("/cluster/split/cancel", "Cancel an app's split before its switch", handler=_cancel, method="POST")
 
 SPLIT_OPERATIONS: Final = operations_of(_ROUTER.endpoints)

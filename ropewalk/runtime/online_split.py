@@ -44,21 +44,29 @@ class SplitPlan(msgspec.Struct, frozen=True):
 class SplitStatus(msgspec.Struct, frozen=True):
     """The progress of a split to `partitions`. Without a split, the `phase` is `done`.
 
-    `percent` is that of the phase, if it is known. `waits_for` describes what holds the split up.
+    `percent` is that of the phase, if it is known. `waits_for` describes what holds the split up. If the
+    last split `is_cancelled`, `partitions` is the number that remains.
     """
 
     service: str
     partitions: int
-    phase: Literal["copying", "switching", "cleaning", "done"]
+    phase: Literal["copying", "switching", "cleaning", "cancelling", "done"]
     percent: int | None = None
     waits_for: Sequence[str] = ()
+    is_cancelled: bool = False
 
 
 class Splitter(Protocol):
-    """The split operations of one running service."""
+    """The split operations of one running `service`."""
+
+    service: str
 
     async def begin(self, request: SplitRequest, caller: Caller | None) -> SplitPlan:
         """Start a split, unless it is running or done. Raises Rejected, with the cause, before anything changes."""
+        ...
+
+    async def cancel(self, caller: Caller | None) -> bool:
+        """Cancel the split, or return False if it is cancelled. Raises Rejected if none runs, or it has switched."""
         ...
 
     async def status(self) -> SplitStatus:

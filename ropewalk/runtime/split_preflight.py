@@ -1,4 +1,4 @@
-"""The checks of all nodes before a split. A split can't be cancelled, so each errs on the side of refusing.
+"""The checks of all nodes before a split. A split can't be undone, so each errs on the side of refusing.
 
 Not given:  anything about a node that is down, or about the disks of a PostgreSQL server.
 Checked by: tests/cli/test_online_split.py

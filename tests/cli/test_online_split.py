@@ -123,6 +123,12 @@ def test_a_waiting_split_says_why_and_outlives_its_command_and_its_node(tmp_path
             command.send_signal(signal.SIGINT)
             expect(command, "goes on")
             assert command.wait() == 130
+        with started(*split) as command:
+            expect(command, "Following the split")
+            assert ropewalk("split", "--url", url, "--cancel").stdout == "tenants keeps its 1 partition.\n"
+            expect(command, "The split was cancelled.")
+            assert command.wait() == 1
+        assert httpx.post(url + SPLIT, json={"partitions": 2}).json()["state"] == "started"
         for other in ("--partitions", "3"), ("--key", "acme"):
             assert "already being split into 2 partitions" in ropewalk("split", "--url", url, *other).stderr
         with started(*split) as command:
@@ -150,6 +156,7 @@ def test_a_split_needs_an_admin_and_room_for_rows_replies_and_descriptors(tmp_pa
 
             operator, empty = await served.key("olga", "operator"), await needed()
             assert (await post(SPLIT, operator, partitions=4))["status"] == 403
+            assert (await post(f"{SPLIT}/cancel", operator))["status"] == 403
             await post("/commands/write", served.admin | {"idempotency-key": "k"}, tenant="a", titles=["x" * 40_000])
             # In the logs and in the stores: three quarters of the rows, and the reply for each child.
             assert await needed() - empty == pytest.approx(2 * (30_000 + 3 * 40_000), rel=0.05)
@@ -196,6 +203,7 @@ def test_a_busy_older_node_and_a_service_that_is_no_app_are_refused(monkeypatch)
         "",
         "--partitions 2 --key a",
         "--partitions 2 --table Note",
+        "--cancel --partitions 2",
         "shop:app --partitions 2",
         "a:b --folder . --key a",
     ],

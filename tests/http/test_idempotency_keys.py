@@ -58,6 +58,7 @@ NAMED_OTHERWISE = {
     "/cluster/move": "it says which node is to lead: a repeat says the same",
     "/cluster/rewind": "it sets back only what is ahead: a repeat finds nothing",
     "/cluster/split": "it names the result: a repeat finds that split running or done",
+    "/cluster/split/cancel": "a repeat finds the split cancelled",
     "/job-cancellations": "the jobs are named, or chosen by their state: a repeat finds them cancelled",
     "/job-leases": "a worker numbers its polls: a repeat leases nothing more",
     "/job-leases/wait": "it changes nothing",

@@ -635,9 +635,12 @@ class Command(Function[P, R]):
             due_ns = queue.due_ns_for(transaction, options.after or options.at)
             at = queue.moment_of(due_ns) if due_ns > transaction.time_ns else None
             return enqueue_in(self.app_name, transaction, call, key=options.key, at=at, seed=seed)
-        enqueuer = None if transaction.view is None or call.partition_key else transaction.view.call
+        enqueuer = None if call.partition_key else transaction.call
         if enqueuer is not None:
-            call = Call(call.name, call.arguments, self._inherited_key(enqueuer))
+            # Also on one partition, so that a later split keeps the commands of one home together.
+            if transaction.home_key is None:
+                transaction.home_key = self._inherited_key(enqueuer)
+            call = Call(call.name, call.arguments, transaction.home_key)
         when = options.after or options.at
         return queue.enqueue(
             transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None, seed=seed

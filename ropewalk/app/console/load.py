@@ -18,6 +18,7 @@ from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined
 from ropewalk.console.masking import HIDDEN, is_secret, masked_text
 from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.core.partitioning import count_of
 
 
 async def app_load(desk: Desk, asked: Asked, app: str) -> AppLoad:
@@ -26,7 +27,7 @@ async def app_load(desk: Desk, asked: Asked, app: str) -> AppLoad:
     return load_of(
         await gather_reports(desk, app),
         app=app,
-        count=len(node.partitions),
+        count=count_of(node.partitioning),
         url=node.cluster.url or "URL",
         text_of=partial(_text_of, desk, app) if sees_keys else lambda _: None,
     )

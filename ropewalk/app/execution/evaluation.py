@@ -394,7 +394,7 @@ class AppEvaluation:
         if command is None:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1
-        transaction.seed = call.seed if type(call) is SeededCall else b""
+        transaction.call, transaction.seed = call, call.seed if type(call) is SeededCall else b""
         transaction.id, transaction.line = (self.follows << 32 | self._runs).to_bytes(12), command.line
         timeout_s, began_s = command.timeout_s or self.timeout_s, monotonic()
         try:
@@ -412,7 +412,8 @@ class AppEvaluation:
             size += sum(each.size for each in transaction.events) + sum(
                 len(each.command) for each in transaction.sent
             )
-        if size + len(result) > RESULT_BYTES_MAX:
+        excess = size + len(result) - RESULT_BYTES_MAX
+        if excess > 0 and excess > min(transaction.inherited_bytes, RESULT_BYTES_MAX):
             raise Refuse(
                 "too_large",
                 f"The changes and the result of {call.name} ({command.line}) have {size + len(result)} bytes, over "

@@ -20,7 +20,7 @@ from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
 from ropewalk.app.registry import Registry
 from ropewalk.app.repairs import journal
 from ropewalk.app.repairs.steps import run_step
-from ropewalk.app.resharding.requests import BEGIN_SPLIT, begin_split
+from ropewalk.app.resharding.requests import BEGIN_SPLIT, CANCEL_SPLIT, begin_split, cancel_split
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import reason_of
 from ropewalk.app.rows.definitions import StoredTable
@@ -195,6 +195,7 @@ BUILT_IN: Final = {
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
     RESUME_TIMERS: BuiltInCommand(resume_timers, "the resumption of timers"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
+    CANCEL_SPLIT: BuiltInCommand(cancel_split, "the cancellation of a split"),
 }
 
 

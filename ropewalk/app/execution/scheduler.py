@@ -21,7 +21,7 @@ Checked by: tests/app/test_queue_progress.py, tests/app/test_crash_loops.py, tes
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from enum import Enum, auto
 from itertools import pairwise
 from typing import Final, NamedTuple, Protocol
@@ -127,6 +127,11 @@ class QueueScheduler:
     def locking(self) -> int:
         """The number of commands that wait for locks."""
         return len(self._locking)
+
+    @property
+    def locking_tasks(self) -> Mapping[bytes, QueueTask]:
+        """The commands that wait for locks, by key."""
+        return self._locking
 
     def blocked(self) -> list[BlockedCommand]:
         """Return the first deferred command and the first that waits for locks, if there are any."""

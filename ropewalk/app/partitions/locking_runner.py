@@ -44,7 +44,7 @@ from ropewalk.app.partitions.coordinator import LockCoordinator, RoutedWrites
 from ropewalk.app.partitions.participant import write_commit
 from ropewalk.app.partitions.prefetch import Prefetcher
 from ropewalk.app.partitions.speculation import SpeculativeView
-from ropewalk.app.resharding.requests import BEGIN_SPLIT
+from ropewalk.app.resharding.requests import BEGIN_SPLIT, CANCEL_SPLIT
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.row_tracking import TrackedRow
 from ropewalk.app.sharding.placement import Placement
@@ -249,7 +249,7 @@ class LockingRunner:
         """Run or resume a command, and commit it. Raises MustWait if it lacks locks."""
         coordinator, command = self._coordinator, cast("WaitingCommand | None", waiter)
         if command is None:
-            if call.name in (ERASE_DELETED, BEGIN_SPLIT, RESUME_TIMERS):
+            if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS):
                 return self._local.run(call, cause, caller)
             attempt = self._attempt(call, caller, None, task)
             if coordinator.is_unhindered(attempt.view, attempt.transaction.store.writes) and (

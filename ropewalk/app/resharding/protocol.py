@@ -3,14 +3,18 @@
 It orders one stage at a time, and the next when every partition has acknowledged that:
 
     stage     commands   an old partition acknowledges when                     a new one
-    COPY      run        it has sent its children their shares                  after its parent, so it has them
+    COPY      run        it has sent all shares, and is ready: see `readiness`  after its parent, so it has them
     PAUSE     wait       its commands have ended, and all others' have arrived  after its parent
     SWITCH    wait       it has the new map                                     after its parent, with the new map
     CLEAN     run        it has deleted the keys that have moved                at once
+    CANCEL    run        it has dropped its copy                                after its parent, once it is empty
 
 This is two-phase commit, with PAUSE as the vote. A pause that times out returns to COPY in a new round, which waits
 for the missing partition while commands run. As in Chandy and Lamport's snapshot, a `Drained` marker follows a
 partition's last lock message, so one that has all markers has no locks and no commit in transit.
+
+CANCEL may follow COPY or PAUSE. Logs are never removed, so the new partitions stay dormant for the next split. That
+begins only when all have acknowledged, since it may give them other parents.
 
 Pure:       no I/O, clock or randomness.
 Promise:    no command commits under the old map once any partition has switched, or under the new before all have.
@@ -41,6 +45,12 @@ class SplitStage(IntEnum):
     PAUSE = 1
     SWITCH = 2
     CLEAN = 3
+    CANCEL = 4
+
+    @property
+    def is_last(self) -> bool:
+        """True if the split ends with this stage."""
+        return self in (SplitStage.CLEAN, SplitStage.CANCEL)
 
 
 class StageOrder(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -84,7 +94,7 @@ class SplitCoordinator(msgspec.Struct, array_like=True):
     @property
     def has_ended(self) -> bool:
         """True once all partitions have completed the split."""
-        return self.order.stage is SplitStage.CLEAN and not self.awaited
+        return self.order.stage.is_last and not self.awaited
 
     @property
     def due_ns(self) -> int | None:
@@ -113,7 +123,7 @@ class SplitCoordinator(msgspec.Struct, array_like=True):
         return []
 
     def enter(self, stage: SplitStage) -> Sends:
-        """Order a stage. Until the last, new partitions get the order from their parents."""
+        """Order a stage. Except for CLEAN, new partitions get the order from their parents."""
         before, after = self.order.before, self.order.after
         self.order = StageOrder(before, after, self.order.round + (stage is SplitStage.COPY), stage)
         self.awaited = list(range(after.partitions))

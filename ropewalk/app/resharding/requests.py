@@ -1,4 +1,4 @@
-"""The built-in command that begins a split. It stores the new map, which the coordinator finds when it applies that.
+"""The built-in commands that begin and cancel a split. Each stores the wanted map, for the coordinator to apply.
 
 Checked by: tests/app/resharding/test_split.py
 """
@@ -9,7 +9,7 @@ import msgspec
 
 from ropewalk.app.errors import Refuse
 from ropewalk.app.messages import Call
-from ropewalk.app.resharding.protocol import COORDINATOR
+from ropewalk.app.resharding.protocol import COORDINATOR, SplitStage, StageOrder
 from ropewalk.app.resharding.resharder import ReshardingState
 from ropewalk.app.store.schema import RESHARDING, SPLIT_PLAN
 from ropewalk.app.transactions.transaction import Transaction
@@ -17,6 +17,9 @@ from ropewalk.core.partitioning import PartitionMap, map_of
 from ropewalk.errors import Rejected
 
 BEGIN_SPLIT: Final = "ropewalk.split"
+CANCEL_SPLIT: Final = "ropewalk.cancel_split"
+
+CANCEL_CALL: Final = Call(CANCEL_SPLIT, b"null")
 
 
 def begin_call(*, partitions: int = 0, key: str | None = None) -> Call:
@@ -28,20 +31,10 @@ def begin_split(transaction: Transaction, json: bytes, _: bool) -> bytes:
     """Begin a split, and return the number of partitions after it."""
     partitions, key = msgspec.json.decode(json, type=tuple[int, str | None])
     place, store = transaction.place, transaction.store
-    if (caller := transaction.caller) is not None and (not caller.may("admin") or caller.only):
-        raise Refuse("may_not", "Only an admin may split an app.", 403)
-    if place.partition != COORDINATOR:
-        raise Refuse("invalid_split", f"Only partition {COORDINATOR} can begin a split.", 422)
-    running = None
-    if stored := store.get(SPLIT_PLAN):
-        running = msgspec.msgpack.decode(stored, type=PartitionMap)
-    elif (stored := store.get(RESHARDING)) and (
-        coordinator := msgspec.msgpack.decode(stored, type=ReshardingState).coordinator
-    ):
-        running = coordinator.order.after
-    if running is not None:
-        detail = f"{place.service} is being split into {running.partitions} partitions. Wait until that has ended."
-        raise Refuse("split_in_progress", detail)
+    _check_request(transaction)
+    if (running := _running_order(transaction)) is not None:
+        detail = f"{place.service} is being split into {running.after.partitions} partitions."
+        raise Refuse("split_in_progress", f"{detail} Wait until that has ended.")
     before = map_of(place.partitioning)
     try:
         after = before.grown(partitions) if key is None else before.with_pinned(key)
@@ -49,3 +42,33 @@ def begin_split(transaction: Transaction, json: bytes, _: bool) -> bytes:
         raise Refuse("invalid_split", f"{place.service} can't be split. {error}", 422) from error
     store.writes[SPLIT_PLAN] = msgspec.msgpack.encode(after)
     return b"%d" % after.partitions
+
+
+def cancel_split(transaction: Transaction, _json: bytes, _: bool) -> bytes:
+    """Cancel the running split. Return JSON's `false` if none runs, or it is cancelled already."""
+    _check_request(transaction)
+    if (running := _running_order(transaction)) is None or running.stage is SplitStage.CANCEL:
+        return b"false"
+    if running.stage >= SplitStage.SWITCH:
+        detail = f"{transaction.place.service} has already switched to {running.after.partitions} partitions."
+        raise Refuse("split_has_switched", f"{detail} The split can't be cancelled any more.")
+    transaction.store.writes[SPLIT_PLAN] = msgspec.msgpack.encode(running.before) if running.round else b""
+    return b"true"
+
+
+def _check_request(transaction: Transaction) -> None:
+    if (caller := transaction.caller) is not None and (not caller.may("admin") or caller.only):
+        raise Refuse("may_not", "Only an admin may split an app.", 403)
+    if transaction.place.partition != COORDINATOR:
+        raise Refuse("invalid_split", f"Only partition {COORDINATOR} can begin or cancel a split.", 422)
+
+
+def _running_order(transaction: Transaction) -> StageOrder | None:
+    """Return the running split's last order. Its round is 0 if this record begins it."""
+    stored = transaction.store.get(RESHARDING)
+    if stored and (coordinator := msgspec.msgpack.decode(stored, type=ReshardingState).coordinator):
+        return coordinator.order
+    if stored := transaction.store.get(SPLIT_PLAN):
+        after = msgspec.msgpack.decode(stored, type=PartitionMap)
+        return StageOrder(map_of(transaction.place.partitioning), after, 0, SplitStage.COPY)
+    return None

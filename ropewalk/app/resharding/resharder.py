@@ -6,10 +6,10 @@ its record was evaluated in the stage that it finds, and no record is evaluated 
 Copies are derived from the state, and are not in the parent's log. On a lane that may have carried commits,
 messages wait for the next record's results, since mirrors number the commits by counting those.
 
-Checked by: tests/app/resharding/test_crashes.py
+Checked by: tests/app/resharding/test_boundaries.py, tests/app/resharding/test_crashes.py
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from functools import partial
 from typing import Final
 
@@ -26,9 +26,10 @@ from ropewalk.app.resharding.protocol import (
     StageAck,
     StageOrder,
 )
+from ropewalk.app.resharding.readiness import PendingWork
 from ropewalk.app.resharding.shares import Locality, Shares, share_rules
 from ropewalk.app.resharding.transfer import CopiedKeys, Inheritance, Restart, ShareCopy, ShareSweep
-from ropewalk.app.store.schema import COUNTS, RESHARDING, SPLIT_PLAN, WAITING, Schema, prefix_of
+from ropewalk.app.store.schema import COUNTS, RESHARDING, SPARE_LOGS, SPLIT_PLAN, WAITING, Schema, prefix_of
 from ropewalk.core.limits import OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from ropewalk.core.machine import NO_ID, Batch, Message, Received
 from ropewalk.core.mailbox import Mailbox
@@ -50,6 +51,12 @@ _KEYS_PER_REQUEST: Final = 8
 
 _SWEEP_PAUSE_NS: Final = 15_000_000
 """A busy app's pause between records that only sweep. No receiver paces those, and followers would fall behind."""
+
+_READINESS_VERSION: Final = 4
+"""The first machine version whose leaders check their readiness for a pause."""
+
+_RECHECK_NS: Final = 500_000_000
+"""How often a partition that is not ready checks again, if it writes no other record."""
 
 _Mail = Control | Restart | CopiedKeys | Inheritance
 _MAIL: Final = msgspec.msgpack.Decoder(_Mail)
@@ -94,6 +101,7 @@ class Resharder:
         self._sent: list[Message] = []
         self._now = Inheritance()
         self._busy_until_ns = self._requests = 0
+        self._pending_work: PendingWork | None = None
         self.load()
 
     def load(self) -> None:
@@ -108,13 +116,14 @@ class Resharder:
     def _describe(self) -> None:
         state, order = self.state, self.state.participant.order
         is_dormant = state.map is None and self._own >= self._created.partitions
-        has_ended = order is None or (order.stage is SplitStage.CLEAN and state.participant.has_acknowledged)
-        is_splitting = is_dormant or not has_ended or state.coordinator is not None
+        has_ended = order is None or (order.stage.is_last and state.participant.has_acknowledged)
+        is_splitting = (is_dormant and order is None) or not has_ended or state.coordinator is not None
         logs = max(self._created.partitions, self._own + 1) if order is None else order.after.partitions
+        logs = max(logs, int(self._store.get(SPARE_LOGS) or 0))
         partitioning = state.map or self._created.partitioning
         parent = None if state.map is None else state.map.parent_of(self._own)
         self.topology = Topology(partitioning, logs, is_dormant, is_splitting, state.inherited.events, parent)
-        self.is_active = is_splitting or bool(state.outgoing)
+        self.is_active = is_splitting or is_dormant or bool(state.outgoing)
 
     # The leader.
 
@@ -134,8 +143,13 @@ class Resharder:
         order = self.state.participant.order
         return self._own >= (self._created if order is None else order.before).partitions
 
-    def plan(self, mailbox: Mailbox, locality: Locality) -> SplitStep:
-        """Return the next record's step. That record must send `state.outgoing`."""
+    def plan(self, mailbox: Mailbox, locality: Locality, locking: Collection[bytes] = ()) -> SplitStep:
+        """Return the next record's step, given the `locking` enqueued commands. It must send `state.outgoing`."""
+        work = (self._pending_work or PendingWork(mailbox, locking)) if self._awaits_readiness else None
+        self._pending_work = work
+        return self._step(mailbox, locality, is_ready=work is not None and work.has_ended(mailbox, locking))
+
+    def _step(self, mailbox: Mailbox, locality: Locality, *, is_ready: bool) -> SplitStep:
         has_room = mailbox.waiting_bytes < _WINDOW_BYTES and 8 * mailbox.waiting < OUTBOX_MESSAGES_MAX
         keys = self.keys_per_step
         if self._now.time_ns < self._busy_until_ns:
@@ -145,6 +159,7 @@ class Resharder:
             locality,
             is_congested=3 * mailbox.waiting_bytes > OUTBOX_BYTES_MAX or 3 * mailbox.waiting > OUTBOX_MESSAGES_MAX,
             is_flushed=all(each.startswith(f"{self._created.service}/") for each in mailbox.receivers()),
+            is_ready=is_ready,
         )
 
     @property
@@ -155,12 +170,14 @@ class Resharder:
 
     def due_ns(self, mailbox: Mailbox) -> int | None:
         """Return when the next step is due, or None if it needs a message or a receipt."""
-        state, step = self.state, self.plan(mailbox, Locality.NONE)
+        state, step = self.state, self._step(mailbox, Locality.NONE, is_ready=False)
         can_copy = self._must_copy and step.keys > 0 and not self.schema.is_migrating
         if state.outgoing or can_copy or state.participant.pending is SplitStage.CLEAN or self._can_drain:
             return 0
         if self._has_all_markers and step.is_flushed:
             return 0
+        if self._awaits_readiness:
+            return self._now.time_ns + _RECHECK_NS if mailbox.waiting or self._store.get(WAITING) else 0
         return None if state.coordinator is None else state.coordinator.due_ns
 
     # A record.
@@ -198,11 +215,12 @@ class Resharder:
             self._work(state.participant.order, step)
         if (plan := store.get(SPLIT_PLAN)) is not None:
             store.delete(SPLIT_PLAN)
-            self._begin(msgspec.msgpack.decode(plan, type=PartitionMap))
+            self._follow_plan(msgspec.msgpack.decode(plan, type=PartitionMap))
         for message in batch.messages:
             if (sender := self.sender_of(message)) is not None:
                 self._take(sender, _MAIL.decode(message.command[len(SPLIT_TAG) :]))
-        if (order := state.participant.order) and state.participant.pending is SplitStage.COPY and self._is_copied:
+        is_ready = batch.version < _READINESS_VERSION or (step is not None and step.is_ready)
+        if (order := state.participant.order) and self._awaits_readiness and is_ready:
             self._send(state.participant.acknowledge(order))
         if state.coordinator is not None:
             self._send(state.coordinator.advance(batch.time_ns))
@@ -213,7 +231,12 @@ class Resharder:
         sent, self._sent = self._sent, []
         return sent
 
-    def _begin(self, after: PartitionMap) -> None:
+    def _follow_plan(self, after: PartitionMap) -> None:
+        """Begin a split to a map, or cancel the running one if that is the present map."""
+        if (running := self.state.coordinator) is not None and after == running.order.before:
+            invariant(running.order.stage < SplitStage.SWITCH, "a split is cancelled before its switch")
+            self._send(running.enter(SplitStage.CANCEL))
+            return
         last = self.state.participant.order
         order = StageOrder(map_of(self.topology.partitioning), after, last.round if last else 0, SplitStage.COPY)
         self.state.coordinator = SplitCoordinator(order)
@@ -247,8 +270,9 @@ class Resharder:
             case CopiedKeys(pairs, are_replies):
                 (self.replies.store if are_replies else self._store).put_all(pairs)
             case Restart():
-                self._store.clear()
-                self.replies.store.clear()
+                self._clear()
+                if participant.order is not None and participant.order.stage is SplitStage.CANCEL:
+                    participant.order = None
             case Inheritance():
                 self.replies.inherit_ages(message.reply_ages)
                 state.inherited = replace(message, reply_ages=b"")
@@ -258,10 +282,23 @@ class Resharder:
                 state.coordinator.take(sender, message)
             case StageOrder():
                 participant.order, participant.has_acknowledged = message, False
+                self._pending_work = None
                 if message.stage is SplitStage.SWITCH:
                     self._switch(message)
-                if message.stage is SplitStage.SWITCH or self.is_new:
+                elif message.stage is SplitStage.CANCEL:
+                    self._cancel(message)
+                if message.stage in (SplitStage.SWITCH, SplitStage.CANCEL) or self.is_new:
                     self._send(participant.acknowledge(message))
+
+    def _cancel(self, order: StageOrder) -> None:
+        self.state.copy = None
+        if self.is_new:
+            self._clear()
+        self._store.put(SPARE_LOGS, b"%d" % max(self.topology.logs, order.after.partitions))
+
+    def _clear(self) -> None:
+        self._store.clear()
+        self.replies.store.clear()
 
     def _switch(self, order: StageOrder) -> None:
         state, copy = self.state, self.state.copy
@@ -306,6 +343,10 @@ class Resharder:
         return not self._must_copy and not self.schema.is_migrating
 
     @property
+    def _awaits_readiness(self) -> bool:
+        return self.state.participant.pending is SplitStage.COPY and self._is_copied
+
+    @property
     def _can_drain(self) -> bool:
         is_draining = self.state.participant.pending is SplitStage.PAUSE and not self.is_frozen
         return is_draining and self._is_copied and self._store.get(WAITING) is None
@@ -321,7 +362,7 @@ class Resharder:
         """Return this partition's progress."""
         state, order, coordinator = self.state, self.state.participant.order, self.state.coordinator
         if order is None or not self.topology.is_splitting:
-            return SplitProgress(SplitStage.COPY if self.topology.is_dormant else None)
+            return SplitProgress(SplitStage.COPY if self.topology.is_splitting else None)
         fraction = 0.0 if self._must_copy else 1.0
         if state.sweep is not None:
             fraction = min(0.99, state.sweep.passed / (state.sweep.total or 1))

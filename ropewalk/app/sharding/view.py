@@ -79,7 +79,7 @@ class View(msgspec.Struct, eq=False):
     added: dict[tuple[int, bytes], int] = {}
     """The number of rows that a command adds, by partition and by the key of their table's count."""
     call: Call | None = None
-    """The running command, whose partition key its enqueued commands inherit."""
+    """The running command."""
 
     def get_in(self, owner: int, key: bytes) -> bytes | None:
         """Return the value of a key in one partition."""

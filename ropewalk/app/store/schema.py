@@ -13,7 +13,8 @@
     u                               the routing rules: see `app.partitions.retries`
     p  request id                   never stored, but locked by a call that has other homes
     x                               the state of `app.resharding`, from the first online split on
-    xp                              the map after a split that this record begins
+    xl                              the number of logs when a split was last cancelled
+    xp                              the map after a split that this record begins or cancels
     y  key                          a key that was written after it had moved: see `app.resharding.transfer`
     n  table                        its number of rows
     t  table, key                   generation (2 bytes), and the row as JSON
@@ -47,6 +48,7 @@ WAITING: Final = b"w"
 ROUTES: Final = b"u"
 REQUESTS: Final = b"p"
 RESHARDING: Final = b"x"
+SPARE_LOGS: Final = b"xl"
 SPLIT_PLAN: Final = b"xp"
 REWRITTEN: Final = b"y"
 COUNTS: Final = b"n"

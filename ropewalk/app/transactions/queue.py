@@ -101,6 +101,7 @@ def enqueue(
     id_ = f"{row_key[1:].hex()}.{call.partition_key}".rstrip(".")
     if is_inherited:
         id_ = f"{row_key[1:].hex()}-{hash_of(call.partition_key):016x}"
+        transaction.inherited_bytes += len(call.partition_key)
     if marker:
         transaction.store.writes[marker] = id_.encode()
     seed = seed or checksum(row_key, transaction.time_ns.to_bytes(8))

@@ -18,6 +18,7 @@ import msgspec
 
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.limits import NESTING_MAX, RESULT_BYTES_MAX, ROW_BYTES_MAX
+from ropewalk.app.messages import Call
 from ropewalk.app.rows.codec import MARK, TAG_START
 from ropewalk.app.rows.codecs import INVALID, reason_of
 from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
@@ -91,6 +92,10 @@ class Transaction(msgspec.Struct, eq=False):
     seed: bytes = b""
     seeded_calls: dict[bytes, int] | None = None
     """How often a command with a `seed` has enqueued each call: see `transactions.seeds`."""
+    call: Call | None = None
+    home_key: str | None = None
+    """The partition key of `call`, once an enqueued command has inherited it. Its copies take `inherited_bytes`."""
+    inherited_bytes: int = 0
     _replaced: list[tuple[StoredTable, Any, bytes]] = []
     _rows: dict[StoredTable, dict[bytes, TrackedRow]] = {}
     _detectors: dict[StoredTable, ChangeDetector] = {}

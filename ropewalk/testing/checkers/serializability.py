@@ -198,12 +198,8 @@ class SerialRun:
 
     def _begin(self, state: Readable, run: CommandRun, line: str) -> Transaction:
         store = CommandOverlay(state)
-        view = (
-            _SingleStoreView(self._placement, store, call=run.call)
-            if run.place.partitions > 1 or run.id is None
-            else None
-        )
-        return Transaction(store, self._tables, run.place, run.time_ns, line, run.id, view=view)
+        view = _SingleStoreView(self._placement, store) if run.place.partitions > 1 or run.id is None else None
+        return Transaction(store, self._tables, run.place, run.time_ns, line, run.id, view=view, call=run.call)
 
     def _are_equal(self, rows: Mapping[RowId, bytes], others: Mapping[RowId, bytes]) -> bool:
         def with_defaults(table: str, json: bytes) -> bytes:

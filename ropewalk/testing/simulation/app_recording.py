@@ -17,7 +17,7 @@ from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import Call
 from ropewalk.app.partitions.query_view import Moment
 from ropewalk.app.query_runner import QueryRunner
-from ropewalk.app.resharding.requests import BEGIN_SPLIT
+from ropewalk.app.resharding.requests import BEGIN_SPLIT, CANCEL_SPLIT
 from ropewalk.app.store.schema import Schema
 from ropewalk.app.transactions.transaction import Deferred, Transaction, current
 from ropewalk.core.callers import Caller
@@ -99,7 +99,7 @@ class _RecordingRunner:
         return result
 
     def _note(self, reply: bytes, cause: int, timer: bytes) -> None:
-        if (run := self._last) is not None and run.call.name != BEGIN_SPLIT:
+        if (run := self._last) is not None and run.call.name not in (BEGIN_SPLIT, CANCEL_SPLIT):
             self._record.results.events.append(Event(COMMITTED, str(len(self._runs)), b"\xc0"))
             self._record.results.published_by.append(0)
             run.committed_ns = self._record.time_ns

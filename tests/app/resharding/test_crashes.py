@@ -2,11 +2,14 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 from ropewalk.app.resharding import resharder
 from ropewalk.app.resharding.protocol import SplitStage
+from ropewalk.app.resharding.requests import CANCEL_CALL, begin_call
 from ropewalk.app.store.keys import encode_key
+from ropewalk.core.machine import NO_ID, Request
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.testing.simulation import partition
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
@@ -79,7 +82,7 @@ def test_a_pause_that_a_partition_misses_ends_and_is_not_repeated_until_it_is_ba
         for count in range(1, 20):
             assert await s.call(add, "a", ["a"], deadline_s=0.1) == [count]
             await seconds_pass(1)
-        assert (progress(s).awaited, progress(s).timeouts) == ([3], 1)
+        assert (progress(s).awaited, progress(s).timeouts) == ([1, 3], 1)
         await s.recover()
 
     Story(story)
@@ -98,3 +101,24 @@ def test_a_new_partition_that_is_down_does_not_fill_its_parents_outbox(monkeypat
         assert await s.retried(total, "a") == 300
 
     Story(story, partitions=1)
+
+
+@pytest.mark.parametrize("crash_after", [1, 2, 4, 7])
+def test_a_split_is_cancelled_during_its_pause_despite_a_crash(crash_after):
+    async def story(s):
+        await s.call(add, "a", KEYS)
+        await s.settle()
+        s.links.cut.add(("rows/1", "rows/2"))
+        await s.begin_split(partitions=4)
+        await seconds_pass(1)
+        assert progress(s).stage is SplitStage.PAUSE
+        await s.leader(0).submit([Request(NO_ID, msgspec.msgpack.encode(CANCEL_CALL))])
+        assert progress(s).stage is SplitStage.CANCEL
+        s.crash_at = s.counts["records"] + crash_after
+        await s.recover()
+        assert await s.retried(add, "a", KEYS) == [2] * len(KEYS)
+        await s.leader(0).submit([Request(NO_ID, msgspec.msgpack.encode(begin_call(partitions=4)))])
+        await s.settle()
+        assert (await s.retried(total, "a"), s._machines_of(0)[0].place.partitions) == (12, 4)
+
+    assert Story(story).counts["crashes"] == 1

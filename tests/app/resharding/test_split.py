@@ -218,3 +218,51 @@ def test_stored_logs_and_snapshots_from_the_middle_of_a_switch_open_whole():
             assert test._partitions[number].digest() == test._recovered_app(code.app.code, number).digest()
         test.restart()
         assert_whole(test, code)
+
+
+def test_the_commands_of_one_home_keep_their_order_and_their_ids_through_the_first_split():
+    app = App("plans")
+
+    @dataclass
+    class Customer:
+        id: int
+        steps: str = ""
+
+    customers = app.table(Customer)
+
+    @app.command
+    def run(id: int, step: str) -> None:
+        (customers.get(id) or customers.add(Customer(id))).steps += step
+
+    @app.command
+    def plan(id: int, step: str) -> str:
+        return run.using(at=NOW + timedelta(1)).enqueue(id, step)
+
+    @app.command
+    def cancel(id: str) -> None:
+        app.cancel(id)
+
+    with app.test(now=NOW) as test:
+        ids = [plan.call_sync(each, step) for step in "xa" for each in range(4)]
+        test.split(partitions=3)
+        for each in range(4):
+            plan.call_sync(each, "b")
+            cancel.call_sync(ids[each])
+        test.advance(days=1)
+        assert [each.steps for each in test.rows(customers)] == ["ab"] * 4
+
+
+def test_the_home_that_enqueued_commands_inherit_does_not_count_toward_the_size_limit():
+    app = App("plans")
+
+    @app.command
+    def run() -> None: ...
+
+    @app.command
+    def plan(home: str, count: int) -> int:
+        return len({run.using(after=timedelta(1)).enqueue() for _ in range(count)})
+
+    with app.test():
+        assert plan.call_sync("x" * 1_000, 600) == 600
+        with pytest.raises(Refuse, match="over the limit"):
+            plan.call_sync("x" * 1_000, 1_100)
