@@ -62,7 +62,7 @@ class Focus:
 
 FOCUSES = (
     Focus(partitions=(1, 2, 3)),
-    Focus(("renew", "get", "now"), ("stall",), tables=(1,), keys=(4,), expiring=1),
+    Focus(("renew", "now"), ("stall",), tables=(1,), keys=(4,), expiring=1),
     Focus(("publish",), keys=(2, 4), expiring=0.2),
     Focus(("appoint",), ("split", "pin"), partitions=(1, 1, 2), keys=(2, 4), expiring=0.1),
     Focus(("fill", "delete"), tables=(2, 3), keys=(4, 8), expiring=0.6, empty_referrers=(0, 8, 8)),

@@ -7,6 +7,7 @@ import asyncio
 import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from random import Random
 
 import msgspec
@@ -25,12 +26,12 @@ from ropewalk.testing.simulation.app_partitions import PATIENCE_S
 from ropewalk.testing.simulation.concurrent_calls import RetryingCallers
 from ropewalk.testing.simulation.harness import Activity
 from ropewalk.testing.verdict import Passed, Violation
-from ropewalk.testing.virtual_time import seeded
+from ropewalk.testing.virtual_time import seeded, virtual_loop
 from tests.generated import apps
 from tests.waiting import until
 
-_COMMANDS = 8
-_QUERIES = 8
+_COMMANDS = 7
+_QUERIES = 5
 _POLL_S = 0.11
 _RECORDS_MAX = 8_000
 _DURATION_MAX_S = 400
@@ -72,6 +73,7 @@ class GeneratedHistory(RetryingCallers):
         self._weights |= {name: 100 / len(focus.operations) for name in focus.operations}
         self._homes, self._pause_s = random.choice((2, 8)), random.choice((0.01, 0.3, 1.0))
         self._subscribes_at_s = random.choice((0, 10))
+        self.limits |= {name: random.choice((2, 64)) for name in ("TURN_COMMANDS_MAX", "_RANGES_AT_ONCE")}
 
     def run(self) -> Passed | Violation:
         with seeded(self.seed), self.limited():
@@ -131,16 +133,34 @@ class GeneratedHistory(RetryingCallers):
         calls = [self._call_within(self._pause_s, name, tuple(self._weights)) for name in names]
         reading_s = apps.LIFETIMES_S[-1] if incident else self._pause_s
         calls += [self._call_within(reading_s, "look", apps.READS) for _ in range(_QUERIES)]
-        await asyncio.wait([self.tasks.create_task(each) for each in (*incident, *calls)])
+        await asyncio.wait([self.tasks.create_task(each) for each in (*incident, *calls, self._race_expiry())])
+
+    async def _race_expiry(self) -> None:
+        """Change a row just before it expires, and read it just after."""
+        await seconds_pass(self.random.random() * self._pause_s)
+        lives = [
+            (left_s, f"{table} {row['id']} {apps.VALUES - 1}")
+            for table, (shape, rows) in enumerate(zip(self.shape.tables, self.serial.rows().values(), strict=False))
+            for row in rows
+            if shape.expires and row["until"]
+            if (left_s := datetime.fromisoformat(row["until"]).timestamp() - virtual_loop().now_ns() / 1e9) > 0
+        ]
+        if lives:
+            left_s, target = min(lives)
+            await seconds_pass(left_s - (lead_s := min(left_s, self.random.choice((0.005, 0.03, 0.2)))))
+            change = self.random.choice(("renew", "renew", "increase", "delete"))
+            racer = self.tasks.create_task(self._send("plain", [f"{change} {target}", self._draw_step(apps.WRITES)]))
+            await seconds_pass(lead_s + 0.001)
+            await self._send("look", [f"get {target}"])
+            await racer
 
     async def _call_within(self, seconds: float, name: str, operations: tuple[str, ...]) -> None:
         await seconds_pass(self.random.random() * seconds)
-        await self.call(self._draw_call(name, operations))
+        await self._send(name, [self._draw_step(operations) for _ in range(self.random.randint(1, 3))])
 
-    def _draw_call(self, name: str, operations: tuple[str, ...]) -> Call:
+    async def _send(self, name: str, steps: list[str]) -> None:
         homes = {each: self.random.randrange(self._homes) for each in ("home", "other")[: 1 + (name == "rehomed")]}
-        steps = [self._draw_step(operations) for _ in range(self.random.randint(1, 3))]
-        return self.app.code.functions[name].call_from(msgspec.json.encode({**homes, "steps": steps}))
+        await self.call(self.app.code.functions[name].call_from(msgspec.json.encode({**homes, "steps": steps})))
 
     def _draw_step(self, operations: tuple[str, ...]) -> str:
         [name] = self.random.choices(operations, [self._weights[each] for each in operations])

@@ -19,6 +19,7 @@ from ropewalk.app.partitions.query_view import Moment
 from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.resharding.requests import BEGIN_SPLIT, CANCEL_SPLIT
 from ropewalk.app.store.schema import Schema
+from ropewalk.app.transactions.expiry import EXPIRE
 from ropewalk.app.transactions.transaction import Deferred, Transaction, current
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import Event
@@ -61,6 +62,11 @@ class _RecordingRunner:
                 return record.execute(transaction, call, is_enqueued)
         finally:
             run.id, run.writes, run.follows = transaction.id, rows_written(transaction), self._recording.commits()
+            indexes = [each for table in transaction.tables.values() for each in table.indexes]
+            is_rebuilding = any(each.definition.expires and not each.is_ready for each in indexes)
+            if call.name == EXPIRE and is_rebuilding and not run.writes:
+                # The index doesn't have its row yet, and will enqueue it again.
+                self._last = None
 
     def begin_record(self, record: AppEvaluation) -> None:
         self._record = record
