@@ -49,7 +49,10 @@ class AppShape:
 
 @dataclass(frozen=True)
 class Focus:
-    """A bias towards some features, as in swarm testing: an even mix seldom gives one of them a hard case."""
+    """A bias towards some features, as in swarm testing: an even mix seldom gives one of them a hard case.
+
+    A seed draws one value of each option. A round sends its `commands` within one of the `spreads_s`.
+    """
 
     operations: tuple[str, ...] = ()
     incidents: tuple[str, ...] = ("stall", "outage", "blackout", "split", "pin", "deploy")
@@ -58,6 +61,8 @@ class Focus:
     keys: tuple[int, ...] = (2, 4, 8)
     expiring: float = 0.4
     empty_referrers: tuple[int, ...] = (0,)
+    commands: int = 7
+    spreads_s: tuple[float, ...] = (0.01, 0.3, 1.0)
 
 
 FOCUSES = (
@@ -66,7 +71,14 @@ FOCUSES = (
     Focus(("publish",), keys=(2, 4), expiring=0.2),
     Focus(("appoint",), ("split", "pin"), partitions=(1, 1, 2), keys=(2, 4), expiring=0.1),
     Focus(("fill", "delete"), tables=(2, 3), keys=(4, 8), expiring=0.6, empty_referrers=(0, 8, 8)),
-    Focus(("take", "bulk", "put", "first", "between", "count", "ranked"), tables=(1,), keys=(8,), expiring=0.2),
+    Focus(
+        ("take", "bulk", "put", "first", "between", "count", "ranked"),
+        tables=(1,),
+        keys=(8,),
+        expiring=0.2,
+        commands=20,
+        spreads_s=(0.01, 0.1),
+    ),
     Focus(("later", "fill", "publish"), ("blackout",), partitions=(1, 2), tables=(2,), keys=(8,), expiring=1),
     Focus(("later", "keyed", "cancel", "publish", "ranked"), ("deploy",), partitions=(1, 2, 3), keys=(4,)),
 )

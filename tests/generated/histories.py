@@ -30,7 +30,6 @@ from ropewalk.testing.virtual_time import seeded, virtual_loop
 from tests.generated import apps
 from tests.waiting import until
 
-_COMMANDS = 7
 _QUERIES = 5
 _POLL_S = 0.11
 _RECORDS_MAX = 8_000
@@ -48,7 +47,7 @@ class GeneratedHistory(RetryingCallers):
 
     def __init__(self, seed: int) -> None:
         random = Random(f"shape {seed}")
-        focus = apps.FOCUSES[seed % len(apps.FOCUSES)]
+        focus = self._focus = apps.FOCUSES[seed % len(apps.FOCUSES)]
         self.shape = apps.draw_shape(random, focus)
         self.incidents = [random.choice(focus.incidents), random.choice(apps.Focus.incidents)]
         first = apps.build(self.shape, is_second=False)
@@ -71,7 +70,7 @@ class GeneratedHistory(RetryingCallers):
         self._weights = {name: random.choice((0.1, 0.1, 1, 6)) for name in apps.READS + apps.WRITES}
         self._weights |= {name: random.choice((0.1, 1, 6)) for name in apps.EFFECTS}
         self._weights |= {name: 100 / len(focus.operations) for name in focus.operations}
-        self._homes, self._pause_s = random.choice((2, 8)), random.choice((0.01, 0.3, 1.0))
+        self._homes, self._pause_s = random.choice((2, 8)), random.choice(focus.spreads_s)
         self._subscribes_at_s = random.choice((0, 10))
         self.limits |= {name: random.choice((2, 64)) for name in ("TURN_COMMANDS_MAX", "_RANGES_AT_ONCE")}
 
@@ -129,7 +128,7 @@ class GeneratedHistory(RetryingCallers):
         await self.retry_some()
 
     async def _round(self, *incident: Activity) -> None:
-        names = self.random.choices(("plain", "plain", "hinted", "rehomed"), k=_COMMANDS)
+        names = self.random.choices(("plain", "plain", "hinted", "rehomed"), k=self._focus.commands)
         calls = [self._call_within(self._pause_s, name, tuple(self._weights)) for name in names]
         reading_s = apps.LIFETIMES_S[-1] if incident else self._pause_s
         calls += [self._call_within(reading_s, "look", apps.READS) for _ in range(_QUERIES)]
