@@ -21,6 +21,7 @@ import msgspec
 
 from ropewalk.core.callers import Permission, has_who, signed_by
 from ropewalk.core.codec import checksum, encode_message
+from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.limits import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, KEYS_PAGE_DEFAULT, KEYS_PAGE_MAX
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
@@ -31,7 +32,7 @@ from ropewalk.http.authorization import check_permission
 from ropewalk.http.direct_commands import CommandHandler
 from ropewalk.http.endpoints import CallOptions, Endpoint, operations_of
 from ropewalk.http.json_bodies import body_decoder
-from ropewalk.http.requests import parse_bounded_int
+from ropewalk.http.requests import EARLIER_ID, parse_bounded_int
 from ropewalk.http.router import Router
 from ropewalk.http.submission import checked_reply, submit_requests
 from ropewalk.http.submission import reused as reused
@@ -208,7 +209,7 @@ async def _submit(
     replies: list[bytes | None] = [None] * len(commands)
 
     async def submit(partition: PartitionHandle, indexes: list[int]) -> VectorClock | RopewalkError:
-        mine = [attributed(requests[index], terms.caller) for index in indexes]
+        mine = [rekeyed(attributed(requests[index], terms.caller), _earlier_id(index)) for index in indexes]
         try:
             answers = await partition.submit(mine, deadline_s=terms.deadline_s, priority=terms.priority)
         except RopewalkError as error:
@@ -235,6 +236,12 @@ def _check_seen(replies: Sequence[bytes | None]) -> None:
 def _numbered(key: bytes, index: int) -> bytes:
     """Derive the request id of the command at `index` in a batch that shares one key."""
     return NO_ID if key == NO_ID else checksum(key, index.to_bytes(8, "little"))
+
+
+def _earlier_id(index: int) -> EarlierId | None:
+    if (batch := EARLIER_ID.get()) is None:
+        return None
+    return EarlierId(_numbered(batch.id, index), _numbered(batch.current, index), batch.names_owner)
 
 
 def _merged(outcomes: Iterable[VectorClock | RopewalkError]) -> VectorClock:

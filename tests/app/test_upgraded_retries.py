@@ -162,6 +162,29 @@ async def test_a_services_command_takes_effect_once(tmp_path, rule, status):
     assert (first.json(), retry.status_code, other.json()) == (1, status, 2)
 
 
+async def test_a_services_batch_takes_effect_once(tmp_path):
+    async with secured(replace(counters(), needs="browse"), tmp_path) as site:
+        earlier, limited = await users(site)
+        _, retry, other = [
+            await site.http.post("/commands", json=[ADD | {"type": Add.__struct_config__.tag}] * 2, headers=headers)
+            for headers in (earlier, limited, limited | {"idempotency-key": '"other"'})
+        ]
+    assert (retry.status_code, other.json()["replies"]) == (422, [3, 4])
+
+
+async def test_an_apps_batch_of_commands_refuses_a_limited_caller(tmp_path):
+    app = App("canteen")
+
+    @app.command(needs="browse")
+    def vote() -> None:
+        pass
+
+    async with secured(app.service(), tmp_path) as site:
+        batch = [{"name": "vote", "arguments": {}}]
+        responses = [await site.http.post("/commands", json=batch, headers=each) for each in await users(site)]
+    assert [each.status_code for each in responses] == [200, 403]
+
+
 def test_earlier_ids_reach_a_new_leader_and_are_ignored_by_an_old_one():
     sent = [Request(NO_ID, b"a"), RekeyedRequest(b"new", b"b", ADA, EarlierId(b"old", b"new", True))]
     plain, notes = split_forwarded(sent)
