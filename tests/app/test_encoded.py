@@ -31,6 +31,7 @@ from pydantic import (
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError, Encoded
+from ropewalk.app.background import steps
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.encodings import EncodingError
 from ropewalk.errors import Rejected
@@ -304,3 +305,34 @@ def test_the_stored_samples_are_read():
 def test_a_ciphertext_of_release_0_3_0_is_never_read_as_the_value():
     with pytest.raises(EncodingError, match="`x` of Row"):
         RowCodec(model(ENCRYPTED), key=["id"]).load(b'{"id":1,"x":"enc:%s"}' % OTHER_BOX.encrypt(b"secret"))
+
+
+def test_steps_with_encrypted_arguments_are_replayed_and_take_effect_once(monkeypatch):
+    c, seen, call = clinic(row := model(ENCRYPTED)), [], steps._call
+
+    async def repeated_as_after_a_crash(function, sent):
+        await call(function, function._call_of((), function.arguments.decode(sent.arguments), is_enqueued=True))
+        return await call(function, sent)
+
+    def note(given: row) -> None:
+        seen.append(given.x)
+
+    async def plain(given: row) -> None:
+        note(given)
+
+    functions = plain, c.app.command(note), c.app.job(name="queued")(note)
+
+    @c.app.workflow
+    async def treat(flow: Flow) -> None:
+        for each in functions:
+            await flow.do(each, row(id=1, x="secret"))
+        await flow.sleep(7_200)
+
+    monkeypatch.setattr(steps, "_call", repeated_as_after_a_crash)
+    with c.app.test() as test:
+        run = treat.start_sync()
+        test.advance(hours=1)
+        test.restart()
+        run.result_sync()
+        assert seen == ["secret"] * 3
+        assert b"secret" not in logged(test)

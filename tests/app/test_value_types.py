@@ -57,19 +57,19 @@ def test_a_subclass_is_a_key_and_a_field(kind, base, value):
     index = table.index("either")
 
     @app.command
-    def add(given: row) -> list[base]:
+    def add(given: row) -> row:
         table.add(given)
         for name, each in fields.items():
             setattr(table[value], name, each)
         app.publish("added", Rendered("subject"), value)
-        return index.between(value, value).first().items
+        return index.between(value, value).first()
 
     @app.query
     def read() -> row:
         return table[value]
 
     with app.test():
-        assert add.call_sync(row(**fields)) == [value]
+        assert add.call_sync(row(**fields)) == row(**fields)
         assert read.call_sync() == row(**fields)
 
 

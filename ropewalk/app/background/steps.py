@@ -164,7 +164,9 @@ class _FunctionStep:
         # With all fields, as earlier releases hashed them.
         given = dict(zip(function.signature.parameters, args, strict=False), **kwargs)
         try:
-            whole = to_json({name: msgspec.Raw(function.codecs[name].dump(each)) for name, each in given.items()})
+            whole = _without_random(
+                lambda: to_json({name: msgspec.Raw(function.codecs[name].dump(each)) for name, each in given.items()})
+            )
         except INVALID:
             whole = call.arguments
 
@@ -185,7 +187,7 @@ class _PlainStep:
         name, codec = self._function.__name__, _result_codec(self._function, code)
         try:
             signature_of(self._function).bind(*args, **kwargs)
-            fingerprint = _fingerprint(_untyped_json([dict(enumerate(args)), kwargs]))
+            fingerprint = _fingerprint(_without_random(partial(_untyped_json, [dict(enumerate(args)), kwargs])))
         except INVALID as error:
             raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error
         arguments = copy_of((args, kwargs))
@@ -216,6 +218,8 @@ class _PlainStep:
 
 async def _call(function: Function[Any, Any], call: AppCall) -> bytes:
     options = Options(key=f"step\0{this_step().call}") if isinstance(function, Command) else Options()
+    if isinstance(function, Command) and (json := function.arguments.repeatable(call.arguments)) != call.arguments:
+        call = function.stored_call(json)
     call = msgspec.structs.replace(call, arguments=with_stamp_request(function.results, call.arguments))
     try:
         reply = await function._backend().call(function, call, options)
@@ -279,7 +283,9 @@ def _plain_spellings(code: Registry, args: tuple[Any, ...], kwargs: Mapping[str,
     groups: dict[str, Mapping[str, Any]] = {"args": {str(at): each for at, each in enumerate(args)}, "kwargs": kwargs}
     with suppress(NameError, *INVALID):
         root = _type_of(groups)
-        for json in _earlier_spellings(to_json(groups), layout_of(root), RowCopies(root, code)):
+        for json in _earlier_spellings(
+            _without_random(partial(to_json, groups)), layout_of(root), RowCopies(root, code)
+        ):
             yield _fingerprint(to_json([*msgspec.json.decode(json).values()]))
 
 
@@ -298,6 +304,20 @@ def _untyped_json(value: object) -> bytes:
     except INVALID:
         # Such as binary data in a model, or tuples as keys.
         return RowCodec.plain(RowCodec(Any).dump(value))
+
+
+def _without_random(dump: Callable[[], bytes]) -> bytes:
+    """Return JSON with null for the parts that differ at each call. A digest of their plain text could reveal it."""
+
+    def common(one: Any, other: Any) -> object:
+        if type(one) is type(other) is dict:
+            return {key: common(each, other[key]) for key, each in one.items() if key in other}
+        if type(one) is type(other) is list:
+            return list(map(common, one, other))
+        return one if one == other else None
+
+    first, second = dump(), dump()
+    return first if first == second else to_json(common(msgspec.json.decode(first), msgspec.json.decode(second)))
 
 
 def _fingerprint(json: bytes) -> bytes:

@@ -209,6 +209,26 @@ class Arguments:
             return _SORTED.encode({name: given[name] for name in values})
         return json
 
+    def repeatable(self, json: bytes) -> bytes:
+        """Return an object with plain values for random ciphertexts, if validators accept those. Never store it."""
+        if not (names := [name for name in self._unstable if self._codecs[name].may_encrypt]):
+            return json
+        # The app's validators may raise anything.
+        with suppress(Exception):
+            given, values = self._members(json), self.decode(json)
+            validated, is_changed = self._members(bytes(given.pop(VALIDATED, b"{}"))), False
+            for name in given.keys() & names:
+                codec, value = self._codecs[name], values[name]
+                if validated.get(name) == _IN_PLACE or codec.dump(value) == codec.dump(value):
+                    continue
+                if same(codec.load(plain := _without_unset(codec.dump_plain(value), value)), value):
+                    given[name], is_changed = Raw(plain), True
+                    if name in validated:
+                        validated[name] = Raw(codec.exact.dump(value))
+            if is_changed:
+                return self._object(given, {}, validated, is_stored=False)
+        return json
+
     def is_retry_of(self, stored: bytes, json: bytes) -> bool:
         """Return True if an object equals the one that any release has stored for a run."""
         if are_equal(stored, json, self.layout):

@@ -12,8 +12,10 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from copy import deepcopy
 from datetime import date, datetime, time
 from decimal import Decimal
+from enum import Enum
 from functools import cached_property, partial
 from types import UnionType
 from typing import Any, Final, Union, cast, get_args, get_origin, get_type_hints, is_typeddict
@@ -101,6 +103,9 @@ class Codec:
             warn_once(
                 f"`Stored` has no effect inside {type_}, so validators run. Use it as a parameter's whole type."
             )
+        if self._has_number_keys and (self.is_pydantic or self.has_models):
+            self.dump = partial(self._dump_with_plain_keys, self.dump)
+            self.dump_public = partial(self._dump_with_plain_keys, self.dump_public)
         if float in all_parts and type(None) in all_parts:
             self.dump, self.dump_public = partial(_dump_finite, self.dump), partial(_dump_finite, self.dump_public)
 
@@ -116,6 +121,7 @@ class Codec:
             hasattr(each, "__post_init__") or own_constructors(each) for each in self.classes
         )
         self.has_code = self._validates or bool(used & _SERIALIZERS or kinds & {"bytes", "json"})
+        self.may_encrypt = self._validates and "serialization" in used
         self.may_age = self._validates and bool(
             kinds & {"date", "datetime"} or any(_is_subclass(each, date) for each in parts)
         )
@@ -143,6 +149,9 @@ class Codec:
         if self._deferred:
             self.has_code, self.is_plain = True, False
         self.has_deques = any(each.cls is deque for each in forms)
+        self._has_number_keys = any(
+            isinstance(each, MappingForm) and each.inner[0].cls in (int, float) for each in forms
+        )
         self._has_times = any(each.cls is time for each in forms)
         # Outside classes, `Any` stands for JSON data.
         is_json = not any(map(field_names, self.classes)) and any(isinstance(each, AnyForm) for each in forms)
@@ -203,6 +212,11 @@ class Codec:
             if (rules := self._deferred.get(type(row))) is not None:
                 rules.row_class.assign(row, rules.run_deferred(row, rules.row_class.values(row), {}))
         return value
+
+    def _dump_with_plain_keys(self, dump: Callable[[Any], bytes], value: Any) -> bytes:
+        """Encode a value for Pydantic, which writes a number's `str` as a key."""
+        replacements = {id(key): plain_scalar(key) for key in _subclass_keys(value)}
+        return dump(deepcopy(value, replacements) if replacements else value)
 
     def _load_normalized(self, json: bytes) -> Any:
         for row in all_rows(value := self.load(json)):
@@ -273,6 +287,16 @@ class Codec:
     def json_schema(self) -> tuple[dict[str, Any], dict[str, Any]]:
         """The type's JSON Schema, and the schemas that it refers to as OpenAPI components, by name."""
         return self._stored.json_schema
+
+
+def _subclass_keys(value: Any) -> Iterator[int | float]:
+    """Yield the keys of a value's dicts whose classes derive from a number's, except enums."""
+    for key in value if isinstance(value, dict) else ():
+        if type(key) not in (int, float, bool) and isinstance(key, int | float) and not isinstance(key, Enum):
+            yield key
+    for each in contents(value) or ():
+        if type(each) not in NATIVE:
+            yield from _subclass_keys(each)
 
 
 def _is_ambiguous(form: Form) -> bool:

@@ -14,20 +14,44 @@ rows, and must not give one customer's job the key of another's.
 Checked by: tests/app/test_restored_work.py
 """
 
+import os
+from typing import Protocol
+
 import msgspec
 
-from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.messages import Call
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.codec import checksum
 
 
-def next_seed(transaction: Transaction, app: str, call: Call, arguments: Arguments) -> bytes:
+class ArgumentForms(Protocol):
+    """The part of `calls.arguments.Arguments` that gives equal calls one form."""
+
+    @property
+    def layout(self) -> json_layouts.Layout:
+        """The layout of the arguments."""
+        ...
+
+    def is_canonical(self, json: bytes) -> bool:
+        """Return True for JSON that has only one order."""
+        ...
+
+    def repeatable(self, json: bytes) -> bytes:
+        """Return JSON without random ciphertexts."""
+        ...
+
+
+def random_seed() -> bytes:
+    """Return a seed for a command of another app, whose enqueuer has none."""
+    return os.urandom(16)
+
+
+def next_seed(transaction: Transaction, app: str, call: Call, arguments: ArgumentForms) -> bytes:
     """Return the seed for a call that a command enqueues in an app, or no bytes if the command has none."""
     if not transaction.seed:
         return b""
-    json = call.arguments
+    json = arguments.repeatable(call.arguments)
     if not arguments.is_canonical(json):
         json = json_layouts.canonical(json, arguments.layout)
     identity = checksum(msgspec.msgpack.encode((transaction.seed, transaction.place.service, app, call.name, json)))
