@@ -6,23 +6,12 @@ Checked by: tests/app/test_earlier_rows.py
 import inspect
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import PurePath
 from typing import Any
 
 from ropewalk.app.rows.definitions import StoredTable
-from ropewalk.app.rows.legacy import CONVERTS, DIFFERENCES, Difference
-
-
-@contextmanager
-def collected_differences() -> Iterator[list[Difference]]:
-    """Collect what validators do to the rows of release 0.3.0 that are read meanwhile."""
-    differences: list[Difference] = []
-    token = DIFFERENCES.set(differences)
-    try:
-        yield differences
-    finally:
-        DIFFERENCES.reset(token)
+from ropewalk.app.rows.legacy import Difference
 
 
 def undecided_fields(table: StoredTable, row: Any, differences: Iterable[Difference]) -> dict[str, str]:
@@ -35,18 +24,6 @@ def undecided_fields(table: StoredTable, row: Any, differences: Iterable[Differe
             key = table.definition.shown_key(row)
             reasons[field] = f"`{field}` depended on the code at {lines}, as in the row {key}"
     return reasons
-
-
-def unconverted_entries(table: StoredTable, key: bytes, stored: bytes) -> set[bytes]:
-    """Return the index entries that a row of release 0.3.0 had before a validator began to convert it."""
-    token = CONVERTS.set(False)
-    try:
-        with suppress(Exception):
-            row = table.codec.load(table.json_of(stored))
-            return {each for index in table.indexes for each in index.entries_of(row, key)}
-        return set()
-    finally:
-        CONVERTS.reset(token)
 
 
 def unconverted_fields(rows: Iterable[tuple[StoredTable, bytes]]) -> Iterator[str]:

@@ -20,7 +20,7 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
-from ropewalk.app.deploys.earlier_rows import collected_differences, unconverted_entries, undecided_fields
+from ropewalk.app.deploys.earlier_rows import undecided_fields
 from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
 from ropewalk.app.limits import BACKFILL_RETRY_S, BACKFILL_ROWS, CONFLICTS_MAX, RECORD_RESULT_BYTES, RECORD_RUN_S
 from ropewalk.app.registry import Registry
@@ -28,6 +28,7 @@ from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import reason_of, varying_defaults
 from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.rows.fingerprints import class_names, positions_of
+from ropewalk.app.rows.legacy import collected_differences
 from ropewalk.app.rows.replaced_values import keep_replaced, replaced_values
 from ropewalk.app.store.keys import END, field_names
 from ropewalk.app.store.overlay import Overlay, Readable, scan
@@ -405,7 +406,7 @@ def _fill(
         if reasons and not any(each.upgrade for each in table.missed_migrations(stored)):
             undecided.update(reasons | undecided)
         if any(each.is_conversion for each in differences):
-            outdated.update(unconverted_entries(table, key, stored))
+            outdated.update(table.uncertain_entries(key, stored))
         if not json.endswith(MARK) and (not reasons or any(each.encodings.declared for each in table.codec.encoding)):
             json = table.codec.dump_stored(row)
         refused = table.definition.refused_rows

@@ -108,7 +108,11 @@ def _run(
     after = migrations.backfilled(table, store, time_ns=time_ns, timeout_s=timeout_s, copies=copies)
     if table.history is not None and (key := table.history.oldest) in store.writes:
         coordinator.store.writes[key] = view.local_reads[key] = store.writes.pop(key)
-    for key in () if is_replicated else list(store.writes):
+    # Only a row's earlier value shows which index entries to delete, so such a row commits with their deletion.
+    indexes = tuple(each.prefix for each in table.indexes)
+    deleted = [key for key, value in store.writes.items() if not value and key.startswith(indexes)]
+    reindexed = {table.prefix + (view.get(each) or b"") for each in deleted}
+    for key in () if is_replicated else [each for each in store.writes if each not in reindexed]:
         # Migrated rows are stored at once, so that a rerun finds the same random values.
         if placement.space_of(key).content in (Content.ROWS, Content.HISTORY):
             coordinator.store.writes[key] = view.local_reads[key] = store.writes.pop(key)

@@ -6,6 +6,7 @@ Checked by: tests/app/test_migrations.py
 import dataclasses
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from functools import cached_property
 from operator import attrgetter
@@ -19,6 +20,7 @@ from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.codecs import Codec, to_json
 from ropewalk.app.rows.fingerprints import FieldTypes, field_types, moved_fields, positions_of
 from ropewalk.app.rows.index_code import entries_encoder, indexed_getter, key_encoder
+from ropewalk.app.rows.legacy import CONVERTS, collected_differences
 from ropewalk.app.store.keys import InvalidKey, bounded, descending, encode_key, field_names
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, Backfill, IndexSchema, TableSchema, prefix_of
 from ropewalk.app.store.version_store import VersionStore
@@ -294,6 +296,27 @@ class StoredTable:
         if any(each.varies for each in self.missed_migrations(stored)):
             return True
         return self.codec.clear_json(self.json_of(stored)) != self.codec.clear_json(json)
+
+    def uncertain_entries(self, key: bytes, stored: bytes) -> set[bytes]:
+        """Return the index entries that a row of 0.3.0 has only before, or only after, a validator converts it."""
+        # An upgrade rebuilds all indexes.
+        if stored.endswith(MARK) or not self.indexes or any(each.upgrade for each in self.missed_migrations(stored)):
+            return set()
+        with collected_differences() as differences:
+            converted = self._entries_as_read(key, stored, converts=True)
+        if not any(each.is_conversion for each in differences):
+            return set()
+        return converted ^ self._entries_as_read(key, stored, converts=False)
+
+    def _entries_as_read(self, key: bytes, stored: bytes, *, converts: bool) -> set[bytes]:
+        token = CONVERTS.set(converts)
+        try:
+            with suppress(Exception):
+                row = self.codec.load(self.json_of(stored))
+                return {each for index in self.indexes for each in index.entries_of(row, key)}
+            return set()
+        finally:
+            CONVERTS.reset(token)
 
     def key_in(self, stored: bytes) -> str:
         """Return the key of a stored row for a message, without reading it as its class."""

@@ -12,8 +12,8 @@ A ciphertext is never read as a value.
 Checked by: tests/app/test_earlier_rows.py
 """
 
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import lru_cache
 from inspect import isfunction
@@ -43,6 +43,17 @@ CONVERTS: Final = ContextVar("ropewalk_converts_legacy_row", default=True)
 """False while a row is read with the values that it was indexed by."""
 
 _CLOCKS: Final = frozenset(("now", "utcnow", "today", "time", "time_ns", "gmtime", "localtime"))
+
+
+@contextmanager
+def collected_differences() -> Iterator[list[Difference]]:
+    """Collect what validators do to the rows of release 0.3.0 that are read meanwhile."""
+    differences: list[Difference] = []
+    token = DIFFERENCES.set(differences)
+    try:
+        yield differences
+    finally:
+        DIFFERENCES.reset(token)
 
 
 def legacy_values(

@@ -54,6 +54,8 @@ class TrackedRow(msgspec.Struct, eq=False):
     is_changed: bool = False
     is_expired: bool | None = None
     """None until `transactions.expired_rows` has judged the row."""
+    legacy: bytes = b""
+    """The stored value until the row is written, if release 0.3.0 wrote it."""
 
 
 def held_rows(rows: list[TrackedRow]) -> list[TrackedRow]:

@@ -355,6 +355,8 @@ class Transaction(msgspec.Struct, eq=False):
             return TrackedRow(key, row, json)
         if codec.tracks_origins or TAG_START in json:
             codec.remember(row, json, self.origins, is_valid=True)
+        if stored[-1:] != MARK:
+            return TrackedRow(key, row, json, legacy=stored)
         # An index function may cache a property in the row, so only a row that can't have one is asked now.
         if not table.is_indexed_on_read or not IMMUTABLE.issuperset(map(type, indexed := table.indexed(row))):
             return TrackedRow(key, row, json)
@@ -377,7 +379,8 @@ class Transaction(msgspec.Struct, eq=False):
         if varies:
             # A random default may be seen only if it is stored.
             adds_versions = self.view is not None and table.schema.is_replicated and table.history is not None
-            if self.id is None or adds_versions or self._read_bytes > RESULT_BYTES_MAX // 4:
+            needs_pass = adds_versions or table.uncertain_entries(key, stored)
+            if self.id is None or needs_pass or self._read_bytes > RESULT_BYTES_MAX // 4:
                 raise Deferred(f"This row of {definition.name} is still being migrated.")
             self.store.update({table.prefix + key: table.generation + json})
         return json
@@ -407,7 +410,7 @@ class Transaction(msgspec.Struct, eq=False):
                     row, json = self._validated(table, row, json)
                 elif json == tracked.json:
                     continue
-                if not tracked.is_changed and tracked.json is not None:
+                if not tracked.is_changed and tracked.json is not None and not tracked.legacy:
                     before = tracked.indexed or table.indexed(table.codec.load(tracked.json))
                     if table.indexed(row) == before:
                         # A commit that fails is dropped whole, so this need not wait for the other rows.
@@ -435,6 +438,11 @@ class Transaction(msgspec.Struct, eq=False):
                 continue
             if tracked.entries is None:
                 tracked.entries = self._entries(table, table.codec.load(tracked.json), tracked.key)
+            if tracked.legacy and (uncertain := table.uncertain_entries(tracked.key, tracked.legacy)):
+                tracked.entries = [None if each in uncertain else each for each in tracked.entries]
+                if self.view is not None:
+                    self.view.note_change(table, tracked.key, uncertain, 0)
+                writes |= {each: b"" for each in sorted(uncertain) if store.get(each) == tracked.key}
             for number, old in enumerate(tracked.entries[:elements_at] if elements_at else tracked.entries):
                 if old is None or old in entries:
                     continue
@@ -467,7 +475,7 @@ class Transaction(msgspec.Struct, eq=False):
         elif added:
             writes[table.count_key] = b"%d" % (int(store.get(table.count_key) or 0) + added)
         for tracked, json, entries in changes:
-            tracked.json, tracked.entries, tracked.is_changed = json, entries, True
+            tracked.json, tracked.entries, tracked.is_changed, tracked.legacy = json, entries, True, b""
         store.update(writes)
 
     def _entries(self, table: StoredTable, row: Any, key: bytes) -> list[bytes | None]:
