@@ -126,7 +126,7 @@ READER_ABSENT_S: Final = 10
 """Time without progress after which a subscriber no longer slows its source."""
 
 READERS_MAX: Final = 256
-"""Maximum number of subscribers for which a partition retains events."""
+"""Maximum number of subscribers for which a partition retains events. One caller may have half of them."""
 
 EVENTS_READ_MAX: Final = 1_024
 """Maximum number of events in one response."""

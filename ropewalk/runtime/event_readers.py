@@ -103,7 +103,14 @@ async def commit_cursor(
     if not reader.startswith(WEBHOOK) and not (await _cursor_of(partition, reader)).mode:
         # A leader of release 0.4.0 stores cursors, but can't list them.
         with suppress(NotAccepted):
-            if sum(not each.reader.startswith(WEBHOOK) for each in await list_readers(partition)) >= READERS_MAX:
+            names = [each.reader for each in await list_readers(partition) if not each.reader.startswith(WEBHOOK)]
+            caller = reader.partition("@")[2]
+            if caller and sum(each.partition("@")[2] == caller for each in names) >= READERS_MAX // 2:
+                raise Rejected(
+                    f"{caller} has {READERS_MAX // 2} subscribers of {partition.log_name}, the limit for one caller. "
+                    "Remove one with `ropewalk readers forget`."
+                )
+            if len(names) >= READERS_MAX:
                 raise Rejected(
                     f"{partition.log_name} has {READERS_MAX} subscribers, which is the limit. "
                     "Remove one with `ropewalk readers forget`."

@@ -276,3 +276,15 @@ def test_a_subscriber_waits_neither_for_timers_nor_for_another_source(partitions
             assert "billing" not in listed(node, "subscriber")
 
     run_virtual(main())
+
+
+@pytest.mark.anyio
+async def test_one_caller_cannot_take_the_places_of_all_readers(monkeypatch):
+    monkeypatch.setattr("ropewalk.runtime.event_readers.READERS_MAX", 2)
+    ada, bob = Caller("key:ada", ("viewer",)), Caller("key:bob", ("viewer",))
+    async with App("source").open("memory:") as node:
+        await commit(node, 0, caller=ada)
+        with pytest.raises(Rejected, match="limit for one caller"):
+            await COMMIT.give(node, CommitCursor(0, "another", 0), CallOptions.within(60, caller=ada))
+        await commit(node, 0, caller=bob)
+        assert len(readers(node)) == 2
