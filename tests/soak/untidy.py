@@ -5,6 +5,7 @@ import html
 import os
 import signal
 import time
+import zlib
 from collections import Counter
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
@@ -14,6 +15,7 @@ from uuid import uuid4
 from pydantic import AfterValidator, BaseModel, field_serializer
 
 from ropewalk import App, Flow, Refuse, this_step
+from ropewalk.app import Encoded
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.transaction import current
@@ -37,8 +39,13 @@ class Operation(BaseModel):
 
 class Account(BaseModel):
     id: int
-    title: Annotated[str, AfterValidator(html.escape)]
+    title: Annotated[str, AfterValidator(html.escape), Encoded(zlib.compress, zlib.decompress)]
     cents: int = 0
+
+    def __init__(self, **fields):
+        super().__init__(**fields)
+        if not self.title:
+            raise ValueError("An account needs a title.")
 
     @field_serializer("cents")
     def rounded(self, cents):
