@@ -140,7 +140,7 @@ class Workflow(QueuedFunction[P, R]):
         self._check_options("`answer`")
         keyed_id = self.id_for(Options(key=checked_run_id(id)))
         command = self.command_of(self.answer_call(id, name, value), Options(caller=transaction.caller))
-        message = _message(self.app_name, replace(command, keyed_id=keyed_id))
+        message = _message(self.app_name, replace(command, keyed_id=keyed_id, issued=issued_by(transaction)))
         send_in_order(transaction, id if self.code.is_run_id(id) else keyed_id, message)
 
     def run_with_id(self, id: str) -> "WorkflowRun[R]":

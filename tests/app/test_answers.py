@@ -6,11 +6,12 @@ from datetime import timedelta
 import pytest
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.replica_set import ReplicaSet
 from tests.waiting import until
 
-app, shop, seen = App("answers"), App("shop"), []
+app, shop, desk, seen = App("answers"), App("shop"), App("desk"), []
 HOUR = timedelta(hours=1)
 
 
@@ -52,6 +53,40 @@ def approve(run: str, value: str) -> None:
 @app.command
 def cancel(run: str) -> None:
     app.cancel(run)
+
+
+@shop.command
+def order_reminder(key: str | None) -> str:
+    return remind.using(key=key).enqueue()
+
+
+@app.command(internal=True)
+def finish() -> None:
+    seen.append("finished")
+
+
+@shop.command
+def order_finish() -> None:
+    finish.enqueue()
+
+
+@desk.command
+def withdraw(run: str) -> None:
+    desk.cancel(run)
+
+
+@pytest.fixture
+def held(monkeypatch):
+    """The senders whose messages are not delivered."""
+    deliver, held = ReplicaSet.deliver, {"shop/0"}
+
+    async def delayed(replicas, delivery):
+        if delivery.sender in held:
+            raise NotAccepted("It is held.")
+        return await deliver(replicas, delivery)
+
+    monkeypatch.setattr(ReplicaSet, "deliver", delayed)
+    return held
 
 
 @pytest.fixture(params=[1, 3])
@@ -96,7 +131,8 @@ def test_a_cancellation_by_key_reaches_the_run_or_is_refused(test, name):
     assert seen == ["ran"]
 
 
-def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test):
+def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test, caplog):
+    warn_once.cache_clear()
     begin.call_sync("chase", "dun:a")
     for id_ in "dun:a", "chase:a", "dun:b", "chase:b", "removed:a":
         cancel.call_sync(id_)
@@ -109,14 +145,7 @@ def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "7"])
-def test_an_answer_and_a_cancellation_wait_for_the_start_of_another_app(monkeypatch, key):
-    deliver, held = ReplicaSet.deliver, {"shop/0"}
-
-    async def delayed(replicas, delivery):
-        if delivery.sender in held:
-            raise NotAccepted("It is held.")
-        return await deliver(replicas, delivery)
-
+def test_an_answer_and_a_cancellation_wait_for_the_start_of_another_app(held, key):
     async def main():
         async with app.open("memory:", together=[shop]) as node:
             answered, *cancelled = await order.call(key)
@@ -130,5 +159,56 @@ def test_an_answer_and_a_cancellation_wait_for_the_start_of_another_app(monkeypa
                 with pytest.raises(Refuse, match="cancelled"):
                     await function.run_with_id(id_).result(timeout_s=60)
 
-    monkeypatch.setattr(ReplicaSet, "deliver", delayed)
     asyncio.run(main())
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_a_cancellation_waits_for_the_command_of_another_app(held):
+    seen.clear()
+    async with app.open("memory:", together=[shop, desk]) as node:
+        for canceller, key in (cancel, None), (cancel, "7"), (withdraw, None), (withdraw, "8"):
+            await canceller.call(await order_reminder.call(key))
+        await order_reminder.call("order:9")
+        await cancel.call("order:9")
+        await until(lambda: not node.colocated["desk"].replicas[0].partition.mailbox.waiting)
+        await order_finish.call()
+        held.clear()
+        await until(lambda: "finished" in seen)
+    assert seen == ["finished"]
+
+
+def test_a_kept_cancellation_spares_a_later_command_and_is_removed(test):
+    id_ = order_reminder.call_sync("7")
+    for _ in range(2):
+        test.advance(HOUR)
+        cancel.call_sync(id_)
+    order_reminder.call_sync("7")
+    test.advance(days=1)
+    assert (seen, test.next_due_in) == (["ran"] * 2, None)
+    assert not any(each.store.page(b"k", b"l", limit=1) for each in test._machines)
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_an_answer_waits_for_the_restart_of_a_cancelled_key_unless_it_is_older(held):
+    async with app.open("memory:", together=[shop]) as node:
+        await cancel.call(id_ := await begin.call("fulfil", "7"))
+        await approve.call(id_, "late")
+        await order.call("7")
+        await approve.call(id_, "yes")
+        await until(lambda: not node.replicas[0].partition.mailbox.waiting)
+        held.clear()
+        await until(lambda: not node.colocated["shop"].replicas[0].partition.mailbox.waiting)
+        assert await fulfil.run_with_id(id_).result(timeout_s=60) == "yes"
+
+
+@pytest.mark.parametrize("is_enqueued", [True])
+def test_an_answer_to_a_forgotten_run_spares_the_next_run_with_its_id(test, is_enqueued, caplog):
+    id_ = begin.call_sync("fulfil", "7")
+    test.advance(days=40)
+    approve.call_sync(id_, "late")
+    test.advance(minutes=1)
+    begin.call_sync("fulfil", "7") if is_enqueued else fulfil.using(key="7").start_sync()
+    assert fulfil.run_with_id(id_).result_sync() is None
+    assert "is older than the run" in caplog.text

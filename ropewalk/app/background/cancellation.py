@@ -13,6 +13,8 @@ from ropewalk.app.calls.functions import Options
 from ropewalk.app.jobs import cancel_job
 from ropewalk.app.registry import Registry
 from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.inbox import keep_cancellation
+from ropewalk.app.transactions.relays import issued_by
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.app.workflows import cancel_run
 
@@ -29,5 +31,7 @@ def cancel_runs(app: str, code: Registry, transaction: Transaction, text: str) -
     elif app == transaction.place.service and (view is None or not view.is_partition_local):
         for name in code.commands:
             queue.cancel_by_key(transaction, name, text)
+        if code.colocated.keys() - {app}:
+            keep_cancellation(transaction, "", text, issued_by(transaction))
     for id_ in text, *(each.id_for(Options(key=text)) for each in functions.values()):
         (cancel_run if code.is_workflow_run(id_) else cancel_job)(app, transaction, id_)

@@ -6,12 +6,14 @@ The mailbox of partition 0 takes each message once, so no sender needs the app's
 a split. An inbox row is an enqueued command that never leaves partition 0. The receiver makes its key from its own
 time and position, so senders can't collide, and their clocks don't matter.
 
+A cancellation that finds no command leaves a tombstone, for an entry of another app that it may have overtaken. That
+is an enqueued entry which does nothing, so the queue moves it in a split, and removes it after `CANCELLATION_KEPT_S`.
+
 Promise:    each entry is enqueued once; those without a delay keep their order of arrival for each partition key.
-Checked by: tests/app/test_connected.py
+Checked by: tests/app/test_connected.py, tests/app/test_answers.py
 """
 
-import os
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Final
 
 import msgspec
@@ -19,8 +21,11 @@ import msgspec
 from ropewalk.app.messages import Call
 from ropewalk.app.store.schema import QUEUE
 from ropewalk.app.transactions import queue
-from ropewalk.app.transactions.relays import random_run_id, send_in_order
+from ropewalk.app.transactions.relays import issued_by, random_run_id, send_in_order
+from ropewalk.app.transactions.seeds import random_seed
 from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.coordination.jobs.limits import CANCELLATION_KEPT_S
+from ropewalk.coordination.jobs.messages import Issued
 from ropewalk.core.machine import Batch, Message
 from ropewalk.core.partitioning import log_name
 
@@ -49,6 +54,7 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     cancels: bool = False
     arrival: bytes = b""
     seed: bytes = b""
+    issued: Issued | None = None
 
     @property
     def call(self) -> Call:
@@ -60,6 +66,13 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
         return INBOX_TAG + msgspec.json.encode(self)
 
 
+class _Tombstone(InboxEntry, frozen=True):
+    """The last cancellation of one key for each command. An empty name stands for all commands."""
+
+    cancellations: dict[str, Issued] = {}
+
+
+_TOMBSTONES: Final = msgspec.json.Decoder(_Tombstone)
 ENTRIES: Final = msgspec.json.Decoder(InboxEntry)
 
 
@@ -75,7 +88,8 @@ def enqueue_in(
         call.partition_key,
         id_.removeprefix(prefix),
         at,
-        seed=seed or os.urandom(16),
+        seed=seed or random_seed(),
+        issued=Issued() if key is None else issued_by(transaction),
     )
     send_in_order(transaction, id_, Message(log_name(app, 0), entry.encoded()))
     return id_
@@ -85,18 +99,33 @@ def cancel_in(app: str, transaction: Transaction, id_: str) -> None:
     """Cancel a command by an id from `enqueue_in`."""
     command, _, key = id_.removeprefix(f"{app}/").partition(":")
     if app == transaction.place.service:
-        queue.cancel_by_key(transaction, command, key)
+        if not queue.cancel_by_key(transaction, command, key):
+            keep_cancellation(transaction, command, key, issued_by(transaction))
     else:
-        entry = InboxEntry(command, key=key, cancels=True)
+        entry = InboxEntry(command, key=key, cancels=True, issued=issued_by(transaction))
         send_in_order(transaction, id_, Message(log_name(app, 0), entry.encoded()))
+
+
+def keep_cancellation(transaction: Transaction, command: str, key: str, issued: Issued) -> None:
+    """Add a cancellation to the tombstone of a key."""
+    cancellations: dict[str, Issued] = {}
+    if found := queue.find_by_key(transaction, INBOX, key):
+        cancellations = _TOMBSTONES.decode(found[1].arguments).cancellations
+        queue.dequeue(transaction, found[0])
+    if not issued.was_overtaken_by(cancellations.get(command, issued)):
+        cancellations[command] = issued
+    tombstone = msgspec.json.encode(_Tombstone("", cancels=True, cancellations=cancellations))
+    call = Call(INBOX, tombstone, queue.marker_partition_key(INBOX, key))
+    queue.enqueue(transaction, call, key=key, when=timedelta(seconds=CANCELLATION_KEPT_S))
 
 
 def inbox_row(batch: Batch, index: int) -> queue.Transfer:
     """Return the row for a record's message. Raises DecodeError unless that has an entry."""
     entry = ENTRIES.decode(batch.messages[index].command[len(INBOX_TAG) :])
     arrival = QUEUE + batch.time_ns.to_bytes(8) + batch.position.to_bytes(8) + index.to_bytes(4)
-    seed = entry.seed if batch.version >= 4 else b""
-    call = Call(INBOX, msgspec.json.encode(msgspec.structs.replace(entry, arrival=arrival, seed=seed)), INBOX)
+    if batch.version < 4:
+        entry = msgspec.structs.replace(entry, seed=b"", issued=None)
+    call = Call(INBOX, msgspec.json.encode(msgspec.structs.replace(entry, arrival=arrival)), INBOX)
     return queue.Transfer(arrival + _ARRIVED, msgspec.msgpack.encode(queue.Enqueued(call)))
 
 
@@ -104,9 +133,19 @@ def dispatch(transaction: Transaction, json: bytes, _: bool) -> bytes:
     """Run an inbox row."""
     entry = ENTRIES.decode(json)
     if entry.cancels:
-        queue.cancel_by_key(transaction, entry.command, entry.key or "")
-    else:
+        if entry.key is not None and not queue.cancel_by_key(transaction, entry.command, entry.key) and entry.issued:
+            keep_cancellation(transaction, entry.command, entry.key, entry.issued)
+    elif not _is_cancelled(transaction, entry):
         # A key from this run would change if it had to be repeated, and a later entry could overtake it.
         row_key = b"" if entry.at else entry.arrival + _DISPATCHED
         queue.enqueue(transaction, entry.call, key=entry.key, when=entry.at, row_key=row_key, seed=entry.seed)
     return b"null"
+
+
+def _is_cancelled(transaction: Transaction, entry: InboxEntry) -> bool:
+    if entry.issued is None or not (found := queue.find_by_key(transaction, INBOX, entry.key or "")):
+        return False
+    cancellations = _TOMBSTONES.decode(found[1].arguments).cancellations
+    return any(
+        entry.issued.was_overtaken_by(each) for name, each in cancellations.items() if name in (entry.command, "")
+    )

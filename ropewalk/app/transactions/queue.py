@@ -154,10 +154,26 @@ def cancel(transaction: Transaction, id_: str) -> None:
     dequeue(transaction, row_key)
 
 
-def cancel_by_key(transaction: Transaction, name: str, key: str) -> None:
-    """Remove the waiting run of a command that has an idempotency key, if there is one."""
+def cancel_by_key(transaction: Transaction, name: str, key: str) -> bool:
+    """Remove the waiting run of a command that has an idempotency key. Return False if there is none."""
     if id_ := transaction.store.get(_marker_of(name, key)):
         cancel(transaction, id_.decode())
+    return bool(id_)
+
+
+def find_by_key(transaction: Transaction, name: str, key: str) -> tuple[bytes, Call] | None:
+    """Return the row's key and the call of the waiting command that has an idempotency key, or None."""
+    if not (id_ := transaction.store.get(_marker_of(name, key))):
+        return None
+    row_key = QUEUE + bytes.fromhex(id_[: 2 * (_KEY_BYTES - 1)].decode())
+    if transaction.view is not None:
+        transaction.view.assign(row_key, partition_of_hash(hash_in(id_.decode()), transaction.place.partitioning))
+    return (row_key, ENQUEUED.decode(row).call) if (row := transaction.store.get(row_key)) else None
+
+
+def marker_partition_key(name: str, key: str) -> str:
+    """Return the partition key that keeps a command in the partition of its idempotency key."""
+    return _marker_of(name, key).hex()
 
 
 def hash_in(id_: str) -> int:

@@ -168,6 +168,11 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     match command:
         case Start() | StartChild():
             return _start_and_claim(state, entry, command)
+        case Answer(keyed_id=unclaimed.OUTDATED):
+            raise Rejected(
+                f"The answer {command.name!r} is older than the run {command.id!r}, and may be for an earlier run "
+                "with that id. If it is for this one, answer again."
+            )
         case Answer(keyed_id=str(keyed_id)):
             if (id_ := unclaimed.addressee(state, command.id, keyed_id)) is None:
                 if entry.sender:
@@ -176,7 +181,7 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             applied = _apply_to_run(state, entry, Answer(id_, command.name, command.value, command.who))
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
-            return applied
+            return unclaimed.keep_for_successor(state, id_, command, applied, now_ns)
         case Operate(issued=Issued()):
             applied = _apply_to_run(state, entry, command)
             return applied if applied.writes else unclaimed.keep(state, command, now_ns)
@@ -193,7 +198,7 @@ def _as_in_version_3(command: Command | Timer | Message) -> Command | Timer | Me
     """Return a command without the fields that a leader of that version has ignored."""
     if isinstance(command, StartWithOptions):
         return msgspec.structs.replace(command, issued=None, nonce=0)
-    return msgspec.structs.replace(command, keyed_id=msgspec.UNSET) if isinstance(command, Answer) else command
+    return Answer(command.id, command.name, command.value, command.who) if isinstance(command, Answer) else command
 
 
 def _start_and_claim(
@@ -209,9 +214,13 @@ def _start_and_claim(
     applied = _apply_to_run(state, entry, start)
     if not applied.writes:
         return applied
-    commands, writes = unclaimed.claim(state, start.id, start.issued if isinstance(start, StartWithOptions) else None)
+    issued = start.issued if isinstance(start, StartWithOptions) else None
+    if issued is None and not (entry.sender or isinstance(start, StartChild) or _SCHEDULED_ID.fullmatch(start.id)):
+        # Its caller learns the id only now, so nothing has overtaken it.
+        issued = Issued(time_ns=TIME_MAX_NS)
+    commands, outdated, writes = unclaimed.claim(state, start.id, issued)
     writes |= applied.writes
-    effects = list(applied.effects)
+    effects = [*applied.effects, *(At(entry.time_ns, each) for each in outdated)]
     for command in commands:
         changed = _apply_to_run(cast(Any, ChainMap(writes, cast(Any, state))), entry, command)
         writes |= changed.writes

@@ -74,6 +74,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     value: object = None
     who: str = ""
     keyed_id: str | msgspec.UnsetType = msgspec.UNSET
+    issued: Issued | msgspec.UnsetType = msgspec.UNSET
 
 
 class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):

@@ -1,8 +1,10 @@
 """The answers and cancellations of an app's commands that arrive before their run.
 
-    message         is claimed by                       if it is not
-    answer          the next start of its id or key     a dead letter after `ANSWER_KEPT_S`
-    cancellation    a start that it has overtaken       dropped after `CANCELLATION_KEPT_S`
+    message                     is claimed by                    if it is not
+    answer by key               the next start                   a dead letter after `ANSWER_KEPT_S`
+    answer by id                a start that it has overtaken    a dead letter then, or at a later start
+    answer to a cancelled run   a start that it has overtaken    dropped after `ANSWER_KEPT_S`
+    cancellation                a start that it has overtaken    dropped after `CANCELLATION_KEPT_S`
 
 A cancellation spares a later start, since commands often cancel a key and then enqueue it again.
 
@@ -19,11 +21,14 @@ from ropewalk.coordination.jobs.limits import CANCELLATION_KEPT_S
 from ropewalk.coordination.jobs.messages import Issued
 from ropewalk.coordination.workflows.limits import ANSWER_KEPT_S, EARLY_MAX
 from ropewalk.coordination.workflows.messages import Answer, ExpireUnclaimed, Operate
-from ropewalk.coordination.workflows.state import Run, Unclaimed, Value, entry_key
+from ropewalk.coordination.workflows.state import QueuedRun, Run, Unclaimed, Value, entry_key
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At
 from ropewalk.core.keyed import Applied
 from ropewalk.errors import Rejected
+
+OUTDATED: Final = ""
+"""The `keyed_id` of an answer that is to become a dead letter, since it named a run's id before that run's start."""
 
 _MESSAGES: Final[msgspec.msgpack.Decoder[Answer | Operate]] = msgspec.msgpack.Decoder(Answer | Operate)
 
@@ -51,25 +56,43 @@ def keep(state: Mapping[str, Value], command: Answer | Operate, now_ns: int) -> 
     return Applied(None, writes, [At(now_ns + kept_s * 10**9, ExpireUnclaimed(ids[-1], name, now_ns))])
 
 
+def keep_for_successor(
+    state: Mapping[str, Value], id_: str, answer: Answer, applied: Applied[Value], now_ns: int
+) -> Applied[Value]:
+    """Return an answer's change. If its run is cancelled, also keep it, since a new start may be on its way."""
+    run = state.get(id_)
+    may_restart = isinstance(run, QueuedRun) and run.is_cancelled and not run.successor
+    if not may_restart or not isinstance(answer.issued, Issued) or len(_waiting(state, id_)) >= EARLY_MAX:
+        return applied
+    kept = keep(state, msgspec.structs.replace(answer, id=id_, keyed_id=msgspec.UNSET), now_ns)
+    return Applied(applied.reply, {**applied.writes, **kept.writes}, [*applied.effects, *kept.effects])
+
+
 def claim(
     state: Mapping[str, Value], id_: str, start: Issued | None
-) -> tuple[list[Answer | Operate], dict[str, Value | None]]:
-    """Return the messages for a run that has just started, and the writes that remove all that waited for it."""
+) -> tuple[list[Answer | Operate], list[Answer], dict[str, Value | None]]:
+    """Return the messages for a new run, the `OUTDATED` answers, and the writes that remove all that waited."""
     commands, writes = _take(state, _waiting(state, id_))
-    claimed: list[Answer | Operate] = []
+    claimed, outdated = list[Answer | Operate](), list[Answer]()
     for each in commands:
-        if isinstance(each, Answer):
+        overtook = start and isinstance(each.issued, Issued) and start.was_overtaken_by(each.issued)
+        if isinstance(each, Operate):
+            if overtook:
+                claimed.append(Operate(id_, each.what, each.who))
+        elif overtook or each.keyed_id == id_ or (each.keyed_id and not (start and each.issued)):
             claimed.append(Answer(id_, each.name, each.value, each.who))
-        elif start and isinstance(each.issued, Issued) and start.was_overtaken_by(each.issued):
-            claimed.append(Operate(id_, each.what, each.who))
-    return claimed, writes
+        elif each.keyed_id:
+            outdated.append(msgspec.structs.replace(each, keyed_id=OUTDATED))
+    return claimed, outdated, writes
 
 
 def expire(state: Mapping[str, Value], timer: ExpireUnclaimed, now_ns: int) -> Applied[Value]:
     """Remove messages whose time is over. An answer gets a last try as a timer, whose failure is its dead letter."""
     due = tuple(each for each in _waiting(state, timer.id) if each[:2] == (timer.name, timer.arrived_ns))
     commands, writes = _take(state, due)
-    return Applied(None, writes, [At(now_ns, each) for each in commands if isinstance(each, Answer)])
+    return Applied(
+        None, writes, [At(now_ns, each) for each in commands if isinstance(each, Answer) and each.keyed_id]
+    )
 
 
 def _take(
@@ -83,7 +106,7 @@ def _take(
 
 
 def _ids_of(command: Answer | Operate) -> list[str]:
-    return [command.id, str(command.keyed_id)] if isinstance(command, Answer) else [command.id]
+    return [command.id, str(command.keyed_id)] if isinstance(command, Answer) and command.keyed_id else [command.id]
 
 
 def _waiting(state: Mapping[str, Value], id_: str) -> tuple[_Waiting, ...]:

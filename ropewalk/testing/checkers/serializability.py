@@ -184,7 +184,7 @@ class SerialRun:
         function = self._code.commands.get(name) or self._code.queries.get(name) or BUILT_IN[name]
         transaction, undone = (self._begin(state, run, function.line) for _ in range(2))
         # No command enqueues a row of the inbox.
-        for each in (transaction, undone) if run.timer and name != INBOX else ():
+        for each in (transaction, undone) if run.timer and run.call.partition_key != INBOX else ():
             if not queue.dequeue(each, run.timer):
                 raise Broken(f"an enqueued command runs once, unless it is cancelled [{_shown(function, run.call)}]")
         # Limits of size and time are not part of the serial run.
