@@ -564,7 +564,7 @@ class App:
         transaction = current("app.now() is called")
         if transaction.id is None:
             note_clock(transaction.store.below if transaction.view is None else transaction.view.local)
-        return queue.moment_of(transaction.time_ns)
+        return queue.moment_of(transaction.now_ns())
 
     def caller(self) -> Caller | None:
         """Return the caller of the command or query, with `name`, `roles` and `only`.

@@ -300,7 +300,8 @@ class Job(QueuedFunction[P, R]):
         call = self._call_of(args, kwargs, is_enqueued=True)
         seed = next_seed(transaction, self.app_name, call, self.arguments) if self._options.key is None else b""
         id_ = f"{self.name}:{seed.hex()}" if seed else ""
-        command = self.enqueue_command(call, self._options, now_ns=transaction.time_ns, id_=id_)
+        now_ns = 0 if self._options.after is None else transaction.now_ns()
+        command = self.enqueue_command(call, self._options, now_ns=now_ns, id_=id_)
         if self._options.key is None:
             transaction.sent.append(_message(self.app_name, replace(command, issued=Issued())))
         else:

@@ -31,6 +31,7 @@ from ropewalk.app.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.locking.lock_messages import Commit
 from ropewalk.app.messages import Results
 from ropewalk.app.partitions import split
+from ropewalk.app.partitions.commit_clock import CommitClock
 from ropewalk.app.partitions.coordinator import LockCoordinator
 from ropewalk.app.partitions.locking_runner import LockingRunner
 from ropewalk.app.partitions.query_view import (
@@ -74,6 +75,8 @@ class AppMachine(AppState, ReportingMachine):
     """
 
     query_runner = QueryRunner
+    tick_ns = 1
+    """The least time from an event to a later one in another partition. It is 0 in `App.test`, whose time stands."""
 
     def __init__(self, code: Registry, store: OrderedStore, place: PartitionId, *, now_ns: Callable[[], int]) -> None:
         super().__init__(store, place)
@@ -171,7 +174,8 @@ class AppMachine(AppState, ReportingMachine):
         if self.place.partitions > 1:
             coordinator = LockCoordinator(self.store, self.placement, self._replica, self.contention)
             coordinator.participant.rules = RuleHistory(self.store, self.code.commands, self.place)
-            locking = LockingRunner(execute, coordinator, scheduler, self._placement_of)
+            clock = CommitClock(coordinator.participant.table, time_ns=time_ns, tick_ns=self.tick_ns)
+            locking = LockingRunner(execute, coordinator, clock, scheduler, self._placement_of)
         runner = locking or LocalRunner(execute)
         return LeaderState(
             self, self.code, scheduler, runner, locking, self.meter, self._default_timeout_s, self._reroutes

@@ -385,7 +385,7 @@ class AppTest:
 
     def _recovered_app(self, code: Registry, number: int) -> Partition:
         machine = AppMachine(code, OrderedStore(), self._places[number], now_ns=lambda: self._now_ns)
-        machine.replica_of = lambda other: self._partitions[other].machine
+        machine.replica_of, machine.tick_ns = lambda other: self._partitions[other].machine, 0
         partition = self._recovered(machine, number)
         machine.check_code(is_starting=True)
         return partition

@@ -75,6 +75,9 @@ class WaitingCommand(msgspec.Struct, eq=False):
     attempt: Any = None
     runs: int = 0
     conflicts: int = 0
+    outdated: int = 0
+    lead_ns: int | None = None
+    """How often its run was too old, and how far ahead it ran after a later commit: see `commit_clock`."""
     seed: int = 0
     denial: str = ""
     since_ns: int = 0
@@ -119,6 +122,8 @@ class Leases:
         self.ready: list[tuple[Age, WaitingCommand]] = []
         self.unused: deque[Lease] = deque()
         self._releases_left = _RELEASES_MAX
+        self.sleeping: dict[WaitingCommand, int] = {}
+        """The commands that wait for the time of their run."""
         self._wounded: dict[Lease, Age] = {}
         self._last_id = self._last_tick = self.time_ns = 0
 
@@ -208,6 +213,19 @@ class Leases:
     def wound(self, lease: Lease, age: Age) -> None:
         """Note the age of a command that waits for a lock."""
         self._wounded[lease] = min(age, self._wounded.get(lease, age))
+
+    def wake_due(self, time_ns: int) -> None:
+        """Wake the commands whose time has come."""
+        for command in [each for each, due_ns in self.sleeping.items() if due_ns <= time_ns]:
+            del self.sleeping[command]
+            self.wake(command)
+
+    def look_ahead(self, first: WaitingCommand) -> None:
+        """Let the commands behind the first of a lane run again now, so that they share its round trip."""
+        for command in first.lane:
+            if command is not first and command.attempt is not None:
+                command.looks_ahead = True
+                self.wake(command)
 
     def next_ready(self) -> WaitingCommand | None:
         """Return the oldest command that can go on, or None."""

@@ -26,6 +26,9 @@ Age = tuple[int, int]
 POOL: Final = 0
 """The holder of the locks that a home's commands share."""
 
+CLOCK: Final = 0
+"""The id of no lock. Its `Release` begins a record's mail with the record's time, and release 0.4.0 ignores it."""
+
 PART_BYTES: Final = 262_144
 """Size at which a grant or a commit takes no further row. With the largest row, it still fits one message."""
 
@@ -85,9 +88,10 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=3):
-    """The end of a lock, whether it is granted or still waits."""
+    """The end of a lock, whether it is granted or still waits. `time_ns` is the latest of the commits under it."""
 
     id: int
+    time_ns: int = 0
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4):
@@ -97,7 +101,7 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=4):
 class Grant(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5):
     """A lock with the keys and values that it covers, and the owner's `prefix` and `generation` for writes.
 
-    If it `is_partial`, the range ends early because of its size.
+    If it `is_partial`, the range ends early because of its size. No conflicting commit is later than `after_ns`.
     """
 
     id: int
@@ -106,6 +110,7 @@ class Grant(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=5):
     rows: list[tuple[bytes, bytes]]
     is_partial: bool = False
     has_waited: bool = False
+    after_ns: int = 0
 
 
 class Deny(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6):

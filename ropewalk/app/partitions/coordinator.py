@@ -129,7 +129,8 @@ class LockCoordinator:
         )
         was_waiting, self.is_waiting = self.is_waiting, has_work or has_timers or self.leases.commands > 0
         if self.is_waiting:
-            self.store.writes[WAITING] = (time_ns if has_work else time_ns + _TICK_NS).to_bytes(8)
+            due_ns = min([time_ns + _TICK_NS, *self.leases.sleeping.values()])
+            self.store.writes[WAITING] = (time_ns if has_work else due_ns).to_bytes(8)
         elif was_waiting:
             self.store.writes[WAITING] = b""
         outgoing = dict(self._outgoing)

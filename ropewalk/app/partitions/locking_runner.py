@@ -7,7 +7,8 @@
                     ▲   │ locks are missing
                     └───┘ wait for a later record
 
-Keeping the result lets a command end even if each run draws another `uuid4()`.
+Keeping the result lets a command end even if each run draws another `uuid4()`. `commit_clock` decides whether its
+time can be kept too.
 
 Promise:    commands are strictly serializable, in the order of their commits at their homes.
 Checked by: tests/app/partitions/test_commands.py
@@ -40,6 +41,7 @@ from ropewalk.app.locking.lock_messages import POOL, Commit, decode_mail, encode
 from ropewalk.app.messages import Call
 from ropewalk.app.partitions.agreement import report_of
 from ropewalk.app.partitions.backfill import PAUSE_MAX_NS, LockedBackfill
+from ropewalk.app.partitions.commit_clock import CommitClock
 from ropewalk.app.partitions.coordinator import LockCoordinator, RoutedWrites
 from ropewalk.app.partitions.participant import write_commit
 from ropewalk.app.partitions.prefetch import Prefetcher
@@ -110,10 +112,11 @@ class LockingRunner:
         self,
         execute: Execute,
         coordinator: LockCoordinator,
+        clock: CommitClock,
         scheduler: QueueScheduler,
         placement_of: Callable[[Tables], Placement],
     ) -> None:
-        self._execute, self._coordinator, self._scheduler = execute, coordinator, scheduler
+        self._execute, self._coordinator, self._clock, self._scheduler = execute, coordinator, clock, scheduler
         self._placement_of, self._local, self._backfill = placement_of, LocalRunner(execute), LockedBackfill()
 
     @property
@@ -183,6 +186,7 @@ class LockingRunner:
                 continue
             senders.add(sender)
             for message in decode_mail(received.command):
+                record.time_ns = self._clock.receive(sender, message, record.time_ns)
                 if isinstance(message, SchemaReport):
                     self._take_report(sender, message)
                     continue
@@ -200,6 +204,7 @@ class LockingRunner:
     def ready(self) -> Iterator[Waiter]:
         """Continue the enqueued commands that have their locks, and yield the requests' commands that have theirs."""
         record = self._record
+        self._coordinator.leases.wake_due(record.time_ns)
         self._coordinator.grant_own()
         while not (record.is_full or record.is_exclusive) and (command := self._coordinator.leases.next_ready()):
             if command is self._backfill.command:
@@ -225,6 +230,7 @@ class LockingRunner:
         """Release and grant locks, and add the messages to the record."""
         record = self._record
         outgoing = self._coordinator.end_record(record.time_ns, has_timers=self._scheduler.locking > 0)
+        self._clock.end_record(outgoing, record.time_ns, has_events=bool(record.results.events))
         for receiver, messages in outgoing.items():
             for mail in encode_mail(messages):
                 record.results.sent.append(Message(log_name(record.place.service, receiver), mail))
@@ -292,7 +298,9 @@ class LockingRunner:
         if command.attempt is not None and not self._placement.has_keyspaces_of(command.attempt.view.placement):
             command.attempt = None
             leases.leave_all(command)
-        time_ns = 0
+        time_ns, now_ns, kept = 0, self._record.time_ns, command.attempt
+        if is_outdated := kept is not None and self._clock.is_outdated(command, kept.view, kept.transaction, now_ns):
+            command.attempt = None
         while True:
             if command.is_held and command.holder == POOL:
                 return None
@@ -326,9 +334,18 @@ class LockingRunner:
                     if command not in coordinator.prefetchers:
                         coordinator.prefetchers[command] = Prefetcher(leases)
                     coordinator.prefetchers[command].fetch(command, attempt.view)
+                if is_outdated and command.lane[0] is command:
+                    leases.look_ahead(command)
+                return None
+            elif stale is None and attempt.transaction.time_ns > now_ns:
+                leases.sleeping[command] = attempt.transaction.time_ns
                 return None
             elif stale is None:
-                return attempt
+                if (retry_ns := self._clock.retry_at(command, attempt.view, attempt.transaction, now_ns)) is None:
+                    return attempt
+                command.attempt, time_ns = None, retry_ns
+                command.runs += 1
+                command.conflicts += 1
             else:
                 command.attempt = command.contention[stale.name, "restarts"] = None
                 command.runs += 1
@@ -337,7 +354,7 @@ class LockingRunner:
                 command.changed = set(attempt.view.stale if command.conflicts else ())
                 # A later time may mean another range, as in `between(None, app.now())`, and so another guess.
                 keeps_time = attempt.view.is_blind and command.runs >= _BLIND_RUNS
-                time_ns = attempt.transaction.time_ns if keeps_time else 0
+                time_ns = attempt.transaction.time_ns if keeps_time else max(attempt.transaction.time_ns, now_ns)
 
     def _hot_key(self, command: WaitingCommand, view: SpeculativeView) -> bytes:
         """Return a read that has changed under a command, if others here seem to compete for it."""
@@ -434,6 +451,9 @@ class LockingRunner:
 
     def _commit_everywhere(self, command: WaitingCommand, attempt: _Attempt, call: Call, cause: int) -> bytes:
         coordinator, own, transaction = self._coordinator, self._record.place.partition, attempt.transaction
+        if not attempt.view.uses_time:
+            transaction.time_ns = self._record.time_ns
+        self._clock.note_commit(attempt.view, transaction, command)
         transaction.store.writes = {
             key: value for owner, _, key, value in attempt.writes if owner == own and isinstance(value, bytes)
         }
@@ -454,6 +474,7 @@ class LockingRunner:
         return attempt.outcome
 
     def _commit_here(self, attempt: _Attempt, call: Call, cause: int) -> bytes:
+        self._clock.note_commit(attempt.view, attempt.transaction)
         try:
             self._keep_local(attempt, call, cause)
         except Refuse as error:

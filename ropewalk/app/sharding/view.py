@@ -80,6 +80,10 @@ class View(msgspec.Struct, eq=False):
     """The number of rows that a command adds, by partition and by the key of their table's count."""
     call: Call | None = None
     """The running command."""
+    uses_time: bool = False
+    """True if the function might have had another outcome at another time."""
+    alive_until: dict[bytes, int] = {}
+    """When the stored rows that a command has seen expire."""
 
     def get_in(self, owner: int, key: bytes) -> bytes | None:
         """Return the value of a key in one partition."""

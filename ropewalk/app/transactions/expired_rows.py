@@ -18,7 +18,7 @@ from ropewalk.app.rows.definitions import IndexDefinition, StoredTable
 from ropewalk.app.rows.row_tracking import TrackedRow
 from ropewalk.app.store.keys import END, encode_key
 from ropewalk.app.store.overlay import scan
-from ropewalk.app.transactions.queue import EPOCH, moment_of
+from ropewalk.app.transactions.queue import EPOCH, moment_of, nanoseconds
 from ropewalk.app.transactions.timer_hold import expiry_time_ns
 from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow, ready_index
 
@@ -26,6 +26,8 @@ from ropewalk.app.transactions.transaction import Deferred, Transaction, Unreada
 def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
     """Return True if a stored row has expired. That reads the rows that it would expire with."""
     referrer_of: dict[TrackedRow, TrackedRow | None] = {}
+    alive: dict[bytes, int | None] = {}
+    view = None if transaction.id is None else transaction.view
     pending: list[tuple[StoredTable, bytes, TrackedRow | None]] = [(table, key, None)]
     while pending:
         table, key, referrer = pending.pop()
@@ -34,8 +36,11 @@ def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool
         except UnreadableRow:
             continue
         if tracked.row is None or tracked.is_expired is False or tracked in referrer_of:
+            if view is not None and table.prefix + key in view.alive_until:
+                alive[table.prefix + key] = view.alive_until[table.prefix + key]
             continue
-        if tracked.is_expired or _is_overdue(transaction, table, tracked.row):
+        until_ns = alive[table.prefix + key] = _expiry_of(table, tracked.row)
+        if tracked.is_expired or (until_ns is not None and _is_overdue(transaction, until_ns)):
             tracked.is_expired = True
             while referrer is not None:
                 referrer.is_expired, referrer = True, referrer_of[referrer]
@@ -46,6 +51,9 @@ def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool
                 pending.append((transaction.table(index.target), b"".join(map(encode_key, values)), tracked))
     for tracked in referrer_of:
         tracked.is_expired = False
+    # While timers are held, a row outlives its time.
+    if view is not None and (ends := [each for each in alive.values() if each and each > transaction.time_ns]):
+        view.alive_until.update(dict.fromkeys(alive, min(ends)))
     return False
 
 
@@ -111,12 +119,15 @@ def referring_keys(
     return (child_key for _, child_key in scan(transaction.store, start, start + END))
 
 
-def _is_overdue(transaction: Transaction, table: StoredTable, row: Any) -> bool:
+def _expiry_of(table: StoredTable, row: Any) -> int | None:
     for index in table.definition.expires_by:
         if index.expires and (until := getattr(row, index.fields[0][0])) is not None:
-            is_past = until.utcoffset() is not None and until <= moment_of(transaction.time_ns)
-            return is_past and until <= moment_of(expiry_time_ns(transaction))
-    return False
+            return None if until.utcoffset() is None else nanoseconds(until - EPOCH)
+    return None
+
+
+def _is_overdue(transaction: Transaction, until_ns: int) -> bool:
+    return until_ns <= transaction.now_ns() and until_ns <= expiry_time_ns(transaction)
 
 
 def _overdue_keys(transaction: Transaction, prefix: bytes) -> Iterator[bytes]:

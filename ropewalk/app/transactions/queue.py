@@ -94,7 +94,7 @@ def enqueue(
     if marker and (waiting := _waiting_at_home(transaction, call, marker)) is not None:
         return waiting.decode()
     transaction.enqueued += 1
-    place, due = transaction.place, due_ns_for(transaction, when).to_bytes(8)
+    place, due = transaction.place, b"" if row_key else due_ns_for(transaction, when).to_bytes(8)
     row_key = row_key or (
         QUEUE + due + cast(bytes, transaction.id) + transaction.enqueued.to_bytes(4) + place.partition.to_bytes(2)
     )
@@ -118,7 +118,7 @@ def enqueue(
 
 def due_ns_for(transaction: Transaction, when: timedelta | datetime | None) -> int:
     """Return the due time of a command that is enqueued with a delay or for a time."""
-    due_ns = transaction.time_ns
+    due_ns = transaction.now_ns()
     if when is not None:
         due_ns = nanoseconds(when - EPOCH) if isinstance(when, datetime) else due_ns + nanoseconds(when)
     # The past counts as now, so that a queue is never read behind its start.

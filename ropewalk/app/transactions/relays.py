@@ -44,7 +44,7 @@ def issued_by(transaction: Transaction) -> Issued:
     """Return the origin of the messages that a command passes to `send_in_order`."""
     place, view = transaction.place, transaction.view
     return Issued(
-        place.log_name if view is not None and view.is_partition_local else place.service, transaction.time_ns
+        place.log_name if view is not None and view.is_partition_local else place.service, transaction.now_ns()
     )
 
 

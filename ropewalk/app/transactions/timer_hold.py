@@ -23,7 +23,7 @@ def held_since_ns(store: Readable) -> int | None:
 def expiry_time_ns(transaction: Transaction) -> int:
     """Return the time by which a function judges whether rows have expired."""
     held_ns = held_since_ns(transaction.store if transaction.view is None else transaction.view.local)
-    return transaction.time_ns if held_ns is None else min(held_ns, transaction.time_ns)
+    return transaction.now_ns() if held_ns is None else min(held_ns, transaction.now_ns())
 
 
 def resume_timers(transaction: Transaction, _: bytes, __: bool) -> bytes:

@@ -111,6 +111,12 @@ class Transaction(msgspec.Struct, eq=False):
         """The keys of the rows that the function has read or written. A query drops some in a long scan."""
         return self._rows
 
+    def now_ns(self) -> int:
+        """Return the function's time, and note that its outcome depends on that."""
+        if self.view is not None:
+            self.view.uses_time = True
+        return self.time_ns
+
     def end(self) -> None:
         """Make the next use of a table raise. That stops a function that spends all its time in the store."""
         self.has_ended = True

@@ -67,6 +67,9 @@ class _RecordingRunner:
             if call.name == EXPIRE and is_rebuilding and not run.writes:
                 # The index doesn't have its row yet, and will enqueue it again.
                 self._last = None
+            if transaction.view is not None and not transaction.view.uses_time:
+                # It gets the time of its commit.
+                run.time_ns = 0
 
     def begin_record(self, record: AppEvaluation) -> None:
         self._record = record
@@ -108,7 +111,7 @@ class _RecordingRunner:
         if (run := self._last) is not None and run.call.name not in (BEGIN_SPLIT, CANCEL_SPLIT):
             self._record.results.events.append(Event(COMMITTED, str(len(self._runs)), b"\xc0"))
             self._record.results.published_by.append(0)
-            run.committed_ns = self._record.time_ns
+            run.time_ns, run.committed_ns = run.time_ns or self._record.time_ns, self._record.time_ns
             writes = run.writes if reply.startswith(messages.RESULT) else {}
             self._runs.append(msgspec.structs.replace(run, reply=reply, cause=cause, timer=timer, writes=writes))
 
