@@ -40,7 +40,6 @@ from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.read_sets import note_clock
 from ropewalk.app.testing import AppTest
 from ropewalk.app.transactions import queue
-from ropewalk.app.transactions.event_order import EventOrderCheck
 from ropewalk.app.transactions.inbox import cancel_in
 from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints
 from ropewalk.app.transactions.tables import Table, check_fields
@@ -124,7 +123,6 @@ class App:
         if type(schema_version) is not int or not 0 < schema_version < 2**63:
             raise AppUsageError("`schema_version` is a whole number, from 1.")
         self.name, self.partitions = name, partitions
-        self._check_event_order = EventOrderCheck()
         self.code = Registry(_names(dropped), schema_version)
         self._has_webhooks = webhooks
         self._bare = Service(name, self._machine, partitions=partitions, events_kept=events_kept)
@@ -584,8 +582,6 @@ class App:
             transaction.events.append(Event(kind, subject, encode_value(msgspec.json.decode(to_json(data)))))
         except INVALID as error:
             raise AppUsageError(f"This event can't be published: {error}.") from error
-        if subject and transaction.place.partitions > 1:
-            self._check_event_order(transaction.place, kind, subject)
 
     def cancel(self, id: str) -> None:
         """Cancel an enqueued command, a job or a workflow's run by its id. Nothing happens if it has ended."""

@@ -15,8 +15,8 @@ subscriber's own state, and changes in the same record as the event's effect.
                             └──► totals/1   · 2 3 · 5 ·        skipped with the next event, or when there are many.
 
 Promise:    each event, identified by log and number, takes effect once, and in log order within each partition,
-            whatever is killed and however many processes deliver it. A log that an online split has added comes
-            after the earlier events of its keys.
+            whatever is killed and however many processes deliver it. The logs of an app are merged in the order of
+            its commits: see `ropewalk.events.merge`.
 Not given:  other ordering between logs, except with `first`; events that are no longer retained
             (`core.event_readers`): the subscriber stops in that log, and reports it, until it may skip them.
 Checked by: tests/events/test_subscriptions.py
@@ -29,6 +29,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mappin
 from contextlib import asynccontextmanager, suppress
 from dataclasses import KW_ONLY, dataclass, field
 from functools import partial
+from itertools import groupby
 from typing import Final, NamedTuple
 
 import msgspec
@@ -42,6 +43,7 @@ from ropewalk.core.trace_context import UNTRACED, runs_of
 from ropewalk.errors import Failed, NotAccepted, Rejected, RopewalkError, described, sentence
 from ropewalk.events.anchors import anchor_of, find_mismatch
 from ropewalk.events.commits import CursorCommitter
+from ropewalk.events.merge import Horizons, TimeMerge
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, open_tasks
@@ -57,6 +59,7 @@ from ropewalk.runtime.event_feeds import wait_for_predecessors
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.features import attachable, refuse_apps
 from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.ordered_delivery import deliver_in_order
 from ropewalk.runtime.service import Companion, NoKey, Service
 
 LOG = logging.getLogger("ropewalk")
@@ -287,7 +290,8 @@ async def _connect_and_follow(subscription: Subscription, retries: RetryLoop | N
 
 async def _follow(subscription: Subscription, client: ServiceClient, retries: RetryLoop | None) -> None:
     """Deliver the events of every partition, until the source is unreachable or has fewer partitions."""
-    logs: list[_Followed] = []
+    source = _Source(subscription, client)
+    logs = source.logs
     now_s = asyncio.get_running_loop().time
     async with open_tasks() as tasks:
         while True:
@@ -302,8 +306,25 @@ async def _follow(subscription: Subscription, client: ServiceClient, retries: Re
                 # A source that can't grow answers at once.
                 await asyncio.sleep(ends_s - now_s())
             for feed in feeds[len(logs) :]:
-                logs.append(_Followed(subscription, client, feed, logs))
+                logs.append(_Followed(subscription, client, feed, source))
                 tasks.create_task(logs[-1].run())
+
+
+class _Source:
+    """The state that the readers of a source's `logs` share. It has a merge for each receiving partition."""
+
+    def __init__(self, subscription: Subscription, client: ServiceClient) -> None:
+        self._client, self._own = client, subscription.own
+        self.logs: list[_Followed] = []
+        self.is_interleaved = False
+        self.horizons = Horizons(self._read_ends)
+        self.merges = [TimeMerge[Delivery](partial(self._deliver, each)) for each in range(subscription.receivers)]
+
+    async def _read_ends(self) -> list[int]:
+        return [each.last for each in (await self._client.ask(event_routes.FEEDS, GetFeeds())).partitions]
+
+    async def _deliver(self, number: int, deliveries: list[Delivery]) -> None:
+        await deliver_in_order(self._own.partitions[number], deliveries)
 
 
 class _Page(NamedTuple):
@@ -320,18 +341,17 @@ class _Page(NamedTuple):
     letters: Mapping[int, Sequence[tuple[int, Envelope]]]
     traces: Mapping[int, bytes]
     anchor: int = 0
+    times_ns: Sequence[int] = ()
 
 
 class _Followed:
     """A reader of one source log, shared by all subscriber partitions that keep up with it."""
 
-    def __init__(
-        self, subscription: Subscription, client: ServiceClient, feed: FeedState, logs: Sequence["_Followed"]
-    ) -> None:
+    def __init__(self, subscription: Subscription, client: ServiceClient, feed: FeedState, source: _Source) -> None:
         self._subscription = subscription
         self._own = own = subscription.own
         self._client = client
-        self._feed, self._logs = feed, logs
+        self._feed, self._source = feed, source
         self._partition = partition = feed.partition
         self._log = log = log_name(subscription.name, partition)
         self._begins_after = begins_after = subscription.after.get(log, 0)
@@ -383,6 +403,7 @@ class _Followed:
         self.committer.note(number, told)
         await self._subscription.processed()
         self._read_through[number], untold_bytes = read, 0
+        self._source.merges[number].note_passed(self._partition, read)
         while True:
             try:
                 page = await self._page_behind(read)
@@ -391,6 +412,7 @@ class _Followed:
                     raise
                 read = told = await self._pass_missed(number, told=told, read=read)
                 self.committer.note(number, told)
+                self._note(number, read)
                 continue
             if page.last < read:
                 raise self._replaced(read, f"its last event is {page.last}")
@@ -407,7 +429,10 @@ class _Followed:
                 async with open_tasks() as tasks:
                     if page.through < page.last:
                         tasks.create_task(self._read_ahead(page.through))
-                    for parcel in _parcels(letters, after=told, through=read):
+                    is_merged = bool(letters) and self._source.is_interleaved
+                    if is_merged:
+                        told = await self._merge(number, page, letters, after=told)
+                    for parcel in () if is_merged else _parcels(letters, after=told, through=read):
                         if parcel.through == anchor >> ANCHOR_BITS:
                             # It starts right after the delivery, so the two normally share a record.
                             tasks.create_task(self._store_anchor(number, anchor))
@@ -419,6 +444,21 @@ class _Followed:
                 read, untold_bytes = max(read, told), 0
             self._note(number, read)
             retries.failure = None
+
+    async def _merge(self, number: int, page: _Page, letters: Sequence[tuple[int, Envelope]], *, after: int) -> int:
+        """Deliver a page's letters among those of the other logs, and return the partition's new cursor."""
+        timed: list[tuple[int, Delivery]] = []
+        for time_ns, group in groupby(letters, lambda each: page.times_ns[each[0] - page.after - 1]):
+            of_record = list(group)
+            through = page.through if of_record[-1] is letters[-1] else of_record[-1][0]
+            parcels, after = _parcels(of_record, after=after, through=through), through
+            timed += [(time_ns, self._delivery_of(number, each, page.traces)) for each in parcels]
+        time_ns, last = timed[-1]
+        timed.append((time_ns, Delivery(self._anchor_sender, last.receiver, 1, (), through=page.anchor)))
+        horizon = await self._source.horizons.of(self._partition, page.through)
+        await self._source.merges[number].add(self._partition, timed, through=page.through, horizon=horizon)
+        # Another process may be further.
+        return max(page.through, await self._subscription.heard(self._log, by=number))
 
     async def _store_anchor(self, number: int, anchor: int) -> None:
         partition = self._own.partitions[number]
@@ -445,11 +485,16 @@ class _Followed:
         )
 
     async def _wait_for_predecessors(self, number: int) -> None:
-        """Wait until a subscriber partition has the events from before a split moved their keys to this log."""
+        """Wait for the events from before a split moved their keys to this log, unless a merge orders them."""
+        if (source := self._source).is_interleaved:
+            return
         if self._partition and not self._feed.last:
             # It may have got its keys since.
             self._feed = await self._read_feed()
-        await wait_for_predecessors(self._feed.follows or {}, lambda each: self._logs[each]._read_through[number])
+        follows = self._feed.follows or {}
+        await wait_for_predecessors(
+            follows, lambda each: follows[each] if source.is_interleaved else source.logs[each]._read_through[number]
+        )
 
     async def _read_feed(self) -> FeedState:
         return (await self._client.ask(event_routes.FEEDS, GetFeeds())).partitions[self._partition]
@@ -476,8 +521,7 @@ class _Followed:
         LOG.warning("%s follows %s: %s %s. It goes on without them.", self._own.name, self._log, gone, missed)
         return told
 
-    async def _deliver(self, number: int, parcel: "_Parcel", contexts: Mapping[int, bytes]) -> int:
-        """Deliver a parcel to a partition, and return the partition's new cursor."""
+    def _delivery_of(self, number: int, parcel: "_Parcel", contexts: Mapping[int, bytes]) -> Delivery:
         partition, begins_after = self._own.partitions[number], self._begins_after
         first, through = parcel.after + 1 - begins_after, parcel.through - begins_after
         letters = [letter for _, letter in parcel.letters]
@@ -486,8 +530,13 @@ class _Followed:
         if delivery.last != through:
             numbers = [event - begins_after for event, _ in parcel.letters]
             delivery = Delivery(self._sender, partition.log_name, first, letters, numbers, through, traces)
-        accepted = await partition.deliver(delivery)
-        if accepted < through:
+        return delivery
+
+    async def _deliver(self, number: int, parcel: "_Parcel", contexts: Mapping[int, bytes]) -> int:
+        """Deliver a parcel to a partition, and return the partition's new cursor."""
+        partition, begins_after = self._own.partitions[number], self._begins_after
+        accepted = await partition.deliver(self._delivery_of(number, parcel, contexts))
+        if begins_after + accepted < parcel.through:
             # Its log is another one by now. What was passed over for the old one may be for this.
             raise NotAccepted(
                 f"{partition.log_name} got event {parcel.through}, but is at {begins_after + accepted}."
@@ -497,6 +546,7 @@ class _Followed:
     def _note(self, number: int, read: int) -> None:
         """Record a partition's progress, and report the lag of the slowest one."""
         self._read_through[number] = read
+        self._source.merges[number].note_passed(self._partition, read)
         self._metrics.heard(behind=max(0, self._last - min(self._read_through)))
 
     # The log.
@@ -542,7 +592,10 @@ class _Followed:
             size += letter.size
         through = found.events[-1].number if found.events else after
         traces = {event.number: context_in(event.trace) for event in found.events if event.trace}
-        page = _Page(after, through, found.last, size, letters, traces, anchor)
+        page = _Page(
+            after, through, found.last, size, letters, traces, anchor, [each.time_ns for each in found.events]
+        )
+        self._source.is_interleaved |= found.interleaved is True
         self._reads, self._last = self._reads + 1, found.last
         if found.events:
             self._pages.append(page)

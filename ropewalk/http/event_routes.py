@@ -29,7 +29,7 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import Problem, not_found
 from ropewalk.http.router import Router
 from ropewalk.observability.traces import told_headers
-from ropewalk.runtime.event_feeds import predecessors_of, read_feeds
+from ropewalk.runtime.event_feeds import is_interleaved, predecessors_of, read_ends, read_feeds
 from ropewalk.runtime.event_readers import commit_cursor
 from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
 
@@ -107,22 +107,29 @@ class EventView(msgspec.Struct, frozen=True):
 class Events(msgspec.Struct, frozen=True):
     """A page of events, oldest first.
 
-    `last` is the partition's newest event, which may be on a later page.
+    `last` is the partition's newest event, which may be on a later page. If the page is `interleaved`, merge it
+    with the other partitions by `time_ns` to get the order of commits.
     """
 
     events: Sequence[EventView]
     last: int
+    interleaved: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 async def _feeds(service: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Feeds:
-    if asked.wait_s and (await service.partitions[0].read_events(None)).topology is not None:
+    first = await service.partitions[0].read_events(None)
+    if asked.wait_s and first.topology is not None:
         with suppress(TimeoutError):
             async with asyncio.timeout(asked.wait_s):
                 await service.wait_for_partitions(asked.more_than)
+    is_horizon = (
+        not asked.wait_s and first.topology is not None and max(first.topology.logs, len(service.partitions)) > 1
+    )
+    pages = await read_ends(service) if is_horizon else [*(await read_feeds(service)).values()]
     return Feeds(
         [
-            FeedState(number, page.oldest, page.last, await predecessors_of(service, page) or msgspec.UNSET)
-            for number, page in enumerate((await read_feeds(service)).values())
+            FeedState(number, page.oldest, page.last, await predecessors_of(service, page, pages) or msgspec.UNSET)
+            for number, page in enumerate(pages)
         ]
     )
 
@@ -143,7 +150,7 @@ async def _events(service: ServiceHandle, asked: GetEvents, _: CallOptions) -> E
         page = await partition.read_events(asked.after, limit=asked.limit, wait_s=asked.wait_s)
     except Rejected as error:
         raise Problem(HTTPStatus.GONE, GONE, str(error)) from error
-    return Events(_views_of(page), page.last)
+    return Events(_views_of(page), page.last, is_interleaved(page) or msgspec.UNSET)
 
 
 async def _commit(service: ServiceHandle, asked: CommitCursor, options: CallOptions) -> CursorCommitted:

@@ -7,12 +7,16 @@ Checked by: tests/app/resharding/test_events.py
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NoReturn
 
-from ropewalk.runtime.handles import FeedPage, ServiceHandle
+from ropewalk.core.partitioning import count_of
+from ropewalk.errors import NotAccepted
+from ropewalk.runtime.handles import FeedPage, PartitionHandle, ServiceHandle
+from ropewalk.storage.read_levels import STRONG
 
 _POLL_S: Final = 0.05
+_END_S: Final = 5.0
 
 
 async def read_feeds(service: ServiceHandle) -> dict[str, FeedPage]:
@@ -23,6 +27,34 @@ async def read_feeds(service: ServiceHandle) -> dict[str, FeedPage]:
         page = pages[partition.log_name] = await partition.read_events(None)
         await discover_partitions(service, page)
     return pages
+
+
+def is_interleaved(page: FeedPage) -> bool:
+    """Return True if a page's events may follow those of other logs: see `ropewalk.events.merge`."""
+    return page.topology is not None and count_of(page.topology.partitioning) > 1
+
+
+async def read_ends(service: ServiceHandle) -> list[FeedPage]:
+    """Return the range of each log's events as of a Strong read, which a deposed leader can't answer."""
+    pages: list[FeedPage] = []
+    while len(pages) < len(service.partitions):
+        for page in await asyncio.gather(*map(_read_end, service.partitions[len(pages) :]), return_exceptions=True):
+            if isinstance(page, BaseException):
+                raise page
+            pages.append(page)
+            await discover_partitions(service, page)
+    if any(each.topology is not None and count_of(each.topology.partitioning) > len(pages) for each in pages):
+        raise NotAccepted(f"This node has not yet opened the new partitions of {service.name}.", retry_after_s=0.1)
+    return pages
+
+
+async def _read_end(partition: PartitionHandle) -> FeedPage:
+    try:
+        async with asyncio.timeout(_END_S):
+            last = await partition.read_snapshot(lambda _, last: last, level=STRONG)
+            return await partition.read_events(last, limit=1)
+    except TimeoutError:
+        raise NotAccepted(f"{partition.log_name} is down or overloaded: see /health.") from None
 
 
 async def discover_partitions(service: ServiceHandle, page: FeedPage) -> None:
@@ -41,11 +73,12 @@ async def for_each_partition(service: ServiceHandle, start: Callable[[int], obje
         await service.wait_for_partitions(started)
 
 
-async def predecessors_of(service: ServiceHandle, page: FeedPage) -> dict[int, int]:
+async def predecessors_of(service: ServiceHandle, page: FeedPage, known: Sequence[FeedPage] = ()) -> dict[int, int]:
     """Return the partitions that had the keys of a page's partition before it, each with its last event then."""
     if page.topology is None or (parent := page.topology.parent) is None:
         return {}
-    earlier = await predecessors_of(service, await service.partitions[parent].read_events(None))
+    of_parent = known[parent] if known else await service.partitions[parent].read_events(None)
+    earlier = await predecessors_of(service, of_parent, known)
     return {**earlier, parent: page.topology.parent_events}
 
 

@@ -128,19 +128,3 @@ def test_a_step_result_that_loses_its_type_is_reported(caplog, hint, result, war
     with app.test():
         charge.call_sync()
     assert ("Annotate its return type" in caplog.text) == warns
-
-
-@pytest.mark.parametrize("home", ["student", "course"])
-def test_events_of_one_subject_in_several_partitions_are_reported(caplog, home):
-    app = App("courses")
-
-    @app.command(partition_by=home)
-    def enrol(student: str, course: str) -> None:
-        app.publish("enrolled", student)
-
-    with app.test(partitions=2) as test:
-        for course in "abcdefgh":
-            enrol.call_sync("ada", course)
-        test.split(partitions=8)
-        enrol.call_sync("ada", "a")
-    assert ("in either order" in caplog.text) == (home == "course")

@@ -36,6 +36,7 @@ from ropewalk.events.cloudevents import (
     plain,
     trace_in,
 )
+from ropewalk.events.merge import Horizons, TimeMerge
 from ropewalk.events.webhooks.early_retry import EarlyRetry
 from ropewalk.events.webhooks.filters import EventFilter
 from ropewalk.events.webhooks.findings import endpoint_findings, stopped_endpoint
@@ -66,7 +67,13 @@ from ropewalk.host.tasks import is_set_within, open_tasks
 from ropewalk.net.http_client.sender import Answer, Sender, seconds_of
 from ropewalk.observability.metrics import WebhookMetrics
 from ropewalk.observability.traces import answered, below, calling, told_headers
-from ropewalk.runtime.event_feeds import for_each_partition, predecessors_of, wait_for_predecessors
+from ropewalk.runtime.event_feeds import (
+    for_each_partition,
+    is_interleaved,
+    predecessors_of,
+    read_ends,
+    wait_for_predecessors,
+)
 from ropewalk.runtime.event_readers import COMMIT_EVERY_S
 from ropewalk.runtime.guarded_clock import guarded
 from ropewalk.runtime.handles import ServiceHandle
@@ -247,6 +254,7 @@ class Deliveries:
         after, progress = state.progress.after, state.progress
         self._after = after
         self._windows: dict[str, AckWindow] = {}
+        self._horizons, self._merge = Horizons(self._read_ends), TimeMerge(self._offer_all)
         self._waiting: Mapping[str, Failed] = {each.event_id: each for each in progress.waiting}
         self._room = room(progress)
         self._jobs: asyncio.Queue[_Job] = asyncio.Queue(self._endpoint.in_flight)
@@ -301,19 +309,32 @@ class Deliveries:
             await _stay_stopped(self._followed, self._endpoint.endpoint, reason, "Run `ropewalk webhooks replay`.")
             return
         while True:
+            self._merge.note_passed(number, window.taken)
             try:
                 page = await self._followed.partitions[number].read_events(window.taken, wait_s=DEADLINE_DEFAULT_S)
             except Rejected:
                 kept = await self._followed.partitions[number].read_events(None)
                 self._miss(window, log_name, through=kept.oldest - 1)
                 continue
-            if page.events and not has_begun:
+            events = [(log_name, each, page.traces.get(each.number, b"")) for each in page.events]
+            if events and self._endpoint.in_flight == 1 and is_interleaved(page):
+                timed, through = [(each[1].time_ns, each) for each in events], page.events[-1].number
+                await self._merge.add(
+                    number, timed, through=through, horizon=await self._horizons.of(number, through)
+                )
+                continue
+            if events and not has_begun:
                 await wait_for_predecessors(await predecessors_of(self._followed, page), self._last_finished)
                 has_begun = True
-            for numbered in page.events:
-                await self._wait_for_room(window)
-                trace = told_headers(page.traces.get(numbered.number, b""))
-                await self._offer(log_name, window, numbered, trace)
+            await self._offer_all(events)
+
+    async def _read_ends(self) -> list[int]:
+        return [each.last for each in await read_ends(self._followed)]
+
+    async def _offer_all(self, events: list[tuple[str, NumberedEvent, bytes]]) -> None:
+        for log_name, numbered, context in events:
+            await self._wait_for_room(window := self._windows[log_name])
+            await self._offer(log_name, window, numbered, told_headers(context))
 
     def _last_finished(self, partition: int) -> int:
         return self._windows[self._followed.partitions[partition].log_name].through

@@ -9,6 +9,7 @@ Checked by: tests/runtime/partition/test_inbox.py, ropewalk.testing.simulation.m
 import asyncio
 from collections import deque
 from collections.abc import Mapping, Sequence
+from itertools import chain
 
 import msgspec
 from opentelemetry.trace import Span
@@ -75,7 +76,8 @@ class Inbox:
         self._bounds = bounds
         self._version = version
         self._arrived = arrived
-        self._waiting: deque[Arrival] = deque()
+        self._waiting: deque[Sequence[Arrival]] = deque()
+        """Groups that share a record."""
         self._in_flight: dict[Arrival, None] = {}
 
     async def offer(self, delivery: Delivery, *, log_name: str) -> int:
@@ -83,16 +85,24 @@ class Inbox:
 
         Raises Rejected if it is for another log, since its numbers mean nothing here.
         """
+        self._waiting.append([arrival := self._arrival_of(delivery, log_name)])
+        self._arrived.set()
+        return await arrival.taken_in
+
+    async def offer_together(self, deliveries: Sequence[Delivery], *, log_name: str) -> list[int]:
+        """Offer deliveries for one record, in which they keep their order."""
+        self._waiting.append(arrivals := [self._arrival_of(each, log_name) for each in deliveries])
+        self._arrived.set()
+        return await asyncio.gather(*[each.taken_in for each in arrivals])
+
+    def _arrival_of(self, delivery: Delivery, log_name: str) -> Arrival:
         if delivery.receiver != log_name:
             raise Rejected(f"A delivery for {delivery.receiver} arrived at {log_name}. Deliver it there.")
         if 0 < delivery.version <= self._version:
             # Only the version of a newer sender is stored.
             delivery = msgspec.structs.replace(delivery, version=0)
         taken_in: asyncio.Future[int] = asyncio.get_running_loop().create_future()
-        arrival = Arrival(delivery, taken_in, after=self._mailbox.taken_in(delivery.sender))
-        self._waiting.append(arrival)
-        self._arrived.set()
-        return await arrival.taken_in
+        return Arrival(delivery, taken_in, after=self._mailbox.taken_in(delivery.sender))
 
     @property
     def is_waiting(self) -> bool:
@@ -104,7 +114,7 @@ class Inbox:
         """True if `take_ahead` has work, or a waiting delivery may repeat messages of a record in flight."""
         senders = {each.delivery.sender for each in self._in_flight}
         return bool(self._courier and self._courier.ahead) or any(
-            each.delivery.sender in senders for each in self._waiting
+            each.delivery.sender in senders for group in self._waiting for each in group
         )
 
     def take(self) -> list[Arrival]:
@@ -112,11 +122,12 @@ class Inbox:
         taken: list[Arrival] = []
         letters = size = 0
         while self._waiting:
-            letters += len(self._waiting[0].delivery.letters)
-            size += self._waiting[0].bytes
+            for arrival in self._waiting[0]:
+                letters += len(arrival.delivery.letters)
+                size += arrival.bytes
             if taken and (letters > MAIL_LETTERS_MAX or size > MAIL_BYTES_MAX):
                 break
-            taken.append(self._waiting.popleft())
+            taken += self._waiting.popleft()
         self._in_flight.update(dict.fromkeys(taken))
         return taken
 
@@ -197,7 +208,7 @@ class Inbox:
         """Stop sending, and fail all incoming deliveries, so that their senders retry here or on another node."""
         if self._courier is not None:
             self._courier.stop()
-        for arrival in (*self._in_flight, *self._waiting):
+        for arrival in chain(self._in_flight, *self._waiting):
             arrival.fail(error)
         self._in_flight.clear()
         self._waiting.clear()

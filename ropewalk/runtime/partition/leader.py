@@ -315,6 +315,12 @@ class Leader:
         self._has_mail = True
         return await self._mail.offer(delivery, log_name=self._identity.log_name)
 
+    async def deliver_together(self, deliveries: Sequence[Delivery]) -> list[int]:
+        """Accept deliveries in one record, in order."""
+        self._check_serves()
+        self._has_mail = True
+        return await self._mail.offer_together(deliveries, log_name=self._identity.log_name)
+
     async def newest(self) -> Position:
         """Return the position that a Strong read needs, which includes everything acknowledged so far.
 

@@ -258,6 +258,10 @@ class LocalPartition(PartitionLifecycle):
             return await self._elsewhere.deliver(delivery)
         return await self._leader.deliver(delivery)
 
+    async def deliver_together(self, deliveries: Sequence[Delivery]) -> list[int]:
+        """Accept deliveries in one record, in order. Raises NotAccepted if this process does not lead."""
+        return await self._leader.deliver_together(deliveries)
+
     def outbox_findings(self) -> list[Finding]:
         """Return the findings about a leader's undelivered messages."""
         return [*sender.findings()] if (sender := self._leader.outbox_sender) else []

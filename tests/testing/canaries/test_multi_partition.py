@@ -119,7 +119,7 @@ def test_a_delivery_that_is_answered_before_it_is_taken_in(monkeypatch: pytest.M
     async def deliver(own: Any, delivery: Delivery) -> int:
         through = delivery.first + len(delivery.letters) - 1
         own._has_mail = True
-        own._mail._waiting.append(leader.Arrival(delivery, own._loop.create_future()))
+        own._mail._waiting.append([leader.Arrival(delivery, own._loop.create_future())])
         own._arrived.set()
         return through
 
