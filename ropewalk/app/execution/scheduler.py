@@ -17,7 +17,7 @@ A new leader starts with all commands pending. Only the two crash detectors stor
 
 Pure:       no I/O, clock or randomness.
 Promise:    a due command that can run does, however many wait before it; a queue in which all wait sleeps.
-Checked by: tests/app/test_queue_progress.py, tests/app/test_crash_loops.py, tests/app/test_connected.py
+Checked by: tests/app/test_scheduler.py, tests/app/test_queue_progress.py, tests/app/test_crash_loops.py
 """
 
 from bisect import bisect_left
@@ -34,7 +34,7 @@ from ropewalk.app.limits import ENQUEUED_AT_ONCE, WAITING_COMMANDS_MAX
 from ropewalk.app.locking.leases import WaitingCommand
 from ropewalk.app.messages import Call
 from ropewalk.app.store.overlay import Overlay, Readable
-from ropewalk.app.store.schema import ISOLATION, QUEUE, QUEUE_END, WAITING
+from ropewalk.app.store.schema import ISOLATION, LOCKING_END, QUEUE, QUEUE_END, WAITING
 from ropewalk.app.transactions.inbox import ORDERED
 from ropewalk.app.transactions.queue import ENQUEUED, RETRY_NS, due_ns_of, first_key
 
@@ -108,18 +108,22 @@ class QueueScheduler:
         self._by_waiter: dict[WaitingCommand, QueueTask] = {}
         self._last_in_lane: dict[str, WaitingCommand] = {}
         self._deferred_start = self._retry_cursor = QUEUE_END
-        self._retry_ns = self._retry_began_ns = 0
+        self._retry_ns = self._retry_moved_ns = self._retry_took_ns = 0
         self._probes: dict[str, bytes] = {}
+        self._misleading: set[bytes] = set()
+        """The probes that have rewound the cursor without ending. Doing so again could starve later commands."""
         self._held: dict[str, list[bytes]] = {}
         """The deferred entries of the inbox, sorted, for each partition key."""
         self._first_deferred: tuple[bytes, BlockedCommand] | None = None
-        self._has_progressed = self._is_paused = False
+        self._has_progressed = self._is_paused = self._has_retry_filled = False
+        self._locking_end = applied.get(LOCKING_END) or b""
         self.crashed = ""
         """The name of the command that was running alone when the last leader ended."""
         self._reruns: TimerReruns | None = None
         if applied.get(WAITING) is not None:
             # The commands that were locking may be before the queue's start.
-            suspects_end = min(self._cursor, QUEUE + time_ns.to_bytes(8)) if is_new_term else b""
+            suspects_end = min(max(self._cursor, self._locking_end), QUEUE + time_ns.to_bytes(8))
+            suspects_end = suspects_end if is_new_term else b""
             self._reruns = TimerReruns(applied, suspects_end, is_new_term=is_new_term, time_ns=time_ns)
             self._cursor = first_key(applied) or QUEUE_END
 
@@ -183,7 +187,10 @@ class QueueScheduler:
             self._probes = {reason: each for reason, each in self._probes.items() if each != key}
             if (task := self._begin(record, key, record.store.get(key))) is not None:
                 yield task
-            if task is None or task.state is not TaskState.DEFERRED:
+            if record.store.get(key) is None:
+                self._rewind(key)
+            elif (task is None or task.state is TaskState.LOCKING) and key not in self._misleading:
+                self._misleading.add(key)
                 self._rewind(key)
 
     def _sweep(self, record: ScheduledRecord) -> Iterator[QueueTask]:
@@ -191,11 +198,13 @@ class QueueScheduler:
         store, size = record.store, self.page_size
         if self._retry_cursor == QUEUE_END != self._deferred_start and self._retry_ns <= record.time_ns:
             self._retry_cursor, self._deferred_start = self._deferred_start, QUEUE_END
-            self._retry_began_ns = record.time_ns
+            self._retry_moved_ns, self._retry_took_ns = record.time_ns, 0
         rows = {key: store.get(key) for key in sorted(self._late)[:size]}
         next_deferred, next_pending = dict[bytes, bytes](), dict[bytes, bytes]()
         if len(self._late) <= size:
-            if self._retry_cursor != QUEUE_END:
+            # After a retry has filled a record, it is the pending commands' turn.
+            must_yield, self._has_retry_filled = self._has_retry_filled, False
+            if self._retry_cursor != QUEUE_END and not must_yield:
                 first, next_deferred = self._read(store, self._retry_cursor, self._cursor, rows)
                 self._move_retry(first, record.time_ns)
             if _is_due(self._cursor, record.time_ns):
@@ -210,6 +219,7 @@ class QueueScheduler:
                 yield task
             if key in next_deferred:
                 self._move_retry(next_deferred[key], record.time_ns)
+                self._has_retry_filled = record.is_full
             if record.is_full:
                 return
 
@@ -269,6 +279,7 @@ class QueueScheduler:
     def end(self, task: QueueTask) -> None:
         """Take note that a command has committed or failed."""
         task.state, self._has_progressed = TaskState.ENDED, True
+        self._misleading.discard(task.key)
         self._stop_locking(task)
 
     def wait_for_locks(self, task: QueueTask, waiter: WaitingCommand) -> None:
@@ -335,6 +346,8 @@ class QueueScheduler:
                 store.writes[WAITING] = min(due, store.get(WAITING) or due)
                 record.is_routine = False
                 record.owes_record |= reruns.announced is not None
+        if self._locking or self._locking_end:
+            self._store_locking_end(store)
         if not self._waiting_end:
             return b"" if self._cursor == QUEUE_END else self._cursor, self._is_paused
         if self._first_deferred is not None and store.get(self._first_deferred[0]) is None:
@@ -342,9 +355,17 @@ class QueueScheduler:
         start, has_work = self._start, _is_due(min(self._cursor, self._retry_cursor, *self._late), time_ns)
         if not self._locking and not _is_due(start, time_ns):
             self._rewind(start)
-            self._waiting_end, self._retry_ns, self._held = b"", 0, {}
+            self._waiting_end, self._retry_ns, self._held, self._misleading = b"", 0, {}, set()
         is_blocked = len(self._locking) >= WAITING_COMMANDS_MAX or (_is_due(start, time_ns) and not has_work)
         return b"" if start == QUEUE_END else start, self._is_paused or is_blocked
+
+    def _store_locking_end(self, store: Overlay) -> None:
+        """Tell the next leader of the suspects behind deferred commands: see `execution.timer_reruns`."""
+        start = self._start
+        last = max(self._locking, default=b"") if self._waiting_end >= start else b""
+        end = last + b"\0" if last >= start else b""
+        if end != self._locking_end:
+            self._locking_end = store.writes[LOCKING_END] = end
 
     @property
     def _start(self) -> bytes:
@@ -361,9 +382,13 @@ class QueueScheduler:
             self._retry_cursor = QUEUE_END
 
     def _move_retry(self, key: bytes, time_ns: int) -> None:
-        self._retry_cursor = key
+        if key == self._retry_cursor:
+            return
+        # A longer gap is no work of the sweep: the queue was paused or blocked, or the clock has jumped.
+        self._retry_took_ns += min(time_ns - self._retry_moved_ns, RETRY_NS)
+        self._retry_cursor, self._retry_moved_ns = key, time_ns
         if key == QUEUE_END:
-            self._retry_ns = time_ns + max(RETRY_NS, _RETRY_PAUSE_FACTOR * (time_ns - self._retry_began_ns))
+            self._retry_ns = time_ns + max(RETRY_NS, _RETRY_PAUSE_FACTOR * self._retry_took_ns)
 
     # The order of the inbox.
 

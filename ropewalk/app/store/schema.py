@@ -6,6 +6,7 @@
     k  function, key                the id of an enqueued command that has an idempotency key
     h                               the restored time, while timers are held: see `transactions.timer_hold`
     i                               the state of `execution.crash_loops`, while commands are isolated
+    il                              the end of the locking enqueued commands, if it is after the queue's start
     ir                              the state of `app.execution.timer_reruns`
     j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
     l  home, id                     a lock of another partition: see `app.partitions`
@@ -43,6 +44,7 @@ ISOLATION: Final = b"i"
 JOURNAL: Final = b"j"
 LOCKS: Final = b"l"
 LOCKS_END: Final = b"m"
+LOCKING_END: Final = b"il"
 RERUNS: Final = b"ir"
 WAITING: Final = b"w"
 ROUTES: Final = b"u"

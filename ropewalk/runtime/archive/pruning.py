@@ -2,7 +2,7 @@
 
 Promise:    every moment of the period stays restorable, wherever the deletion is interrupted. Another writer's
             timeline is kept for at least as long as that writer asked.
-Checked by: tests/runtime/archive/test_archive.py
+Checked by: tests/runtime/archive/test_pruning.py, tests/runtime/archive/test_archive.py
 """
 
 from itertools import pairwise
