@@ -28,9 +28,10 @@ from msgspec.structs import replace
 from ropewalk.app import messages
 from ropewalk.app.calls.functions import Backend, Command, Function, Options, key_text
 from ropewalk.app.calls.rerouting import active_partitions
-from ropewalk.app.errors import AppUsageError, Refuse
+from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import issued_by, owner_of_run, random_run_id, send_in_order
 from ropewalk.app.transactions.seeds import next_seed
@@ -187,6 +188,14 @@ class QueuedFunction(Function[P, R], ABC):
     async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
         """Return the arguments of one of this function's runs as JSON, or None if it is unknown."""
 
+    def _warn_if_key_is_an_id(self) -> None:
+        name, _, rest = str(self._options.key).partition(":")
+        if rest and name != self.name and self.code.is_run_id(f"{name}:{rest}"):
+            warn_once(
+                f"A key of {self.name} ({user_line()}) has the form of an id of {name}, and `app.cancel` takes it "
+                "for that. To cancel this run, pass the id that `enqueue` returns."
+            )
+
     def id_for(self, options: Options) -> str:
         """Return the id of the run that a start with these options makes."""
         return run_id(self.name, options)
@@ -305,6 +314,7 @@ class Job(QueuedFunction[P, R]):
         if self._options.key is None:
             transaction.sent.append(_message(self.app_name, replace(command, issued=Issued())))
         else:
+            self._warn_if_key_is_an_id()
             command = replace(command, replaces_cancelled=True, issued=issued_by(transaction))
             send_in_order(transaction, command.id, _message(self.app_name, command))
         return command.id

@@ -44,7 +44,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.codec import Kind, Record, decode_record, encode_record
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.logged_callers import attributed, split_callers
-from ropewalk.core.machine import KERNEL_RULES, NO_ID, Configured, Failure, Machine, Request
+from ropewalk.core.machine import KERNEL_RULES, NO_ID, Configured, Failure, Machine, Request, Step
 from ropewalk.core.mailbox import EVENTS, Delivery, Envelope, Note, Opening, Receipt, Retention, Settings
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partition import Partition
@@ -464,8 +464,6 @@ class AppTest:
         due_ns, number = min(due := self._wakes())
         if number >= len(self._places):
             self._append(number, Kind.BATCH, [], [])
-            for failure in self._partitions[number].failures:
-                LOG.warning("%s has a new dead letter: %s", self._log_names[number], failure.error)
             return
         self._write(number)
         # A backfill stays due while it waits for the locks of other partitions.
@@ -550,7 +548,11 @@ class AppTest:
         log.append(encode_record(record)[0])
         stored = decode_record(Position(len(log)), log[-1], machine_version_max=version)
         partition.admit(stored)
-        return [None if isinstance(reply, Failure) else reply for reply in partition.apply(stored)]
+        replies = partition.apply(stored)
+        for failure in partition.failures if number >= self._queue_at else ():
+            if failure.step is Step.TIMER:
+                LOG.warning("%s has a new dead letter: %s", self._log_names[number], failure.error)
+        return [None if isinstance(reply, Failure) else reply for reply in replies]
 
 
 def _check_ends(records: int) -> None:

@@ -126,6 +126,7 @@ class Workflow(QueuedFunction[P, R]):
             command = replace(command, id=f"{self.name}:{seed.hex()}" if seed else command.id, issued=Issued())
             transaction.sent.append(_message(self.app_name, command))
         else:
+            self._warn_if_key_is_an_id()
             command = replace(command, replaces_cancelled=True, issued=issued_by(transaction))
             send_in_order(transaction, command.id, _message(self.app_name, command))
         return command.id

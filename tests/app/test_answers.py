@@ -6,7 +6,10 @@ from datetime import timedelta
 import pytest
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app.messages import Call
 from ropewalk.app.rows.ignored import warn_once
+from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.transaction import current
 from ropewalk.errors import NotAccepted
 from ropewalk.runtime.replica_set import ReplicaSet
 from tests.waiting import until
@@ -68,6 +71,12 @@ def finish() -> None:
 @shop.command
 def order_finish() -> None:
     finish.enqueue()
+
+
+@app.command
+def store_tombstone() -> None:
+    sample = b'{"command":"","cancels":true,"cancellations":{"remind":["desk",9000000000000000000]}}'
+    queue.enqueue(current(""), Call("ropewalk.inbox", sample, "ab"), key="7", when=HOUR)
 
 
 @desk.command
@@ -134,6 +143,7 @@ def test_a_cancellation_by_key_reaches_the_run_or_is_refused(test, name):
 def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test, caplog):
     warn_once.cache_clear()
     begin.call_sync("chase", "dun:a")
+    assert "has the form of an id of dun" in caplog.text
     for id_ in "dun:a", "chase:a", "dun:b", "chase:b", "removed:a":
         cancel.call_sync(id_)
     begin.call_sync("dun", "a")
@@ -203,7 +213,7 @@ async def test_an_answer_waits_for_the_restart_of_a_cancelled_key_unless_it_is_o
         assert await fulfil.run_with_id(id_).result(timeout_s=60) == "yes"
 
 
-@pytest.mark.parametrize("is_enqueued", [True])
+@pytest.mark.parametrize("is_enqueued", [False, True])
 def test_an_answer_to_a_forgotten_run_spares_the_next_run_with_its_id(test, is_enqueued, caplog):
     id_ = begin.call_sync("fulfil", "7")
     test.advance(days=40)
@@ -212,3 +222,11 @@ def test_an_answer_to_a_forgotten_run_spares_the_next_run_with_its_id(test, is_e
     begin.call_sync("fulfil", "7") if is_enqueued else fulfil.using(key="7").start_sync()
     assert fulfil.run_with_id(id_).result_sync() is None
     assert "is older than the run" in caplog.text
+
+
+def test_the_stored_sample_of_a_tombstone_cancels_only_its_key(test):
+    store_tombstone.call_sync()
+    for key in "78":
+        order_reminder.call_sync(key)
+    test.advance(2 * HOUR)
+    assert seen == ["ran"]

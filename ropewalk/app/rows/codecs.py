@@ -141,7 +141,7 @@ class Codec:
         self._mixed: dict[type, Rules] = {
             each.cls: each.rules for each in forms if isinstance(each, RecordForm) and each.rules.foreign
         }
-        self._deferred = {
+        self._deferred: dict[type, MixedRules] = {
             each.cls: each.rules
             for each in forms
             if isinstance(each, RecordForm) and isinstance(each.rules, MixedRules)
