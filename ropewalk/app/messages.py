@@ -43,12 +43,14 @@ class SeededCall(Call, frozen=True, gc=False):
 class QueryCall(Call, frozen=True, gc=False):
     """A query with its caller and deadline. A command's caller is in its request instead.
 
-    The reply to one that `is_live` comes with its read set (`store.read_sets`).
+    The reply to one that `is_live` comes with its read set (`store.read_sets`). A query that runs again may
+    have to keep its `time_ns`.
     """
 
     caller: Caller | None = None
     deadline_s: float = DEADLINE_DEFAULT_S
     is_live: bool = False
+    time_ns: int = 0
 
 
 class SplitStep(msgspec.Struct, frozen=True, array_like=True):

@@ -6,7 +6,7 @@ Checked by: tests/app/test_calls.py, tests/app/partitions/test_queries.py
 import logging
 from collections.abc import Callable
 from math import inf
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -33,6 +33,9 @@ LOG = logging.getLogger("ropewalk")
 
 T = TypeVar("T")
 
+UNCERTAINTY_NS: Final = 2 * 10**9
+"""How long after a row's time a renewal may still appear. It is the tolerance between nodes' clocks."""
+
 
 class QueryRunner:
     """The queries of one replica. `now_ns` is their clock, and `present` returns the moment of the applied state."""
@@ -50,6 +53,8 @@ class QueryRunner:
         self._state, self._deployment, self._meter = state, deployment, meter
         self._now_ns, self._present, self._count_nodes = now_ns, present, count_nodes
         self._contention = deployment.code.contention[state.place.partition]
+        self.uncertain_ns = 0
+        """The last query's time, if it has hidden an expired row that a command may yet renew. Otherwise 0."""
 
     def log_failure(self, query: bytes, error: Failed) -> None:
         """Log the exception of a query."""
@@ -58,7 +63,7 @@ class QueryRunner:
 
     def read_at(self, moment: Moment | None, query: bytes, *, timeout_s: float = inf) -> bytes:
         """Run a query on the partitions of a moment. Raises MissingPartitions if it needs others."""
-        state = self._state
+        state, self.uncertain_ns = self._state, 0
         try:
             call = messages.QUERY_CALLS.decode(query)
             function = self._deployment.code.queries[call.name]
@@ -100,6 +105,8 @@ class QueryRunner:
             try:
                 return function.run(transaction, call.arguments)
             finally:
+                is_uncertain = transaction.expired_ns and self._may_be_renewed(transaction.expired_ns, moment)
+                self.uncertain_ns = transaction.time_ns if is_uncertain else 0
                 self._meter.countdown -= 1
                 # A timeout may have interrupted the last sample.
                 if self._meter.countdown <= 0:
@@ -111,6 +118,7 @@ class QueryRunner:
                 function.line,
                 run,
                 caller=call.caller,
+                time_ns=call.time_ns or None,
                 recording=recording,
                 moment=moment,
                 is_partition_local=function.is_partition_local,
@@ -132,6 +140,16 @@ class QueryRunner:
             raise Failed(f"Internal error ({described(error).partition(':')[0]}). {mistake}") from error
         return messages.RESULT + result
 
+    def _may_be_renewed(self, expired_ns: dict[int, int], moment: Moment | None) -> bool:
+        """Return True unless each log that could renew an expired row has passed the row's time."""
+        states = {0: self._state} if moment is None else {each: moment.state_of(each) for each in moment.consulted}
+        return any(
+            state is not None and (number == owner or state.has_waiters) and state.time_ns < until_ns
+            for owner, until_ns in expired_ns.items()
+            if until_ns > self._now_ns() - UNCERTAINTY_NS
+            for number, state in states.items()
+        )
+
     def reading(
         self,
         name: str,
@@ -147,7 +165,8 @@ class QueryRunner:
     ) -> T:
         """Run a function that reads tables, as a query does."""
         state = self._state
-        time_ns = self._now_ns() if time_ns is None else time_ns
+        if time_ns is None:
+            time_ns = max(self._now_ns(), state.time_ns, moment.time_ns if moment else 0)
         tables = self._deployment.layout()[1]
         if state.place.partitions == 1:
             store = CommandOverlay(recording or state.store)

@@ -78,6 +78,8 @@ class AppState(StoreMachine):
         self.snapshots = ReadSnapshots(store)
         self._queue_start = b""
         self._has_waiters = False
+        self.time_ns = 0
+        """The time of the last record that this replica has applied itself."""
         self.held_ns: int | None = None
         """The restored time, while timers are held."""
         self._own: deque[OwnResults] = deque(maxlen=IN_FLIGHT_RECORDS_MAX)
@@ -98,6 +100,7 @@ class AppState(StoreMachine):
             raise Damaged(f"The log of {self.name} was written by a Service. Give the app another name or engine.")
         if own is _NO_RESULTS:
             self.discard_waiters()
+        self.time_ns = batch.time_ns
         self._write(batch, results)
         received = [self._receive(batch, index, message) for index, message in enumerate(batch.messages)]
         copies, split_due_ns = self._reshard(batch, results)
@@ -232,6 +235,11 @@ class AppState(StoreMachine):
         if self.store.get(WAITING) is None:
             return self._queue_start
         return queue.first_key(self.store)
+
+    @property
+    def has_waiters(self) -> bool:
+        """True if commands of this home may be waiting for locks."""
+        return self._has_waiters
 
     @property
     def has_stored_jobs(self) -> bool:

@@ -23,7 +23,7 @@ from ropewalk.host.system import new_writer
 from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.heartbeat_channel import HeartbeatChannel
 from ropewalk.net.rpc import RpcTransport
-from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, NEW_COMPANIONS, QUERY_RUNNER, START_CHECK
+from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, NEW_COMPANIONS, QUERIES_WAIT, QUERY_RUNNER, START_CHECK
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.older_partitions import check_messages
 from ropewalk.runtime.partition.calls import Bounds
@@ -369,7 +369,8 @@ class ReplicaSet:
         """Let a replica's queries read other partitions, unless there can't be any."""
         # A follower may apply a whole split while a query waits for it to catch up.
         may_span = self.views[service.name].logs > 1 or self._switchboard is not None
-        if may_span and partition.run_query is None and (runner := QUERY_RUNNER.of(service)) is not None:
+        needs_runner = may_span or QUERIES_WAIT.of(service)
+        if needs_runner and partition.run_query is None and (runner := QUERY_RUNNER.of(service)) is not None:
             partition.run_query = runner(partition, lambda number: self._handle(log_name(service.name, number)))
 
     async def _open_storage(self, service: Service, identity: Identity) -> tuple[Machine, Storage]:

@@ -8,6 +8,9 @@ The last always ends, whatever is written meanwhile. It holds writers for a roun
 A causally closed cut would not do: a caller can write to one partition and then to another, and no log shows that
 order. While a split has switched only some of a query's partitions to its map, the answer is REROUTE.
 
+A Strong query that finds a row expired before the logs do runs again, at the same time, until they have passed it.
+Until then a renewal may be in flight, or come from a leader whose clock is behind.
+
 Promise:    a Strong query is strictly serializable. A weaker one sees an earlier moment, with whole commands.
 Checked by: tests/app/partitions/test_queries.py
 """
@@ -39,8 +42,9 @@ from ropewalk.app.cross_partition.snapshot_requests import (
 )
 from ropewalk.app.limits import QUERY_BARRIER_S, QUERY_BARRIER_S_MAX, REMOTE_QUERIES_MAX
 from ropewalk.app.locking.lock_messages import Commit
-from ropewalk.app.messages import REROUTE
+from ropewalk.app.messages import QUERY_CALLS, REROUTE
 from ropewalk.app.partitions.query_view import MissingPartitions, Moment, WriteLocks
+from ropewalk.app.query_runner import UNCERTAINTY_NS
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.sharding.placement import Placement
 from ropewalk.app.sharding.view import Pairs
@@ -55,11 +59,12 @@ from ropewalk.runtime.handles import PartitionHandle, ReadAnswer
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.placed_partition import level_at, replica_of
-from ropewalk.storage.read_levels import ReadLevel
+from ropewalk.storage.read_levels import STRONG, ReadLevel
 
 T = TypeVar("T")
 
 _RETRY_S: Final = 0.05
+_FIRST_RETRY_S: Final = 0.002
 _UNPIN_S: Final = 0.1
 """How long unused snapshots are collected for one request. Waiting queries can still share them."""
 
@@ -83,6 +88,8 @@ class _SnapshotState(msgspec.Struct, frozen=True):
     placement: Placement
     store: Readable
     write_locks: WriteLocks
+    time_ns: int
+    has_waiters: bool
 
 
 class _LocalSnapshot(msgspec.Struct, frozen=True):
@@ -112,17 +119,35 @@ class QueryCoordinator:
 
     async def __call__(self, query: bytes, level: ReadLevel, deadline_s: float) -> ReadAnswer:
         """Answer an encoded query. Raises NotAccepted if a partition that it needs doesn't answer in time."""
+        answer, uncertain_ns = await self._answer(query, level, deadline_s)
+        if not uncertain_ns or level != STRONG:
+            return answer
+        query = msgspec.msgpack.encode(msgspec.structs.replace(QUERY_CALLS.decode(query), time_ns=uncertain_ns))
+        now_s, pause_s = asyncio.get_running_loop().time, _FIRST_RETRY_S
+        began_s = now_s()
+        # A log that can't be written must not stop its queries.
+        while uncertain_ns and now_s() - began_s < UNCERTAINTY_NS / 1e9:
+            await asyncio.sleep(pause_s)
+            if (left_s := began_s + deadline_s - now_s()) <= _RETRY_S:
+                raise NotAccepted("A row of this query has just expired, and its log is behind.", retry_after_s=0.1)
+            answer, uncertain_ns = await self._answer(query, level, left_s)
+            pause_s *= 2
+        return answer
+
+    async def _answer(self, query: bytes, level: ReadLevel, deadline_s: float) -> tuple[ReadAnswer, int]:
+        """Return a query's answer, and its `QueryRunner.uncertain_ns`."""
         # Its error must reach a caller on another node before that one gives up.
         ends_s = asyncio.get_running_loop().time() + deadline_s - min(deadline_s / 10, _RETRY_S)
         try:
-            return await self.home.read_here(query, level=level_at(self.home, level), deadline_s=deadline_s)
+            answer = await self.home.read_here(query, level=level_at(self.home, level), deadline_s=deadline_s)
+            return answer, machine_of(self.home).queries.uncertain_ns
         except MissingPartitions as missing:
             spanning = _SpanningQuery(self, query, ends_s, missing)
         try:
             async with asyncio.timeout_at(ends_s):
-                return await spanning.answer()
+                return await spanning.answer(), spanning.uncertain_ns
         except _MixedMaps:
-            return ReadAnswer(REROUTE, self.home.partition.applied.position)
+            return ReadAnswer(REROUTE, self.home.partition.applied.position), 0
         except TimeoutError:
             detail = f"A query of {self.home.identity.service} did not end within {deadline_s:.3g} s."
             raise NotAccepted(f"{detail} {spanning.obstacle}", retry_after_s=1.0) from None
@@ -174,7 +199,7 @@ class _SpanningQuery:
         self._barriers_before, self._hold_s = coordinator.barriers, QUERY_BARRIER_S
         self._reached, self._awaited = {self._own}, set[int]()
         self._error, self._map_version = "", map_version_of(self._home)
-        self.snapshots = _Snapshots(users=1)
+        self.snapshots, self.uncertain_ns = _Snapshots(users=1), 0
 
     @property
     def obstacle(self) -> str:
@@ -291,8 +316,9 @@ class _SpanningQuery:
                 store = _LocalSnapshot(machine_of(replica).snapshots, pinned.position)
             else:
                 store = RemoteStore(pinned.position, placement, partial(self._fetch, number))
-            states[number] = _SnapshotState(placement, store, pinned.write_locks)
-        return Moment(states.get, lambda *pair: snapshots.commits.get(pair), not snapshots.are_of_barrier)
+            states[number] = _SnapshotState(placement, store, pinned.write_locks, pinned.time_ns, pinned.has_waiters)
+        time_ns = max(each.time_ns for each in states.values())
+        return Moment(states.get, lambda *pair: snapshots.commits.get(pair), not snapshots.are_of_barrier, time_ns)
 
     def _has_one_map(self, snapshots: _Snapshots) -> bool:
         versions = {map_version_of(self._home), *(each.map_version for each in snapshots.states.values())}
@@ -303,7 +329,12 @@ class _SpanningQuery:
             # Only now, since the home may switch while the query waits for a thread.
             if not self._has_one_map(snapshots):
                 raise _MixedMaps
-            return machine_of(self._home).queries.read_at(moment, self._query, timeout_s=timeout_s)
+            queries = machine_of(self._home).queries
+            answer, self.uncertain_ns = (
+                queries.read_at(moment, self._query, timeout_s=timeout_s),
+                queries.uncertain_ns,
+            )
+            return answer
 
         # Snapshots that contradict each other may cause an endless loop.
         timeout_s = max(self._left_s, 1.0)

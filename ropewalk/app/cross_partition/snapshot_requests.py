@@ -49,6 +49,8 @@ class PinnedState(msgspec.Struct, frozen=True):
     """The id of the pin, and of its hold."""
     map_version: int | None = None
     """None from an earlier release, which never splits."""
+    time_ns: int = 0
+    has_waiters: bool = False
 
 
 class Resume(msgspec.Struct, frozen=True):
@@ -134,7 +136,14 @@ async def _pin(replica: LocalPartition, request: Pin) -> PinnedState:
     machine.snapshots.pin(position, reader, expiry.cancel)
     accepted = dict(machine.mailbox.counts().accepted) if request.hold_s else {}
     return PinnedState(
-        position, machine.encoded_tables, machine.write_locks, accepted, reader, map_version_of(replica)
+        position,
+        machine.encoded_tables,
+        machine.write_locks,
+        accepted,
+        reader,
+        map_version_of(replica),
+        machine.time_ns,
+        machine.has_waiters,
     )
 
 

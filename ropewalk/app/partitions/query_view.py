@@ -51,6 +51,16 @@ class PartitionState(Protocol):
         """The granted write locks of other partitions."""
         ...
 
+    @property
+    def time_ns(self) -> int:
+        """The time of the log at this position."""
+        ...
+
+    @property
+    def has_waiters(self) -> bool:
+        """True if commands of this home may be waiting for locks."""
+        ...
+
 
 class MissingPartitions(NotAccepted):
     """A query needs `partitions` that its moment lacks. If it `is_locked`, it needs their outboxes."""
@@ -64,12 +74,15 @@ class Moment(msgspec.Struct, eq=False):
     """The partitions for one run of a query. Its functions return None for a partition that it lacks.
 
     `undelivered` returns the commits from a home to an owner. `recordings` get the reads of each partition, if it
-    `is_recorded`. `failure` has ended the run, even if the app's code has caught it.
+    `is_recorded`. `failure` has ended the run, even if the app's code has caught it. The query's time is at least
+    `time_ns`. It has `consulted` the stores or outboxes of some partitions.
     """
 
     state_of: Callable[[int], PartitionState | None]
     undelivered: Callable[[int, int], Sequence[Commit] | None]
     is_recorded: bool = False
+    time_ns: int = 0
+    consulted: set[int] = set()
     recordings: dict[int, RecordingStore] = {}
     failure: RopewalkError | None = None
     remote_tables: set[str] = set()
@@ -86,6 +99,7 @@ class Moment(msgspec.Struct, eq=False):
             return opened
         if (state := self.state_of(owner)) is None:
             self.fail(MissingPartitions([owner]))
+        self.consulted.add(owner)
         store = _LockedStore(self, state) if state.write_locks else state.store
         if self.is_recorded:
             store = self.recordings[owner] = RecordingStore(store)
@@ -210,6 +224,7 @@ class _LockedStore:
         homes = {home for _, home in locks[first : bisect_left(locks, (stop,))]}
         tables = [each.table for each in self._placement.by_id.values() if each.table is not None]
         histories = {each.prefix: each.history for each in tables if each.history is not None}
+        self._moment.consulted |= homes
         for home in sorted(homes):
             if (commits := self._moment.undelivered(home, self._placement.own)) is None:
                 self._moment.fail(MissingPartitions(homes, is_locked=True))

@@ -11,7 +11,7 @@ Checked by: tests/app/constraints/test_late_timers.py, test_model.py
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import takewhile
-from typing import Any
+from typing import Any, Final
 
 from ropewalk.app.limits import EXPIRY_STEP_BYTES, EXPIRY_STEP_ROWS
 from ropewalk.app.rows.definitions import IndexDefinition, StoredTable
@@ -21,6 +21,8 @@ from ropewalk.app.store.overlay import scan
 from ropewalk.app.transactions.queue import EPOCH, moment_of, nanoseconds
 from ropewalk.app.transactions.timer_hold import expiry_time_ns
 from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow, ready_index
+
+_EPOCH: Final = encode_key(EPOCH)
 
 
 def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
@@ -41,6 +43,8 @@ def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool
             continue
         until_ns = alive[table.prefix + key] = _expiry_of(table, tracked.row)
         if tracked.is_expired or (until_ns is not None and _is_overdue(transaction, until_ns)):
+            if not tracked.is_expired and until_ns is not None:
+                _note_expired(transaction, table, key, until_ns)
             tracked.is_expired = True
             while referrer is not None:
                 referrer.is_expired, referrer = True, referrer_of[referrer]
@@ -67,7 +71,7 @@ def expired_keys(transaction: Transaction, table: StoredTable) -> list[bytes]:
     pending, to_self = list[bytes](), list[IndexDefinition]()
     for index in indexes:
         if index.definition.target is None:
-            pending += _overdue_keys(transaction, index.prefix)
+            pending += _overdue_keys(transaction, table, index.prefix)
         elif (target := transaction.table(index.definition.target)) is table:
             to_self.append(index.definition)
         else:
@@ -130,11 +134,20 @@ def _is_overdue(transaction: Transaction, until_ns: int) -> bool:
     return until_ns <= transaction.now_ns() and until_ns <= expiry_time_ns(transaction)
 
 
-def _overdue_keys(transaction: Transaction, prefix: bytes) -> Iterator[bytes]:
+def _overdue_keys(transaction: Transaction, table: StoredTable, prefix: bytes) -> Iterator[bytes]:
     # The scan's range doesn't depend on the time, so a command that runs again needs the same locks.
-    entries = scan(transaction.store, prefix + encode_key(EPOCH)[:1], prefix + END)
+    entries = scan(transaction.store, prefix + _EPOCH[:1], prefix + END)
     stop = prefix + encode_key(moment_of(expiry_time_ns(transaction))) + END
-    return (key for _, key in takewhile(lambda entry: entry[0] < stop, entries))
+    for entry, key in takewhile(lambda each: each[0] < stop, entries):
+        until = entry[len(prefix) :][: len(_EPOCH)]
+        _note_expired(transaction, table, key, (int.from_bytes(until) - int.from_bytes(_EPOCH)) * 1_000)
+        yield key
+
+
+def _note_expired(transaction: Transaction, table: StoredTable, key: bytes, until_ns: int) -> None:
+    owner = 0 if transaction.view is None else transaction.view.owner(table.prefix + key)
+    noted = transaction.expired_ns = transaction.expired_ns or {}
+    noted[owner] = max(until_ns, noted.get(owner, 0))
 
 
 def _referrers(transaction: Transaction, table: StoredTable, key: bytes) -> Iterator[tuple[StoredTable, bytes]]:

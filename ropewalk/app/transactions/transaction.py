@@ -96,6 +96,8 @@ class Transaction(msgspec.Struct, eq=False):
     home_key: str | None = None
     """The partition key of `call`, once an enqueued command has inherited it. Its copies take `inherited_bytes`."""
     inherited_bytes: int = 0
+    expired_ns: dict[int, int] | None = None
+    """The latest time of a stored row that the function has found expired, by the row's partition."""
     _replaced: list[tuple[StoredTable, Any, bytes]] = []
     _rows: dict[StoredTable, dict[bytes, TrackedRow]] = {}
     _detectors: dict[StoredTable, ChangeDetector] = {}

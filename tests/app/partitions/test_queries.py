@@ -15,9 +15,9 @@ import pytest
 from ropewalk import App
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.locking.lock_messages import Commit, decode_mail
-from ropewalk.app.partitions import read_snapshots
 from ropewalk.app.partitions.participant import LockParticipant
 from ropewalk.app.sharding.placement import Content, owner_of
+from ropewalk.app.store import read_snapshots
 from ropewalk.app.store.keys import END, encode_key
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.errors import Bug, Failed, NotAccepted

@@ -75,6 +75,16 @@ def keep(home: str, key: str, table: str, receipt: str) -> None:
     notes.add(Note(receipt))
 
 
+@app.query(partition_by="home")
+def is_held(home: str, key: str) -> bool:
+    return key in holds if key else len(holds) > 0
+
+
+@app.query
+def now(home: str) -> float:
+    return app.now().timestamp()
+
+
 @pytest.fixture
 def tell(monkeypatch):
     """Run a story on three partitions. It gets the delays of their incoming mail, and the leads of their clocks."""
@@ -88,16 +98,17 @@ def tell(monkeypatch):
         options["now_ns"] = lambda: now_ns() + int(leads_s[identity.partition] * 1e9)
         create(self, machine, storage, identity, **options)
 
-    async def main(story):
-        async with app.open("memory:", partitions=3, clock_ns=virtual_loop().now_ns):
+    async def main(story, partitions):
+        async with app.open("memory:", partitions=partitions, clock_ns=virtual_loop().now_ns):
             await scan.call(A[0])
             await seconds_pass(1)
             await story(delays_s, leads_s)
 
     monkeypatch.setattr(LocalPartition, "deliver", deliver_late)
     monkeypatch.setattr(LocalPartition, "__init__", create_skewed)
+    monkeypatch.setattr("ropewalk.app.application.now_ns", lambda: virtual_loop().now_ns())
     with seeded(0):
-        yield lambda story: run_virtual(main(story))
+        yield lambda story, partitions=3: run_virtual(main(story, partitions))
 
 
 @pytest.mark.parametrize("way", ["key", "range", "len"])
@@ -143,6 +154,31 @@ def test_a_row_that_expires_while_a_command_waits_is_not_renewed(tell, table):
         delays_s[2] = 0.1
         with pytest.raises(Refuse, match="not_found"):
             await keep.call(A[0], B[0], table, C[1])
+
+    tell(story)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("key", [B[0], ""], ids=["key", "len"])
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_a_query_waits_until_no_leader_with_a_slow_clock_can_renew_a_row(tell, partitions, key, is_renewed):
+    async def story(_, leads_s):
+        leads_s[:] = [-0.5] * 3
+        await seconds_pass(20)
+        await hold.call(B[0], B[0], 0.3)
+        asking = asyncio.ensure_future(is_held.call(C[0], key))
+        await seconds_pass(0.1)
+        if is_renewed:
+            await keep.call(A[0], B[0], "holds", C[1])
+        assert await asyncio.wait_for(asking, 1) == is_renewed
+
+    tell(story, partitions)
+
+
+def test_a_query_is_not_earlier_than_the_commands_that_it_sees(tell):
+    async def story(_, leads_s):
+        leads_s[0] = 1
+        assert await write.call(A[0], [B[1]]) <= await now.call(B[0])
 
     tell(story)
 
