@@ -28,6 +28,7 @@ from ropewalk.errors import Damaged, Rejected, RopewalkError, reason_of
 from ropewalk.runtime.audit import Audited, audited_missing, missing_after_splits, older_partitions
 from ropewalk.runtime.audit import audit as audit_partition
 from ropewalk.runtime.partition.recovery import missing_partitions
+from ropewalk.storage.engine import Storage
 from ropewalk.storage.sqlite import SqliteEngine, partitions_in
 from ropewalk.storage.start_stamps import lost_services, missed_starts
 
@@ -133,7 +134,7 @@ def _keep_out_writers(lock: TextIO, folder: Path) -> None:
 
 
 async def _all(engine: SqliteEngine) -> list[tuple[str, int, Audited]]:
-    found, intact = [], {}
+    found, intact = [], dict[str, Storage]()
     for service, kept in groupby(engine.partitions(), key=lambda each: each[0]):
         storages = {partition: await engine.open(service, partition) for _, partition in kept}
         audits = {partition: await audit_partition(storage) for partition, storage in storages.items()}

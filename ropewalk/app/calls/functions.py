@@ -445,8 +445,8 @@ class Function(Generic[P, R]):
             raise
         except ValueError as error:
             # Pydantic validates a row when it is made, and the caller is told the same as when it is written.
-            if is_invalid_model(error) and (name := transaction.table_of_class(getattr(error, "title", ""))):
-                detail = f"A {name} would be invalid: {reason_of(error)} ({line_that_raised(error)})."
+            if is_invalid_model(error) and (table := transaction.table_of_class(getattr(error, "title", ""))):
+                detail = f"A {table} would be invalid: {reason_of(error)} ({line_that_raised(error)})."
                 raise Refuse("invalid_row", f"{detail} Nothing was changed.", 422) from error
             raise
         finally:

@@ -28,6 +28,7 @@ from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.locking.lock_messages import Mode
 from ropewalk.app.locking.lock_table import stored_locks
+from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
 from ropewalk.app.rows.encodings import ENCODED, ENCODED_TAGS, EncodingError
@@ -323,7 +324,7 @@ def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]
     found: dict[str, str] = {}
     changes = {name: TypeChanges(name, stored, code) for name in code.commands}
     for _, value in scan(store, QUEUE, QUEUE_END):
-        call = ENQUEUED.decode(value).call
+        call: Call = ENQUEUED.decode(value).call
         if call.name == INBOX:
             if (entry := ENTRIES.decode(call.arguments)).cancels:
                 continue

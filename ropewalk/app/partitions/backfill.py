@@ -37,7 +37,7 @@ class _StepView(SpeculativeView):
         self.local_reads.update(rows)
         return rows
 
-    def _charge(self, reads: int, size: int) -> None:
+    def _charge(self, lookup: object, size: int) -> None:
         """Apply no limit: a step bounds its own rows."""
 
 

@@ -20,6 +20,7 @@ from ropewalk.app.repairs.stored_rows import read_row
 from ropewalk.app.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.forms import without_tags
+from ropewalk.app.rows.origins import Origins
 from ropewalk.app.rows.records import RecordForm
 from ropewalk.app.rows.row_tracking import TrackedRow
 from ropewalk.app.store.keys import END, bounded, encode_key
@@ -118,7 +119,7 @@ class FieldChanger:
 
     def _check_stable(self, json: bytes, current: Any, fields: dict[str, Any], changes: dict[str, Any]) -> None:
         """Raise Refuse if validators would change an exported value, which they may have hashed or escaped before."""
-        codec, origins = self._table.codec, dict[int, Any]()
+        codec, origins = self._table.codec, Origins()
         codec.remember_edit(copy := codec.load(json), current, fields, origins)
         before, after = msgspec.json.decode(json), msgspec.json.decode(codec.validated(copy, json, origins)[1])
         for name in changes:

@@ -7,7 +7,7 @@ import fcntl
 import os
 import sqlite3
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
 from datetime import timedelta
 from decimal import Decimal
@@ -77,7 +77,7 @@ def _number(kind: ColumnType, value: object) -> Any:
         raise
 
 
-_CONVERTERS: Final = {
+_CONVERTERS: Final[dict[ColumnType, Callable[[Any], Any]]] = {
     **CONVERTERS,
     ColumnType.DECIMAL: _decimal,
     ColumnType.INTEGER: partial(_number, ColumnType.INTEGER),

@@ -53,7 +53,7 @@ def keep_in(tracks: ServiceHandle) -> MqttHandler:
         nonlocal latest, now_ms
         if messages is not latest:
             latest, now_ms = messages, now_ns() // 1_000_000
-        fixes, unreadable = [], []
+        fixes, unreadable = [], list[SetAsideMessage]()
         for message in messages:
             try:
                 fixes += fixes_in_message(message.payload, now_ms=now_ms, topic=message.topic)

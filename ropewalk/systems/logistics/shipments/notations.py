@@ -9,7 +9,6 @@ Checked by: tests/systems/logistics/shipments/test_notations.py
 
 from collections.abc import Callable, Iterable
 from functools import lru_cache
-from itertools import chain
 from typing import Final, TypeVar
 
 from ropewalk.systems.logistics.shipments.epcis.keys import canonical
@@ -59,7 +58,7 @@ def merged_nesting(get: Get, epcs: Iterable[str]) -> Nesting:
 
 
 def _merged(lists: Iterable[tuple[_T, ...]]) -> tuple[_T, ...]:
-    return tuple(sorted({*chain.from_iterable(lists)}))
+    return tuple(sorted({item for each in lists for item in each}))
 
 
 def _key(epc: str) -> str:
