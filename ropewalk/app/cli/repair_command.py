@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple, cast
 from urllib.parse import urlsplit
 
 import click
+import httpx
 import msgspec
 from click.core import ParameterSource
 from msgspec.structs import replace
@@ -212,7 +213,8 @@ def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairS
             response = client.exchange(path, body, media="application/json")
         except Denied as denial:
             if denial.name == "not_signed_in":
-                denial.message += " A node of release 0.4.0 or earlier answers so too: it has no bulk repairs."
+                detail = f"{denial.problem['detail']} A node of 0.4.0 or earlier answers so too: it has no repairs."
+                raise Denied({**denial.problem, "detail": detail}, url=httpx.URL(path)) from None
             raise
         except Refusal as refusal:
             raise Refuse(refusal.name, refusal.message) from None
