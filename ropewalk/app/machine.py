@@ -11,6 +11,7 @@ Checked by: tests/app/test_calls.py, tests/app/test_migrations.py
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from itertools import count
 from math import inf
 from typing import Any, Final
 
@@ -76,7 +77,7 @@ class AppMachine(AppState, ReportingMachine):
 
     query_runner = QueryRunner
     tick_ns = 1
-    """The least time from an event to a later one in another partition. It is 0 in `App.test`, whose time stands."""
+    """The time that `CommitClock` puts between ordered effects. It is 0 in `App.test`, whose time stands."""
 
     def __init__(self, code: Registry, store: OrderedStore, place: PartitionId, *, now_ns: Callable[[], int]) -> None:
         super().__init__(store, place)
@@ -94,6 +95,8 @@ class AppMachine(AppState, ReportingMachine):
             count_nodes=lambda: self.count_nodes(),
         )
         self.leader: LeaderState | None = None
+        self.run_numbers = count()
+        """Orders runs with the same time. The partitions of `App.test` share it."""
         self._write_locks: WriteLocks | None = None
 
     # The log.
@@ -174,7 +177,9 @@ class AppMachine(AppState, ReportingMachine):
         if self.place.partitions > 1:
             coordinator = LockCoordinator(self.store, self.placement, self._replica, self.contention)
             coordinator.participant.rules = RuleHistory(self.store, self.code.commands, self.place)
-            clock = CommitClock(coordinator.participant.table, time_ns=time_ns, tick_ns=self.tick_ns)
+            clock = CommitClock(
+                coordinator.participant.table, time_ns=time_ns, tick_ns=self.tick_ns, run_numbers=self.run_numbers
+            )
             locking = LockingRunner(execute, coordinator, clock, scheduler, self._placement_of)
         runner = locking or LocalRunner(execute)
         return LeaderState(

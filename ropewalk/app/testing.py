@@ -12,6 +12,7 @@ Jobs may do I/O: see `ropewalk.app.background.inline_worker`.
 Checked by: tests/app/test_calls.py
 """
 
+import itertools
 import logging
 import threading
 from concurrent.futures import Future
@@ -118,6 +119,7 @@ class AppTest:
         self._group.tests.append(self)
         self._name, self._received = name, list[Envelope]()
         self._places = [PartitionId(name, number, partitions) for number in range(partitions)]
+        self._run_numbers = itertools.count()
         self._logs: list[list[bytes]] = [[] for _ in self._places]
         self._log_names = [place.log_name for place in self._places]
         """The names of `_logs` and `_partitions`. The job queue and the workflows' journal follow the app's."""
@@ -386,6 +388,7 @@ class AppTest:
     def _recovered_app(self, code: Registry, number: int) -> Partition:
         machine = AppMachine(code, OrderedStore(), self._places[number], now_ns=lambda: self._now_ns)
         machine.replica_of, machine.tick_ns = lambda other: self._partitions[other].machine, 0
+        machine.run_numbers = self._run_numbers
         partition = self._recovered(machine, number)
         machine.check_code(is_starting=True)
         return partition

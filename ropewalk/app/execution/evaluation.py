@@ -395,7 +395,8 @@ class AppEvaluation:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1
         transaction.call, transaction.seed = call, call.seed if type(call) is SeededCall else b""
-        transaction.id, transaction.line = (self.follows << 32 | self._runs).to_bytes(12), command.line
+        transaction.id = transaction.id or (self.follows << 32 | self._runs).to_bytes(12)
+        transaction.line = command.line
         timeout_s, began_s = command.timeout_s or self.timeout_s, monotonic()
         try:
             result = run_in(transaction, call.name, timeout_s, command.run, transaction, call.arguments, is_enqueued)

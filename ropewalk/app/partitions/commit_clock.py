@@ -18,7 +18,7 @@ Not given:  any of this while a leader of release 0.4.0 takes part.
 Checked by: tests/app/partitions/test_time.py
 """
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -39,9 +39,9 @@ _LEAD_MAX_NS: Final = 10 * 10**9
 class CommitClock:
     """The times of one leader, from `time_ns` on. Mail is at least `tick_ns` later than the events before it."""
 
-    def __init__(self, locks: LockTable, *, time_ns: int, tick_ns: int) -> None:
+    def __init__(self, locks: LockTable, *, time_ns: int, tick_ns: int, run_numbers: Iterator[int]) -> None:
         self._locks, self._tick_ns, self._cache = locks, tick_ns, TimestampCache(time_ns)
-        self._after_events_ns = 0
+        self._after_events_ns, self._run_numbers = 0, run_numbers
         self._used_ns: dict[int, int] = {}
         """The latest time of a commit under each of this home's locks."""
 
@@ -83,6 +83,14 @@ class CommitClock:
         cache.evict(time_ns)
 
     # One command.
+
+    def run_id(self, time_ns: int) -> bytes:
+        """Return the id of a run at a time. It orders the commands that are enqueued for the same due time."""
+        return time_ns.to_bytes(8) + (next(self._run_numbers) % 2**32).to_bytes(4)
+
+    def after(self, view: SpeculativeView, run: Transaction, time_ns: int) -> int:
+        """Return the record's time after a run. Two runs that enqueue differ, so their conflicts order their ids."""
+        return time_ns + self._tick_ns if run.enqueued and view.uses_time else time_ns
 
     def is_outdated(self, command: WaitingCommand, view: SpeculativeView, run: Transaction, time_ns: int) -> bool:
         """Return True if too much time has passed for a run to commit."""

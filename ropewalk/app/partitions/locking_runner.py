@@ -308,6 +308,7 @@ class LockingRunner:
                 if len(command.leases) > (3 + self._placement.partitions) * REMOTE_READS_MAX:
                     leases.leave_all(command)
                 command.attempt = self._routed(self._attempt(call, caller, command, task, time_ns), call)
+                now_ns = self._record.time_ns
             attempt: _Attempt = command.attempt
             convoy = convoys.by_command.get(command)
             if (
@@ -402,6 +403,7 @@ class LockingRunner:
         transaction = (_StandInTransaction if view.stand_ins else Transaction)(
             CommandOverlay(view), record.tables, record.place, time_ns or record.time_ns, "", b"", caller, view
         )
+        transaction.id = self._clock.run_id(transaction.time_ns)
         attempt, view.call = _Attempt(view, transaction, task), call
         try:
             if task and not (queue.dequeue(transaction, task.key) and record.may_run(task)):
@@ -416,6 +418,7 @@ class LockingRunner:
                     attempt.outcome, attempt.size = self._execute(record, transaction, call, bool(task))
             if view.failure is not None:
                 raise view.failure
+            record.time_ns = self._clock.after(view, transaction, record.time_ns)
         except STOPPING:
             raise
         except BaseException as error:  # noqa: BLE001 - it counts only if the run's reads are valid

@@ -1,9 +1,12 @@
 """Enqueued commands, as rows of the store in the order of their due time.
 
-A row's key is its due time and a number that no other has: the enqueuing record's position, the command's place in
-it, and the partition. So the id that `enqueue` returns is the key itself. A row of another partition's queue is
-written under a lock, like any other. A function that `is_partition_local` sends it as a message instead, which the
-receiver stores without running any code. Its cancellation is the same message with an empty value.
+A row's key is its due time and a number that no other has: the id of the enqueuing run, a count, and the partition.
+Those ids ascend with the log's position, or on several partitions with the time of `partitions.commit_clock`. So the
+id that `enqueue` returns is the key itself.
+
+A row of another partition's queue is written under a lock, like any other. A function that `is_partition_local` sends
+it as a message instead, which the receiver stores without running any code. Its cancellation is the same message with
+an empty value.
 
 Checked by: tests/app/test_queue.py
 """

@@ -2,7 +2,7 @@
 
 import asyncio
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from random import Random
 from uuid import uuid4
 
@@ -73,6 +73,17 @@ def keep(home: str, key: str, table: str, receipt: str) -> None:
     else:
         notes[key].hold = None
     notes.add(Note(receipt))
+
+
+@command
+def plan(home: str, at: datetime) -> None:
+    step.using(at=at).enqueue(A[0], len(notes))
+    notes.add(Note(str(len(notes))))
+
+
+@command
+def step(home: str, number: int) -> None:
+    holds.add(Hold(f"{number} as {len(holds)}"))
 
 
 @app.query(partition_by="home")
@@ -173,6 +184,23 @@ def test_a_query_waits_until_no_leader_with_a_slow_clock_can_renew_a_row(tell, p
         assert await asyncio.wait_for(asking, 1) == is_renewed
 
     tell(story, partitions)
+
+
+def test_timers_for_one_time_run_in_the_order_of_their_conflicting_enqueuers(tell):
+    homes = [A[0], C[0], B[0], C[0], C[0], B[0], A[0]]
+
+    async def story(_, leads_s):
+        leads_s[0], at = 1, datetime.fromtimestamp(await now.call(A[0]) + 5, UTC)
+        await asyncio.gather(*[plan.call(home, at) for home in homes])
+        await seconds_pass(6)
+        assert all([await is_held.call(A[0], f"{each} as {each}") for each in range(len(homes))])
+
+    tell(story)
+    with app.test(partitions=3, now=datetime(2030, 1, 1, tzinfo=UTC)) as test:
+        for home in homes:
+            plan.call_sync(home, datetime(2030, 1, 2, tzinfo=UTC))
+        test.advance(days=1)
+        assert test.rows(holds) == [Hold(f"{each} as {each}") for each in range(len(homes))]
 
 
 def test_a_query_is_not_earlier_than_the_commands_that_it_sees(tell):
