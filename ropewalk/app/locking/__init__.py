@@ -4,5 +4,5 @@
     owner                                     └─► grant ──┘ (with the rows)                     └─► write, release
 
 Its halves are `lock_table` (the owner's) and `leases` (the home's), which exchange `lock_messages` through the
-mailbox. `app.partitions` joins them to the store.
+mailbox. `convoys` queues the commands for a hot key. `app.partitions` joins them to the store.
 """

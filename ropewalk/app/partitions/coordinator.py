@@ -53,6 +53,9 @@ RoutedWrites = list[tuple[int, Keyspace, bytes, bytes | int]]
 _RANGES_AT_ONCE: Final = 16_384
 """Range locks that one command asks for in one record. It asks for the next when it has these."""
 
+_CROWD: Final = 8
+"""Waiting readers of a range from which one that also writes to it queues before any conflict."""
+
 _TICK_NS: Final = 250_000_000
 """How often a leader with waiting commands writes a record, to release the locks of those that have expired."""
 
@@ -69,6 +72,7 @@ class LockCoordinator:
         self.leases = Leases(placement.own, self._outgoing)
         self.convoys, self.placement = Convoys(self.leases), placement
         self.prefetchers: dict[WaitingCommand, Prefetcher] = {}
+        self.guessed_pages: dict[tuple[int, Scan], Pairs] = {}
         self.participant = LockParticipant(applied, self._outgoing)
         self._written: set[tuple[str, bytes]] = set()
         """The functions, each with a table that it has written. Its blind reads there take exclusive locks."""
@@ -124,6 +128,7 @@ class LockCoordinator:
             self.participant.grant()
             is_changed = self._take_own()
         self.participant.end_record()
+        self.guessed_pages.clear()
         has_work = (
             bool(self.leases.ready or (self.leases.unused and self.leases.by_id)) or self.participant.has_backlog
         )
@@ -267,8 +272,25 @@ class LockCoordinator:
         keys = start if stop is None else Scan(start, stop, 0, reverse=False)
         self.leases.acquire(command, self._own, mode, self.placement.space_of(start), keys)
 
+    def hot_key(self, command: WaitingCommand, view: SpeculativeView, writes: RoutedWrites) -> bytes:
+        """Return a read for which a waiting command competes with others of this home, or nothing."""
+        if command.conflicts:
+            has_rivals = len(command.lane) > 1 or any(len(each.users) > 1 for each in command.leases)
+            if has_rivals or (command.conflicts > 1 and self.leases.commands > 1):
+                return next((key for key in view.keys_read() if key in command.changed), b"")
+        elif view.scans and self.leases.commands >= _CROWD:
+            for _, _, key, _ in writes:
+                readers = (
+                    len(each.users) for ranges in self.leases.ranges.values() for each in ranges.containing(key)
+                )
+                if max(readers, default=0) >= _CROWD:
+                    return next((scan.start for _, scan in view.scans if scan.start <= key < scan.stop), b"")
+        return b""
+
     def plan(self, convoy: Convoy, view: SpeculativeView, writes: RoutedWrites) -> None:
         """Add a run's writes to those that the later commands of its turn expect."""
+        if not convoy.plan:
+            self.guessed_pages.clear()
         for owner, _, key, value in writes:
             planned = convoy.plan.setdefault((owner, key[:PREFIX_BYTES]), {})
             if isinstance(value, bytes):

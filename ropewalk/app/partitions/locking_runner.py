@@ -311,11 +311,7 @@ class LockingRunner:
                 now_ns = self._record.time_ns
             attempt: _Attempt = command.attempt
             convoy = convoys.by_command.get(command)
-            if (
-                convoys.by_key
-                and not convoy
-                and convoys.join(command, convoys.key_for(command, attempt.view.keys_read()))
-            ):
+            if convoys.by_key and convoys.join(command, convoys.key_for(command, attempt.view.keys_read())):
                 return None
             if command.request_id != NO_ID and (entry := coordinator.stored_elsewhere(command, call)) is not None:
                 raise AnsweredElsewhere(entry)
@@ -323,7 +319,7 @@ class LockingRunner:
             if convoy and convoy.commits and (command.missing or command.is_held):
                 self._wait_in_turn(convoy, command, attempt, is_new=is_new)
                 return None
-            if command.missing and command.conflicts and convoys.join(command, self._hot_key(command, attempt.view)):
+            if command.missing and convoys.join(command, coordinator.hot_key(command, attempt.view, attempt.writes)):
                 return None
             # Or each command of a batch would need round trips of its own.
             looks_ahead = attempt.view.is_blind and command.runs < _BLIND_RUNS
@@ -331,10 +327,7 @@ class LockingRunner:
             if command.missing and command.holder == POOL and command.conflicts >= _CONFLICTS_SHARED:
                 leases.isolate(command)
             elif command.missing or not (command.lane[0] is command or (looks_ahead and stale is not None)):
-                if attempt.view.misses and command.runs >= _PREFETCH_RUNS and not self.congested:
-                    if command not in coordinator.prefetchers:
-                        coordinator.prefetchers[command] = Prefetcher(leases)
-                    coordinator.prefetchers[command].fetch(command, attempt.view)
+                self._prefetch(command, attempt.view)
                 if is_outdated and command.lane[0] is command:
                     leases.look_ahead(command)
                 return None
@@ -357,12 +350,12 @@ class LockingRunner:
                 keeps_time = attempt.view.is_blind and command.runs >= _BLIND_RUNS
                 time_ns = attempt.transaction.time_ns if keeps_time else max(attempt.transaction.time_ns, now_ns)
 
-    def _hot_key(self, command: WaitingCommand, view: SpeculativeView) -> bytes:
-        """Return a read that has changed under a command, if others here seem to compete for it."""
-        has_rivals = len(command.lane) > 1 or any(len(each.users) > 1 for each in command.leases)
-        if has_rivals or (command.conflicts >= _CONFLICTS_SHARED and self._coordinator.leases.commands > 1):
-            return next((key for key in view.keys_read() if key in command.changed), b"")
-        return b""
+    def _prefetch(self, command: WaitingCommand, view: SpeculativeView) -> None:
+        if view.misses and command.runs >= _PREFETCH_RUNS and not self.congested:
+            prefetchers = self._coordinator.prefetchers
+            if command not in prefetchers:
+                prefetchers[command] = Prefetcher(self._coordinator.leases)
+            prefetchers[command].fetch(command, view)
 
     def _wait_in_turn(self, convoy: Convoy, command: WaitingCommand, attempt: _Attempt, *, is_new: bool) -> None:
         """Let the later commands of a turn run ahead on a run that can't commit yet."""
@@ -395,11 +388,16 @@ class LockingRunner:
             if (convoy := coordinator.convoys.by_command.get(command)) is not None:
                 view.extra_rows, view.plan = convoy.size, convoy.plan if command.is_held else None
                 view.stand_ins *= not convoy.commits
+                if command.is_held and (first := convoy.turn[0]).attempt is not None:
+                    # It commits after the first, so it must not be earlier, or become too old sooner.
+                    time_ns = max(record.time_ns, first.attempt.transaction.time_ns)
+                    command.outdated = max(command.outdated, first.outdated)
             if (prefetcher := coordinator.prefetchers.get(command)) is not None:
                 prefetcher.collect()
                 view.guesses = prefetcher.guesses
         # A step of an expiry bounds its own work, and nobody could divide it further.
         view.has_limits = call.name != EXPIRE
+        view.guessed_pages = coordinator.guessed_pages
         transaction = (_StandInTransaction if view.stand_ins else Transaction)(
             CommandOverlay(view), record.tables, record.place, time_ns or record.time_ns, "", b"", caller, view
         )

@@ -48,6 +48,8 @@ class SpeculativeView(View, msgspec.Struct, kw_only=True):
     """How many more rows than its limit a scan locks, for the other commands of its turn."""
     guesses: Mapping[int, Readable] | None = None
     guesses_used: int = 0
+    guessed_pages: dict[tuple[int, Scan], Pairs] = {}
+    """A cache that the runs of one record share."""
     misses: list[bytes] = []
     """The keys, and the starts of ranges, about which nothing was known."""
     has_limits: bool = True
@@ -137,7 +139,14 @@ class SpeculativeView(View, msgspec.Struct, kw_only=True):
         start, stop, limit = scan[:3]
         writes = {key: value for key, value in planned.items() if start <= key < stop} if planned else {}
         deleted = countOf(writes.values(), b"")
-        rows = scan.longer(deleted).read(self.local) if is_local else self._remote_rows(owner, scan, limit + deleted)
+        if not is_local:
+            rows = self._remote_rows(owner, scan, limit + deleted)
+        elif writes and deleted <= self.extra_rows:
+            if (name := (owner, scan.longer(self.extra_rows))) not in self.guessed_pages:
+                self.guessed_pages[name] = name[1].read(self.local)
+            rows = self.guessed_pages[name][: limit + deleted]
+        else:
+            rows = scan.longer(deleted).read(self.local)
         if writes:
             rows = sorted(filter(itemgetter(1), (dict(rows) | writes).items()), reverse=scan.reverse)[:limit]
         if scan.row_key and not is_local:
@@ -175,10 +184,14 @@ class SpeculativeView(View, msgspec.Struct, kw_only=True):
                 return rows
             scan = lease.rest
         space, scan = self.placement.space_of(scan.start), scan.longer(limit - len(rows) - scan.limit)
+        if (page := self.guessed_pages.get((owner, scan))) is not None:
+            return rows + page
         if (replica := self._replica(owner, space)) is not None:
             with suppress(DamagedFile):
                 page = scan.under(replica[0]).read(replica[1])
-                return rows + [(space.prefix + key[PREFIX_BYTES:], space.adopted(value)) for key, value in page]
+                page = [(space.prefix + key[PREFIX_BYTES:], space.adopted(value)) for key, value in page]
+                self.guessed_pages[owner, scan] = page
+                return rows + page
         self.is_blind = True
         guessed = scan.read(self.guesses[owner]) if self.guesses else []
         self.guesses_used += len(guessed)

@@ -24,6 +24,9 @@ from ropewalk.app.transactions.transaction import Deferred, Transaction, Unreada
 
 _EPOCH: Final = encode_key(EPOCH)
 
+_STEP_LOCKS: Final = 4_096
+"""Ranges of other partitions in which one step looks for referrers. Each costs a lock, even if it is empty."""
+
 
 def is_expired(transaction: Transaction, table: StoredTable, key: bytes) -> bool:
     """Return True if a stored row has expired. That reads the rows that it would expire with."""
@@ -99,7 +102,7 @@ def delete_step(transaction: Transaction, table: StoredTable, key: bytes) -> boo
     Referrers go first, so those that remain still lead to the row, and stay hidden.
     """
     path, seen = [(table, key, _referrers(transaction, table, key))], {(table, key)}
-    partitions, rows, size = transaction.place.partitions, 0, 0
+    partitions, rows, size, locks = transaction.place.partitions, 0, 0, 0
     while path:
         table, key, referrers = path[-1]
         if (child := next((each for each in referrers if each not in seen), None)) is not None:
@@ -107,11 +110,12 @@ def delete_step(transaction: Transaction, table: StoredTable, key: bytes) -> boo
             path.append((*child, _referrers(transaction, *child)))
             continue
         size += _size_of(transaction, table, key) * (partitions if table.schema.is_replicated else 1)
-        if rows and (rows * partitions >= EXPIRY_STEP_ROWS or size > EXPIRY_STEP_BYTES):
+        if rows and (rows * partitions >= EXPIRY_STEP_ROWS or size > EXPIRY_STEP_BYTES or locks > _STEP_LOCKS):
             return False
         transaction.delete(table, key)
         path.pop()
         rows += 1
+        locks += len(table.definition.referrers) * (partitions - 1)
     return True
 
 

@@ -67,6 +67,8 @@ def buy(home: str, how: str) -> int:
     if how == "counter":
         tallies["all"].value += 1
         return seats.add(Seat(tallies["all"].value - 1)).id
+    if how == "stamped":
+        folders.add(Folder(uuid4().int >> 70, until=app.now() + timedelta(days=1)))
     if how == "count":
         return seats.add(Seat(len(seats))).id
     last = seats.all().reversed().first()
@@ -114,7 +116,7 @@ def buyers(count):
 
 
 @pytest.mark.parametrize("has_replicas", [True, False])
-@pytest.mark.parametrize("how", ["first", "loop", "highest", "counter", "count"])
+@pytest.mark.parametrize("how", ["first", "loop", "highest", "counter", "count", "stamped"])
 def test_a_rush_takes_a_few_runs_for_each_buyer_and_shares_its_records(how, has_replicas):
     async def story(s):
         await s.call(fill, A[0], list(range(90 * (how in ("first", "loop")))))
