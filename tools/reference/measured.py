@@ -45,10 +45,12 @@ SUBJECTS: Final = (
     ),
     Subject(
         "An app on several partitions",
-        "app-partitions app-local tpcc-partitions",
+        "app-partitions app-local tpcc-partitions rush rush-postgresql",
         "One process runs all four partitions, for 64 callers. Transfers are between 10,000 random customers. The "
         "peer is FastAPI and asyncpg on two PostgreSQL servers: one prepares, and the other's commit decides. In the "
-        "TPC-C mix the items are replicated, and two of the four warehouses hash to the same partition.",
+        "TPC-C mix the items are replicated, and two of the four warehouses hash to the same partition. In a rush, "
+        "all buyers call at once from the same process, and the figures include their processor time. PostgreSQL's "
+        "buyers share 16 connections, and `FOR UPDATE SKIP LOCKED` need not give the first free seat.",
     ),
     Subject(
         "Splitting a running app",
