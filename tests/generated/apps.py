@@ -17,7 +17,7 @@ NAME = "generated"
 VALUES = 4
 LIFETIMES_S = (0.2, 0.8, 1.5, 3.0)
 _DELAYS_S = (0, 0.05, 0.5, 2.0)
-_APPOINTMENT_S = 8
+_APPOINTMENT_S = 16
 
 READS = ("get", "count", "first", "between", "pages", "holder", "tagged", "group", "versions", "ranked", "now")
 WRITES = ("put", "add", "fill", "increase", "delete", "take", "recode", "renew", "move", "bulk", "refuse", "cancel")
@@ -61,6 +61,7 @@ class Focus:
     keys: tuple[int, ...] = (2, 4, 8)
     expiring: float = 0.4
     empty_referrers: tuple[int, ...] = (0,)
+    homes: tuple[int, ...] = (2, 8)
     commands: int = 7
     spreads_s: tuple[float, ...] = (0.01, 0.3, 1.0)
 
@@ -69,7 +70,15 @@ FOCUSES = (
     Focus(partitions=(1, 2, 3)),
     Focus(("renew", "now"), ("stall",), tables=(1,), keys=(4,), expiring=1),
     Focus(("publish",), keys=(2, 4), expiring=0.2),
-    Focus(("appoint",), ("split", "pin"), partitions=(1, 1, 2), keys=(2, 4), expiring=0.1),
+    Focus(
+        ("appoint",),
+        ("split", "pin"),
+        partitions=(1, 1, 2),
+        keys=(2, 4),
+        expiring=0.1,
+        homes=(2, 3),
+        spreads_s=(0.3, 1.0),
+    ),
     Focus(("fill", "delete"), tables=(2, 3), keys=(4, 8), expiring=0.6, empty_referrers=(0, 8, 8)),
     Focus(
         ("take", "bulk", "put", "first", "between", "count", "ranked"),

@@ -70,7 +70,7 @@ class GeneratedHistory(RetryingCallers):
         self._weights = {name: random.choice((0.1, 0.1, 1, 6)) for name in apps.READS + apps.WRITES}
         self._weights |= {name: random.choice((0.1, 1, 6)) for name in apps.EFFECTS}
         self._weights |= {name: 100 / len(focus.operations) for name in focus.operations}
-        self._homes, self._pause_s = random.choice((2, 8)), random.choice(focus.spreads_s)
+        self._homes, self._pause_s = random.choice(focus.homes), random.choice(focus.spreads_s)
         self._subscribes_at_s = random.choice((0, 10))
         self.limits |= {name: random.choice((2, 64)) for name in ("TURN_COMMANDS_MAX", "_RANGES_AT_ONCE")}
 

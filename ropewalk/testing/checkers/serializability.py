@@ -37,7 +37,7 @@ from ropewalk.app.transactions.inbox import INBOX
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.errors import Rejected
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.purity import repr_of
 from ropewalk.testing.checkers.history import Broken
 from ropewalk.testing.virtual_time import seeded
@@ -278,3 +278,5 @@ def _text(reply: bytes) -> str:
         return messages.value_in(reply).decode()[:_REPLY_CHARS] if reply else "an exception"
     except Refuse as refusal:
         return f"refused: {refusal.code}"
+    except NotAccepted as error:
+        return f"deferred: {error}"
