@@ -81,6 +81,7 @@ prove: .venv/ready  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove media --seeds $(or $(SEEDS),400)
 	$(BIN)/python -m ropewalk prove apps --seeds $(or $(SEEDS),1000)
 	$(BIN)/python -m ropewalk prove tests.app.partitions.contended:app --partitions 4 --seeds $(or $(SEEDS),1000)
+	$(BIN)/python -m tests.generated --seeds $(or $(SEEDS),200)
 
 # Fifteen minutes each. A fault needs hosts with networks of their own: Linux with `ip`, and root or user namespaces.
 prove-cluster: .venv/ready  ## 90 minutes of faults on real nodes: make prove-cluster SECONDS=60

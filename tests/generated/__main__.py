@@ -1,4 +1,4 @@
-"""Runs generated apps and histories: `python -m tests.generated --seeds 500`, or `--seed 7` with its trace."""
+"""Runs generated apps and histories: `python -m tests.generated --seeds 200`, or `--seed 7` with its trace."""
 
 import gc
 import sys
@@ -28,6 +28,8 @@ def main(count: int, first: int, only: int | None) -> None:
             click.echo(f"--seed {seed}: {check}: {violation}")
         failed.update(found.keys())
         totals.update(history.totals())
+        if (done := seeds.index(seed) + 1) % 20 == 0:
+            click.echo(f"{done} of {len(seeds)} histories", err=True)
     counts = ", ".join(f"{count:,} {name}" for name, count in totals.items())
     click.echo(f"{len(seeds)} histories in {process_time():.0f} s of processor time: {counts}.")
     click.echo(f"Histories that fail each check: {dict(failed)}" if failed else "All checks hold.")

@@ -16,8 +16,11 @@ import pytest
 from ropewalk.app.background.event_delivery import deliver_events
 from ropewalk.app.execution.scheduler import QueueScheduler
 from ropewalk.app.messages import Call
+from ropewalk.app.resharding.requests import CANCEL_CALL, begin_call
 from ropewalk.app.store.keys import encode_key
 from ropewalk.app.transactions.expiry import EXPIRE
+from ropewalk.core.machine import NO_ID, Request
+from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.testing.checkers.history import Broken
@@ -199,6 +202,19 @@ class GeneratedHistory(RetryingCallers):
     async def _split(self) -> None:
         if await self._may_split():
             await self.begin_split(partitions=len(self.partitions) + self.random.randint(1, 2))
+            if self.random.random() < 0.3:
+                await self._cancel_and_repeat_split()
+
+    async def _cancel_and_repeat_split(self) -> None:
+        async def has_switched_after(call: Call) -> bool:
+            with suppress(NotAccepted, OutcomeUnknown):
+                await self.leader(0).submit([Request(NO_ID, msgspec.msgpack.encode(call))])
+            return any(each.place.partitions == len(self.partitions) for each in self._machines_of(0))
+
+        await seconds_pass(self.random.random() * 0.3)
+        self.note("the split is cancelled, unless it has switched")
+        await has_switched_after(CANCEL_CALL)
+        await until(lambda: has_switched_after(begin_call(partitions=len(self.partitions))), every_s=1)
 
     async def _pin(self) -> None:
         if await self._may_split():

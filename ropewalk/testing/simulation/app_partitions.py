@@ -69,6 +69,7 @@ class AppSimulation(Harness):
         self.app, self.serial = app, SerialRun(app.code)
         self.has_replicas, self.crash_at = seed % 2 == 0, 0
         self.skew_max_ns = 0 if is_calm else _SKEW_NS
+        self._skews_ns: dict[SegmentStore, int] = {}
         self._deployed: dict[int, App] = {}
         self.down: set[int] = set()
         self.replies: dict[bytes, bytes] = {}
@@ -198,7 +199,8 @@ class AppSimulation(Harness):
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
         app = self._deployed.get(place.partition, self.app)
-        machine = self._machine_type(app.code, app._machine(shelf, place).store, place, now_ns=virtual_loop().now_ns)
+        store, skew_ns = app._machine(shelf, place).store, self._skews_ns.get(shelf, 0)
+        machine = self._machine_type(app.code, store, place, now_ns=lambda: virtual_loop().now_ns() + skew_ns)
         machine.replica_of, machine.is_only_replica = self._replica_of, False
 
         def pace() -> None:
@@ -228,6 +230,7 @@ class AppSimulation(Harness):
     async def _lead(self, partition: SimulatedPartition, site: Site) -> None:
         await asyncio.sleep(self.random.choice(_DOWN_S) if partition.has_led and not self.is_calm else 0)
         skew_ns = self.skew_max_ns and self.random.randint(-self.skew_max_ns, self.skew_max_ns)
+        self._skews_ns[site.shelf] = skew_ns
         self._logs.append(log := partition.network(site, self.odds))
         with suppress(NotAccepted, OutcomeUnknown):
             async with partition.leading(site, log, skew_ns=skew_ns, transport=self.links) as leader:

@@ -1,0 +1,22 @@
+"""One generated history for each focus. `make prove` runs many more."""
+
+import pytest
+
+from tests.generated.apps import FOCUSES
+from tests.generated.checks import violations
+from tests.generated.histories import GeneratedHistory
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.mark.parametrize("seed", range(len(FOCUSES)))
+def test_partitions_change_no_answer(seed):
+    history = GeneratedHistory(seed)
+    assert violations(history) == {}, f"Repeat it with: python -m tests.generated --seed {seed}"
+    assert history.serial.commands
+
+
+def test_a_seed_repeats_its_history():
+    first, second = GeneratedHistory(9), GeneratedHistory(9)
+    assert first.run() == second.run()
+    assert first.trace == second.trace
