@@ -56,6 +56,14 @@ def read(home: str, key: str, way: str) -> tuple[float, int]:
 
 
 @command
+def slot(home: str, takes: bool) -> tuple[float, str, bool]:
+    key = B[int(10 * app.now().timestamp()) % len(B)]
+    if takes:
+        notes.add(Note(key))
+    return app.now().timestamp(), key, key in notes
+
+
+@command
 def scan(home: str) -> tuple[float, int]:
     return app.now().timestamp(), len(list(notes))
 
@@ -224,9 +232,27 @@ def test_an_insert_under_random_keys_commits_in_order_although_others_keep_scann
         delays_s[:] = [delay_s] * 3
         async with background_tasks(*map(keep_scanning, [A[0], A[0], B[0], C[0]])):
             written_s = await write.using(deadline_s=30).call(A[0], [], 20)
-            assert written_s <= virtual_loop().now_ns() / 1e9
+            assert written_s <= virtual_loop().now_ns() / 10**9
             await seconds_pass(10 * delay_s)
         assert max(at for at, count in scans if not count) <= written_s <= min(at for at, count in scans if count)
+
+    tell(story)
+
+
+def test_a_command_whose_key_is_the_time_commits_although_a_reader_always_gets_there_first(tell):
+    reads = []
+
+    async def keep_reading():
+        while True:
+            reads.append(await slot.call(B[0], takes=False))
+            await seconds_pass(0.02)
+
+    async def story(delays_s, _):
+        delays_s[:] = [0.1] * 3
+        async with background_tasks(keep_reading()):
+            taken_s, taken, _ = await slot.using(deadline_s=3).call(A[0], takes=True)
+        assert taken_s <= virtual_loop().now_ns() / 10**9
+        assert all(is_taken or at <= taken_s for at, key, is_taken in reads if key == taken)
 
     tell(story)
 
