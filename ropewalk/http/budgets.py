@@ -70,6 +70,7 @@ class _Account(msgspec.Struct, gc=False):
 
 class _SharedResult(msgspec.Struct, gc=False):
     key: Hashable
+    account: _Account
     streams: int = 0
     size: int = 0
 
@@ -125,11 +126,11 @@ def hold_bytes(scope: Scope, size: int, *, has_effect: bool = False) -> None:
 class Claim:
     """One open request's part of its caller's budget."""
 
-    __slots__ = ("_accounts", "_budgets", "_result", "_size")
+    __slots__ = ("_accounts", "_budgets", "_results", "_size")
 
     def __init__(self, budgets: Budgets, path: _Path) -> None:
         self._budgets, self._size, known = budgets, 0, budgets.accounts
-        self._result: _SharedResult | None = None
+        self._results: Sequence[_SharedResult] = ()
         self._accounts: list[_Account] = []
         for name, share in path:
             account = known.get(name) or known.setdefault(name, _Account(name, share))
@@ -169,18 +170,27 @@ class Claim:
 
     def hold_result(self, query: Hashable, size: int) -> None:
         """Count a live query's latest result, once for all of the caller's streams. Raises as `admit` does."""
-        if self._result is None:
+        if not self._results:
             if size <= UNCOUNTED_BYTES:
                 return
-            key = self._accounts[-1].name, query
-            self._result = self._budgets.results.setdefault(key, _SharedResult(key))
-            self._result.streams += 1
-        self._charge(-self._result.size)
+            # All anonymous streams share one result, so the accounts above their addresses count it once.
+            names = [each.name for each in self._accounts]
+            keys = [(name, ANONYMOUS if ANONYMOUS in names else names[-1], query) for name in names]
+            self._results = [
+                self._budgets.results.setdefault(key, _SharedResult(key, account))
+                for key, account in zip(keys, self._accounts, strict=True)
+            ]
+            for result in self._results:
+                result.streams += 1
+        for result in self._results:
+            result.account.size -= result.size
         try:
             self.check()
-            self._result.size = size
+            for result in self._results:
+                result.size = size
         finally:
-            self._charge(self._result.size)
+            for result in self._results:
+                result.account.size += result.size
 
     async def send(self, send: Send, message: Message) -> None:
         """Send an ASGI message, and count its body until the connection has taken it."""
@@ -188,21 +198,23 @@ class Claim:
             await send(message)
             return
         self._charge(uncounted := max(0, len(body) - self._size))
+        self._size += uncounted
         try:
             for start in range(0, len(body), _PIECE_BYTES):
                 await send({**message, "body": body[start : start + _PIECE_BYTES], "more_body": True})
             # A server waits for room before a write, not after it.
             await send({**message, "body": b""})
         finally:
+            self._size -= uncounted
             self._charge(-uncounted)
 
     def close(self) -> None:
         """Release everything. Later calls do nothing."""
-        if (result := self._result) is not None:
-            self._result = None
+        for result in self._results:
             result.streams -= 1
             if not result.streams:
-                self._charge(-self._budgets.results.pop(result.key).size)
+                result.account.size -= self._budgets.results.pop(result.key).size
+        self._results = ()
         for account in self._accounts:
             account.size -= self._size
             account.requests -= 1

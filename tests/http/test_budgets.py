@@ -73,6 +73,27 @@ def test_a_shared_result_counts_once_and_a_reply_is_never_refused_as_if_nothing_
     assert ({each.size for each in budgets.accounts.values()}, budgets.results) == ({200 << 20}, {})
 
 
+def test_a_public_live_result_counts_once_for_all_addresses():
+    budgets = Budgets()
+    streams = [admit({BUDGETS: budgets, "client": (f"192.0.2.{each}", 1)}, Caller("anonymous")) for each in range(200)]
+    for stream in streams:
+        stream.hold_result("scores", 4 << 20)
+    for stream in streams:
+        assert {each.size for each in budgets.accounts.values()} == {4 << 20}
+        stream.close()
+    assert (budgets.accounts, budgets.results) == ({}, {})
+
+
+def test_a_claim_that_is_closed_during_a_write_leaves_no_bytes():
+    async def send(_):
+        claim.close()
+
+    budgets = Budgets()
+    claim, _ = (admit({BUDGETS: budgets}, None) for _ in range(2))
+    asyncio.run(claim.send(send, {"body": bytes(100_000)}))
+    assert {each.size for each in budgets.accounts.values()} == {0}
+
+
 @pytest.mark.parametrize("value", ["0", "101", "50%", "-1"])
 def test_an_invalid_setting_is_refused(monkeypatch, value):
     monkeypatch.setenv("ROPEWALK_LIMITED_PERCENT", value)
