@@ -30,7 +30,7 @@ from ropewalk.runtime.audit import audit as audit_partition
 from ropewalk.runtime.partition.recovery import missing_partitions
 from ropewalk.storage.engine import Storage
 from ropewalk.storage.sqlite import SqliteEngine, partitions_in
-from ropewalk.storage.start_stamps import lost_services, missed_starts
+from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among
 
 
 class _Folder(click.Path):
@@ -143,9 +143,11 @@ async def _all(engine: SqliteEngine) -> list[tuple[str, int, Audited]]:
         found += [(service, partition, audited) for partition, audited in sorted(audits.items())]
         intact |= {log_name(service, number): each for number, each in storages.items() if not audits[number].damages}
     evidence, missed = await older_partitions(intact), missed_starts(engine.folder)
+    for name in (names := {service for service, _ in missed}):
+        # Without the program, only their names show a service's companions.
+        for place in older_among(missed, {each for each in names if f"{each}-".startswith(f"{name}-")}):
+            evidence.setdefault(log_name(*place), "it is from before the last start")
     for service, partition, audited in found:
-        if missed.get((service, partition), 0) > min(missed.values(), default=0):
-            evidence.setdefault(log_name(service, partition), "it is from before the last start")
         if reason := evidence.get(log_name(service, partition)):
             audited.damages.append(f"Its data is older than the other partitions: {reason}.")
     return found

@@ -16,7 +16,7 @@ from ropewalk.core.mailbox import MailCounts
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Damaged
 from ropewalk.runtime.service import Service
-from ropewalk.storage.start_stamps import lost_services, missed_starts
+from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among
 
 LOG = logging.getLogger("ropewalk")
 
@@ -28,14 +28,13 @@ def check_folder(folder: Path, services: Sequence[Service]) -> None:
     lost, missed = lost_services(folder), missed_starts(folder)
     for service in services:
         names = {each.name for each in service.together()}
-        own = {log_name(*place): count for place, count in missed.items() if place[0] in names}
-        older = ", ".join(log for log, count in own.items() if count > min(own.values()))
+        older = ", ".join(log_name(*place) for place in older_among(missed, names))
         if service.name in lost:
             _refuse(f"{service.name} has run in {folder}, but its log is missing.", "start without its data")
         elif older:
             problem = f"The data of {older} is older than the other partitions: it is from before the last start."
             _refuse(problem, "go on without the later writes")
-        elif any(own.values()):
+        elif any(count for (name, _), count in missed.items() if name in names):
             LOG.warning("The data of %s is a copy from before its last start in %s.", service.name, folder)
 
 

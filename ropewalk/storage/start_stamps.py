@@ -10,7 +10,7 @@ restore, a split or an earlier release has made it.
 Checked by: tests/runtime/test_older_partitions.py
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -35,6 +35,16 @@ def missed_starts(folder: Path) -> dict[tuple[str, int], int]:
     return missed
 
 
+def older_among(missed: Mapping[tuple[str, int], int], services: Collection[str]) -> list[tuple[str, int]]:
+    """Return the partitions of these services, which run together, that are older than another of them."""
+    own = {place: count for place, count in missed.items() if place[0] in services}
+    if not all(own.values()):
+        return [place for place, count in own.items() if count]
+    # A companion may have been left out of some starts, so only the counts of one service are comparable.
+    least = {name: min((own[each] for each in own if each[0] == name), default=0) for name in services}
+    return [place for place, count in own.items() if count > least[place[0]]]
+
+
 def lost_services(folder: Path) -> set[str]:
     """Return the services that had data at the last start, and have no partition now."""
     return _totals(folder).keys() - {service for service, _ in partitions_in(folder)}
@@ -45,6 +55,9 @@ def stamp_start(folder: Path, services: Collection[str]) -> None:
     before, stored = _totals(folder), partitions_in(folder)
     totals = {service: before.get(service, 0) + (service in services) for service, _ in stored}
     with suppress(OSError, RopewalkError):
+        if behind := {service for (service, _), count in missed_starts(folder).items() if count} & {*services}:
+            # Or a crash between two stamps would make a part of an accepted copy look older than the rest.
+            write_private(folder / _TOTALS, msgspec.json.encode(before | dict.fromkeys(behind, 0)))
         for service, number in stored:
             if service in services:
                 write_private(_stamp(folder, service, number), b"%d\n" % totals[service])

@@ -10,6 +10,7 @@ from ropewalk import App, open_node
 from ropewalk.cli.main import main
 from ropewalk.errors import Damaged
 from ropewalk.storage.sqlite import SqliteEngine
+from ropewalk.storage.start_stamps import older_among
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.waiting import until
 
@@ -71,6 +72,27 @@ def test_a_service_that_is_restored_whole_starts(tmp_path, caplog):
     data = with_older(tmp_path, "town", Pay(SOURCE, TARGET, 1))
     assert (damaged(data), run(data)) == ([], 9)
     assert "a copy from before its last start" in caplog.text
+
+
+def test_a_restored_service_starts_again_after_its_stamps_were_interrupted(tmp_path):
+    data = with_older(tmp_path, "town", Fill(SOURCE, 5))
+    (obstacle := data / "town/0002/start.new").mkdir()
+    run(data)
+    obstacle.rmdir()
+    assert (damaged(data), run(data)) == ([], 9)
+
+
+def test_a_restored_service_is_not_compared_with_an_unrelated_one(tmp_path):
+    data = with_older(tmp_path, "town", Fill(SOURCE, 5))
+    with App("shop").open(f"sqlite:{data}"):
+        pass
+    assert (damaged(data), run(data)) == ([], 9)
+
+
+@pytest.mark.parametrize(("counts", "older"), [((3, 3, 1), []), ((3, 3, 0), [0, 1]), ((2, 3, 1), [1])])
+def test_a_companion_that_was_left_out_of_starts_makes_no_whole_copy_older(counts, older):
+    missed = dict(zip([("shop", 0), ("shop", 1), ("shop-jobs", 0)], counts, strict=True))
+    assert older_among(missed, ["shop", "shop-jobs"]) == [("shop", each) for each in older]
 
 
 def test_an_app_whose_log_is_lost_is_refused_with_a_short_traceback(tmp_path):
