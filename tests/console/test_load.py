@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from ropewalk import App
-from ropewalk.app.calls.load import KeyRuns, LoadMeter, ReplicaLoad
+from ropewalk.app.calls.load import KeyRuns, ReplicaLoad
 from ropewalk.app.console.split_advice import ProcessLoad, load_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.host.system import now_ns
@@ -51,8 +51,9 @@ def site():
 def test_a_meter_finds_a_periodic_key_among_many_and_forgets_it():
     s, clock = site(), [0.0]
     with s.app.test() as test:
-        machine = test._partitions[0].machine
-        meter = machine.meter = LoadMeter(machine.place, lambda: clock[0])
+        meter = test._partitions[0].machine.meter
+        meter._now_s = lambda: clock[0]
+        meter.clear()
         for number in range(1_000):
             s.compare.call_sync("acme", "other")
             for each in "abc":

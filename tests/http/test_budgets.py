@@ -75,7 +75,8 @@ def test_a_shared_result_counts_once_and_a_reply_is_never_refused_as_if_nothing_
 
 def test_a_public_live_result_counts_once_for_all_addresses():
     budgets = Budgets()
-    streams = [admit({BUDGETS: budgets, "client": (f"192.0.2.{each}", 1)}, Caller("anonymous")) for each in range(200)]
+    scopes = [{BUDGETS: budgets, "client": (f"127.0.0.{each}", 1)} for each in range(200)]
+    streams = [admit(each, Caller("anonymous")) for each in scopes]
     for stream in streams:
         stream.hold_result("scores", 4 << 20)
     for stream in streams:
