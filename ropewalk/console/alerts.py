@@ -186,8 +186,8 @@ def _warnings(facts: Facts) -> Iterator[Need]:
         if kind in _DETAILED and any(need for find in _DETAILED[kind] for need in find(facts)):
             continue
         means = f"{advice} Reported by {listed(reporting)}{age}.".lstrip()
-        where = link("jobs" if kind in ("jobs", "paused", "workflow") else "nodes")
-        yield Need(problem.rstrip("."), means, where, is_urgent=kind != "paused")
+        where = link("jobs" if kind in ("jobs", "failed_jobs", "paused", "workflow") else "nodes")
+        yield Need(problem.rstrip("."), means, where, is_urgent=kind not in ("paused", "failed_jobs"))
 
 
 def _unsaved(facts: Facts) -> Iterator[Need]:
@@ -199,7 +199,12 @@ def _unsaved(facts: Facts) -> Iterator[Need]:
             yield Need(title, means, link("nodes"))
 
 
-_DETAILED: Final = {"workflow": [_stuck_runs], "dead_letters": [_aside], "writes": [_refusing, _unsaved]}
+_DETAILED: Final = {
+    "saga": [_stuck],
+    "workflow": [_stuck_runs],
+    "dead_letters": [_aside],
+    "writes": [_refusing, _unsaved],
+}
 """The kinds of entries that other rules show in more detail."""
 
 RULES: Final[Sequence[Rule]] = (

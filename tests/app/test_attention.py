@@ -12,13 +12,15 @@ import pytest
 
 from ropewalk import App, Flow, open_node
 from ropewalk.coordination.jobs.client import submit
-from ropewalk.coordination.jobs.messages import PauseQueue, PauseSchedule
+from ropewalk.coordination.jobs.messages import PauseQueue, PauseSchedule, RetryJobs
+from ropewalk.coordination.sagas import client as sagas
 from ropewalk.coordination.workflows import client as runs
 from ropewalk.errors import NotAccepted
 from ropewalk.http.health import health_of
 from ropewalk.runtime.extensions import LEADER_TASK, extend
 from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from ropewalk.testing.virtual_time import virtual_loop
+from ropewalk.testing.workloads.travel_services import Close, Stock, Trip, travel
 from tests.runtime.served import counters
 from tests.runtime.test_placement import virtual
 from tests.runtime.test_replicas import passed
@@ -124,6 +126,38 @@ async def test_jobs_without_a_worker():
         assert "mail of shop-jobs don't start. It has no worker." in (await listed(node, 20))["jobs"]
     async with s.open(engine) as node:
         assert not await listed(node)
+
+
+@virtual
+async def test_a_job_that_has_used_up_its_retries():
+    app, faults = App("shop"), ["down"]
+
+    @app.job(tries=1)
+    async def mail() -> None:
+        assert not faults
+
+    async with app.open(MemoryEngine(), clock_ns=virtual_loop().now_ns, check=False) as node:
+        run = await mail.start()
+        assert "mail of shop-jobs has failed jobs" in (await listed(node, 2))["failed_jobs"]
+        faults.clear()
+        await submit(node, RetryJobs([run.id], "ada"))
+        assert not await listed(node, 2)
+
+
+@virtual
+async def test_a_stuck_saga_also_after_a_restart():
+    async with open_node(travel(), engine := MemoryEngine(), clock_ns=virtual_loop().now_ns) as node:
+        await node.call(Stock("F1", 1))
+        await sagas.run(node, "trip", Trip("t1", "F1", ""), id_="t1")
+        await node.call(Close("F1"))
+        assert not await listed(node, 1)
+        await sagas.compensate(node, "t1", who="ada", why="cancelled")
+        assert "Sagas of trip are stuck" in (await listed(node))["saga"]
+    async with open_node(travel(), engine, clock_ns=virtual_loop().now_ns) as node:
+        assert [*await listed(node, 1)] == ["saga"]
+        await node.call(Close("F1", False))
+        await sagas.retry(node, "t1", who="ada")
+        assert not await listed(node, 2)
 
 
 @virtual

@@ -8,7 +8,7 @@ from tests.soak import model, untidy
 
 
 def check_work_finishes(wait, deployment, done, partitions):
-    """The app's own bugs leave stuck runs, which an operator ends, and dead letters, which no retry can mend."""
+    """The app's own bugs leave stuck runs, which an operator ends, and failed jobs and dead letters, which stay."""
 
     def get(path, node=deployment.nodes[0]):
         if (response := deployment.get(node, path)) is None:
@@ -37,12 +37,19 @@ def check_work_finishes(wait, deployment, done, partitions):
                     each for one in (service, *service["beside"]) for each in one["partitions"] if each["outbox"]
                 )
         yield from filter(None, map(untidy.overdue_command.call_sync, range(12 * partitions)))
-        letters = {}
+        letters, failed = {}, set()
         for entry in attention():
             if entry["kind"] == "dead_letters":
                 letters[entry["subject"]] = int(re.search(r"has ([\d,]+)", entry["problem"])[1].replace(",", ""))
+            elif entry["kind"] == "failed_jobs":
+                failed.add(entry["subject"].partition("/")[2])
             else:
                 yield entry
+        yield from failed ^ {
+            each["name"]
+            for each in get("/job-queues")["items"]
+            if each["failed"] and not each["name"].startswith("workflow/")
+        }
         if sum(letters.values()) != model.dead_letters_of(done):
             yield letters
 

@@ -1,4 +1,4 @@
-"""What needs attention in a job queue: pauses, and due jobs that nothing starts.
+"""What needs attention in a job queue: pauses, failed jobs, and due jobs that nothing starts.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/app/test_attention.py
@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import Final
 
+from ropewalk.coordination.jobs.owners import hidden_queues
 from ropewalk.coordination.jobs.state import Catalog
 from ropewalk.coordination.jobs.views import worker_counts
 from ropewalk.core.attention import STALLED_S, Finding
@@ -17,10 +18,18 @@ _BUSY_S: Final = 600
 
 
 def queue_findings(service: str, catalog: Catalog, now_ns: int) -> Iterator[Finding]:
-    """Yield a finding for each queue and schedule of the queue's `service` that has stopped."""
+    """Yield a finding for each queue and schedule of the queue's `service` that has stopped or has failed jobs."""
     workers = worker_counts(catalog, now_ns)
     for name, queue in catalog.queues.items():
         subject, patience_s = f"{service}/{name}", STALLED_S
+        if queue.failed and not name.startswith(hidden_queues(None, "failed")):
+            yield Finding(
+                "failed_jobs",
+                subject,
+                f"The queue {name} of {service} has failed jobs.",
+                "They have used up their retries.",
+                "See `ropewalk job list --state failed`, then use `ropewalk job retry` or `cancel`.",
+            )
         if queue.is_paused:
             problem, reason = f"The queue {name} of {service} is paused.", "An operator or a restore has paused it."
             yield Finding("paused", subject, problem, reason, f"Run `ropewalk job resume {quote(name)}`.")

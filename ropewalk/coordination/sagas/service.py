@@ -19,6 +19,7 @@ from ropewalk.coordination.admin_routes import restricted
 from ropewalk.coordination.jobs.service import QUEUE_FEEDERS, QUEUE_SETTINGS, with_jobs
 from ropewalk.coordination.sagas.client import SUFFIX
 from ropewalk.coordination.sagas.definition import Saga, definitions_of
+from ropewalk.coordination.sagas.findings import SagaMachine
 from ropewalk.coordination.sagas.limits import SAGAS_KEPT_S, SAGAS_PAGE_MAX, STEP_TIMEOUT_MAX_S, TASK_KIND_CHARS_MAX
 from ropewalk.coordination.sagas.machine import answer, apply, check, failed
 from ropewalk.coordination.sagas.messages import (
@@ -112,9 +113,8 @@ def with_sagas(
         failed=partial(failed, rules=rules),
         settings=settings_of(rules.definitions, kept_s, keeps_ids=keep_ids),
         exact=True,
-        # Its deadlines are timers. The times in its values are history.
-        rewound=lambda value, _: value,
     )
+    own = msgspec.structs.replace(own, machine=partial(own.machine, kind=SagaMachine))  # type: ignore[call-arg]
     own = extend(own, INVENTORY.to(expiring_values("finished sagas", timer=Forget, value=Run)))
     extended = extend(
         with_companions(service, *others, Companion(own, resume)),
