@@ -499,3 +499,38 @@ def test_stored_duplicates_of_a_unique_column_are_read_and_reported(partitions):
         with pytest.raises(Refuse, match="unique index"):
             label.call_sync(4, "a")
     assert [each.name for each in seats.definition.indexes] == ["unique__code", "unique__row__place", "by_holder"]
+
+
+class Checked(sqlmodel.SQLModel, table=True):
+    __table_args__ = (
+        sqlmodel.CheckConstraint("0 <= sold and sold<=capacity"),
+        sqlmodel.CheckConstraint("sold = 7 AND id = 7 OR id = 1"),
+    )
+    id: int = sqlmodel.Field(1, primary_key=True)
+    sold: int = 0
+    seats: int | None = sqlmodel.Field(10, sa_column_kwargs={"name": "capacity"})
+    rate: float = sqlmodel.Field(0.1, sa_column_args=[sqlmodel.CheckConstraint("rate <= 0.1")])
+
+
+def test_check_constraints_that_compare_numbers_are_enforced_and_others_are_named(caplog):
+    warn_once.cache_clear()
+    with table_of(Checked) as (table, do, read):
+        with pytest.raises(Refuse, match="`sold <= seats`"):
+            do(lambda: table.add(Checked(sold=11)))
+        do(lambda: table.add(Checked(sold=10)))
+        for change in {"sold": -1}, {"seats": 9}, {"rate": 0.11}:
+            with pytest.raises(Refuse, match="CHECK"):
+                do(**change)
+        do(sold=11, seats=None)
+        assert read().sold == 11
+    assert ["OR id = 1" in each for each in caplog.messages] == [True]
+
+
+def test_a_stored_row_that_breaks_a_check_constraint_is_read_and_reported():
+    first, new = version(("sold", int)), App("shop")
+    shows = new.table(Checked, name=first.table.definition.name)
+    with first.app.test() as test:
+        first.do(lambda: first.table.add(first.row(1, 11)))
+        test.restart(new)
+        assert [each.sold for each in test.rows(shows)] == [11]
+        assert "such as 1." in machine_of(test).warnings[0]

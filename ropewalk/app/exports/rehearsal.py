@@ -65,7 +65,10 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
         )
     changes += overwritten
     changes += unconverted_fields(
-        each for table in code.tables.values() if table.codec.has_user_code for each in _rows(copy, table, schemas)
+        each
+        for table in code.tables.values()
+        if table.codec.has_user_code or table.codec.sql_checks
+        for each in _rows(copy, table, schemas)
     )
     return Rehearsal(would_start=True, problems=list(dict.fromkeys(problems)), changes=list(dict.fromkeys(changes)))
 

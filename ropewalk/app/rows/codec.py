@@ -48,6 +48,7 @@ from ropewalk.app.rows.origins import (
 )
 from ropewalk.app.rows.prepared import check_of, encoder_of
 from ropewalk.app.rows.records import IS_LEGACY, NEW_MEMBERS, Forms, RecordForm, UnionForm, by_path, reads
+from ropewalk.app.rows.sql_checks import checks_of
 from ropewalk.app.rows.validation import converted, validate
 
 MARK: Final = b" "
@@ -69,6 +70,7 @@ class RowCodec:
 
     def __init__(self, type_: Any, *, keeps_unset: bool = False, key: Collection[str] = ()) -> None:
         self.type = type_
+        self.sql_checks = checks_of(type_) if key else []
         self._adapter = adapter_of(type_) if needs_pydantic(type_) else None
         self._forms = Forms(keeps_unset=keeps_unset, table=type_, key=key)
         self._form = self._forms.of(type_, self._adapter is not None)
@@ -190,6 +192,7 @@ class RowCodec:
         if validate(self._forms, row, origins):
             json = self.dump(row)
             check_limits(row)
+        self._check_constraints(row)
         # Derived attributes may be indexed, and only a read renews them.
         return self.load_exact(json), json
 
@@ -276,6 +279,12 @@ class RowCodec:
         form.rules.run(copied(values), {name: [] for name in form.fields if name in values})
         if form.rules.constructor is not None:
             form.rules.constructor.check(values)
+        if type(row) is self.type:
+            self._check_constraints(row)
+
+    def _check_constraints(self, row: Any) -> None:
+        for each in self.sql_checks:
+            each.check(row)
 
     def passes_hooks(self, row: Any) -> bool:
         """Return False if a stored row, or an object in it, breaks a rule that sees several fields."""
@@ -283,13 +292,15 @@ class RowCodec:
             for each in all_rows(row) if self.row_functions else ():
                 form = self._forms.record(type(each))
                 form.rules.check_stored(form.row_class.values(each))
+            self._check_constraints(row)
             return True
         return False
 
     @cached_property
     def row_functions(self) -> list[object]:
-        """The functions that `passes_hooks` runs."""
-        return [one for each in self.forms if isinstance(each, RecordForm) for one in each.rules.row_functions]
+        """The functions and constraints that `passes_hooks` runs."""
+        functions = [one for each in self.forms if isinstance(each, RecordForm) for one in each.rules.row_functions]
+        return [*functions, *self.sql_checks]
 
     @property
     def has_user_code(self) -> bool:

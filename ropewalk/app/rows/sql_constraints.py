@@ -8,6 +8,7 @@ from typing import Any
 
 from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.rows.ignored import warn_once
+from ropewalk.app.rows.sql_checks import comparisons_in, constraints_of
 
 
 def add_implied_indexes(table: TableDefinition) -> None:
@@ -31,8 +32,8 @@ def warn_of_sql_constraints(table: TableDefinition) -> None:
     for kind, constraint, fields in _constraints(table.row_type):
         if kind == "ForeignKeyConstraint" and set(fields) not in references:
             warn_once(f"A {kind} of {name} is not enforced. Declare it with `references=` in app.table(…).")
-        elif kind == "CheckConstraint":
-            warn_once(f"A {kind} of {name} is not enforced. Check it in the commands or in a validator.")
+        elif kind == "CheckConstraint" and not comparisons_in(constraint, table.row_type):
+            warn_once(f"A {kind} of {name} is not enforced: {constraint.sqltext}. Check it in a validator.")
         elif kind == "Index" and not _has_only_columns(constraint) and not has_computed:
             warn_once(
                 f"The unique index {constraint.name} of {name} has an SQL expression, and is not enforced. "
@@ -55,13 +56,10 @@ def _implied_indexes(table: TableDefinition) -> dict[str, list[str]]:
     }
 
 
-def _constraints(row_type: type) -> Iterator[tuple[str, Any, list[str]]]:
+def _constraints(row_type: Any) -> Iterator[tuple[str, Any, list[str]]]:
     """Yield each constraint and unique index, after the name of its class and before its fields."""
-    if (mapper := getattr(row_type, "__mapper__", None)) is None:
-        return
-    table, field_of = mapper.local_table, {column: field for field, column in mapper.columns.items()}
-    inline = [each for column in table.columns for each in column.constraints]
-    for each in [*table.constraints, *inline, *(index for index in table.indexes if index.unique)]:
+    for each in constraints_of(row_type):
+        field_of = {column: field for field, column in row_type.__mapper__.columns.items()}
         yield type(each).__name__, each, [field_of.get(column, column.name) for column in each.columns]
 
 
