@@ -336,3 +336,21 @@ def test_steps_with_encrypted_arguments_are_replayed_and_take_effect_once(monkey
         run.result_sync()
         assert seen == ["secret"] * 3
         assert b"secret" not in logged(test)
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("kind", ["command", "job"])
+def test_a_retry_with_an_encrypted_argument_gets_the_first_reply(kind, partitions):
+    c, seen = clinic(row := model(ENCRYPTED)), []
+
+    def note(given: row) -> int:
+        seen.append(given.x)
+        return len(seen)
+
+    call = getattr(c.app, kind)(note).using(key="once").call_sync
+    with c.app.test(partitions=partitions) as test:
+        assert [call(row(id=1, x="secret")) for _ in range(2)] == [1, 1]
+        with pytest.raises(Refuse, match="key_reused"):
+            call(row(id=1, x="other"))
+        assert seen == ["secret"]
+        assert b"secret" not in logged(test)

@@ -66,6 +66,8 @@ class Arguments:
             getattr(cls, "__private_attributes__", None) for each in self._codecs.values() for cls in each.classes
         )
         self._unstable = [name for name, each in self._codecs.items() if each.has_code or each.has_factories]
+        self.encrypting = [name for name in self._unstable if self._codecs[name].may_encrypt]
+        """The parameters whose serializers may encrypt."""
         self.is_plain = not self._unstable
         """True if validating the same JSON again gives equal values."""
         self._has_only_data = not self._has_classes and all(
@@ -211,7 +213,7 @@ class Arguments:
 
     def repeatable(self, json: bytes) -> bytes:
         """Return an object with plain values for random ciphertexts, if validators accept those. Never store it."""
-        if not (names := [name for name in self._unstable if self._codecs[name].may_encrypt]):
+        if not (names := self.encrypting):
             return json
         # The app's validators may raise anything.
         with suppress(Exception):
@@ -232,6 +234,8 @@ class Arguments:
     def is_retry_of(self, stored: bytes, json: bytes) -> bool:
         """Return True if an object equals the one that any release has stored for a run."""
         if are_equal(stored, json, self.layout):
+            return True
+        if (plain := self.repeatable(json)) != json and are_equal(self.repeatable(stored), plain, self.layout):
             return True
         return not stored.endswith(_GIVEN_NULLS) and are_equal(stored, self.with_all_fields(json), self.layout)
 

@@ -523,6 +523,8 @@ class Function(Generic[P, R]):
         self._check_outside()
         self._check_call_options()
         call = self._call_of(args, kwargs)
+        if self.arguments.encrypting and self._options.key is not None and isinstance(self, Command):
+            call = self._repeatable(call)
         if self._options.caller is not None:
             from ropewalk.http.problems import Problem
 
@@ -645,6 +647,16 @@ class Command(Function[P, R]):
         return queue.enqueue(
             transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None, seed=seed
         )
+
+    def _repeatable(self, call: Call) -> Call:
+        """Return the call without random ciphertexts, so its retry is equal, unless that exposes their values."""
+        if (json := self.arguments.repeatable(call.arguments)) == call.arguments:
+            return call
+        # Enqueued commands store the routing key.
+        if not call.partition_key and self.routing_rule.key_of(json) != self.routing_rule.key_of(call.arguments):
+            warn_once(f"{self.name} is routed by a ciphertext, so a retry can't find its reply. Set `partition_by`.")
+            return call
+        return call if getattr(self._backend(), "is_remote", False) else self.stored_call(json)
 
     def _inherited_key(self, enqueuer: Call) -> str:
         function = self.app_commands.get(enqueuer.name)

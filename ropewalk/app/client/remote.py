@@ -77,6 +77,8 @@ _STARTS: Final = CoalescingRule[list[_Start], list[Answer]](
 class Connection:
     """A `functions.Backend` for an app at one or more URLs. Made by `App.connect`, and in use until it is closed."""
 
+    is_remote = True
+
     def __init__(
         self,
         name: str,
