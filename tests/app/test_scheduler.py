@@ -197,6 +197,37 @@ def test_only_the_command_that_ends_its_process_fails_also_behind_pages_of_defer
     assert (queue.failed, {*queue.ended}) == (["e"], {"d", "f"})
 
 
+def test_a_suspect_runs_alone_and_a_crash_is_named_once_and_followed_by_a_pause():
+    (queue := Queue("ab")).deadly = {"a"}
+    queue.lead(2)
+    assert (queue.record(), queue.last.owes_record) == ("", True)
+    with pytest.raises(Crash):
+        queue.record()
+    assert queue.last.is_exclusive
+    queue.lead()
+    assert (queue.record(), queue.scheduler.crashed, queue.last.pause_ns > 0) == ("", "a", True)
+    assert (queue.record(), queue.scheduler.crashed) == ("", "")
+
+
+def test_a_command_that_was_locking_when_its_leader_ended_continues_alone():
+    (queue := Queue("a")).remote = {"a"}
+    queue.record(1)
+    queue.lead()
+    queue.record(granted="a")
+    assert (queue.ended, queue.last.owes_record) == ([], True)
+    assert (queue.record(), queue.ended, queue.last.is_exclusive) == ("a", ["a"], True)
+
+
+@pytest.mark.parametrize(("remote", "new_terms"), [({"a timer"}, 0), (set(), 2)])
+def test_a_deferred_timer_does_not_hold_up_the_inbox(remote, new_terms):
+    (queue := Queue(["a timer"])).receive("a1", is_ordered=True)
+    queue.obstacles, queue.remote = {"a timer": "index"}, remote
+    queue.lead(new_terms)
+    for _ in range(4):
+        queue.record(granted=list(queue.waiters))
+    assert queue.ended == ["a1"]
+
+
 def check_random_history(seed):
     random, queue, ordered = Random(seed), Queue(), []
     for number in range(40):

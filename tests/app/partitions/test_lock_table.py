@@ -96,6 +96,16 @@ def test_a_waiter_that_is_passed_over_is_examined_again(answers):
     assert waiter.is_granted
 
 
+def test_all_waiters_can_be_woken_and_one_that_is_passed_over_holds_up_no_other():
+    table, examined = Table(), []
+    _, *waiters = (table.ask(age, EXCLUSIVE, b"k") for age in range(3))
+    table.wake_all()
+    assert not list(table.decide(examined.append, lambda _: True))
+    assert examined == waiters
+    table.run()
+    assert (table.examined, table.wounds) == (waiters, [])
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_granted_locks_never_conflict_and_each_waiter_has_a_reason(seed):
     def conflict(one, other):

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from ropewalk import Refuse
+from ropewalk.app.locking.lock_messages import PART_BYTES
 from ropewalk.app.resharding.protocol import SplitStage
 from ropewalk.app.resharding.requests import begin_call, begin_split, cancel_split
 from ropewalk.app.resharding.resharder import Resharder
@@ -17,7 +18,7 @@ from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.schema import COUNTS, SCHEMA, WAITING, decode_schema, prefix_of
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
-from ropewalk.core.machine import Batch, Message
+from ropewalk.core.machine import Batch, Message, Request
 from ropewalk.core.mailbox import Delivery, Mailbox, Receipt
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partitioning import PartitionId, count_of, place_in
@@ -49,7 +50,7 @@ class Part:
         self.resharder.schema, self.resharder.keys_per_step = STORED, 2
         self.locking, self.due_ns, self.time_ns, self.version, self.pauses = [], None, 0, AppState.version, 0
 
-    def record(self, *writes, messages=(), receipt=None):
+    def record(self, *writes, messages=(), receipt=None, requests=()):
         resharder, was_paused = self.resharder, self.resharder.is_paused
         step = resharder.plan(self.mailbox, Locality.NONE, self.locking) if resharder.is_active else None
         sent, resharder.state.outgoing = resharder.state.outgoing, []
@@ -57,7 +58,7 @@ class Part:
             self.mailbox.settle(receipt)
         resharder.before_write(writes)
         self.store.put_all(writes)
-        sent += resharder.apply(Batch(1, self.time_ns, [], messages, self.version), step, last_event=0)
+        sent += resharder.apply(Batch(1, self.time_ns, requests, messages, self.version), step, last_event=0)
         self.due_ns = resharder.due_ns(self.mailbox)
         self.mailbox.post_all(sent)
         self.pauses += resharder.is_paused > was_paused
@@ -257,3 +258,30 @@ def test_the_stored_state_of_a_cancellation_opens():
     part.resharder.load()
     progress = part.resharder.progress()
     assert (progress.stage, progress.awaited, part.resharder.topology.logs) == (SplitStage.CANCEL, [1], 2)
+
+
+def test_replies_reach_each_child_whenever_they_are_stored():
+    parts, ids = Parts(1, 3), []
+    replies = parts[0].resharder.replies
+    while not parts[0].resharder.is_paused:
+        ids.append(id_ := bytes([len(ids) * 97 % 255 + 1]) * 16)
+        parts[0].record(requests=[Request(id_, b"")])
+        replies.adopt([(id_, bytes(16), b"reply")], time_ns=0)
+        for _ in range(4):
+            parts.step()
+    parts.assert_ends_with(3)
+    assert {part.resharder.replies.reply_for(each) for part in parts for each in ids} == {b"reply"}
+
+
+def test_copies_fit_a_message_stay_out_of_the_parents_log_and_show_progress():
+    [parent, _] = Parts(1, 2)
+    fractions = [parent.resharder.progress().fraction]
+    parent.store.put_all([each for key in KEYS for each in (key, bytes(PART_BYTES // 2))])
+    parent.resharder.keys_per_step = 99
+    for _ in range(9):
+        parent.record()
+        assert not parent.resharder.state.outgoing
+        fractions.append(parent.resharder.progress().fraction)
+    _, letters = parent.mailbox.letters("seats/1", after=0, count_max=99, bytes_max=2**31)
+    assert PART_BYTES // 2 < max(each.size for each in letters) <= PART_BYTES
+    assert (fractions[0], fractions[-1], fractions) == (0, 1, sorted(fractions))
