@@ -348,8 +348,8 @@ class AppTest:
         if isinstance(function, Job):
             command = function.enqueue_command(call, options, now_ns=self._now_ns)
             reply = start_reply(command, worker.submit(command))
-            stored = None if reply.startswith(messages.RESULT) else worker.arguments_of(function, command.id)
-            if stored is not None and function.arguments.is_retry_of(stored, command.arguments):
+            stored = b"" if reply.startswith(messages.RESULT) else worker.arguments_of(function, command.id)
+            if stored and function.arguments.is_retry_of(stored, command.arguments):
                 reply = messages.RESULT + msgspec.json.encode(command.id)
         else:
             reply = worker.call_workflow(cast("Workflow[Any, Any]", function), call, options)

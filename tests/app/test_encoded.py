@@ -339,15 +339,21 @@ def test_steps_with_encrypted_arguments_are_replayed_and_take_effect_once(monkey
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-@pytest.mark.parametrize("kind", ["command", "job"])
-def test_a_retry_with_an_encrypted_argument_gets_the_first_reply(kind, partitions):
-    c, seen = clinic(row := model(ENCRYPTED)), []
+@pytest.mark.parametrize(
+    ("kind", "hint"),
+    [("command", ENCRYPTED), ("job", ENCRYPTED), ("workflow", ENCRYPTED), ("command", Annotated[str, SEALED])],
+)
+def test_a_retry_with_an_encrypted_argument_gets_the_first_reply(hint, kind, partitions):
+    c, seen = clinic(row := model(hint)), []
 
     def note(given: row) -> int:
         seen.append(given.x)
         return len(seen)
 
-    call = getattr(c.app, kind)(note).using(key="once").call_sync
+    async def treat(flow: Flow, given: row) -> int:
+        return note(given)
+
+    call = getattr(c.app, kind)(treat if kind == "workflow" else note).using(key="once").call_sync
     with c.app.test(partitions=partitions) as test:
         assert [call(row(id=1, x="secret")) for _ in range(2)] == [1, 1]
         with pytest.raises(Refuse, match="key_reused"):
