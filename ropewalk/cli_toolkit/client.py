@@ -448,7 +448,8 @@ def _failure(response: httpx.Response, problem: Json, *, url: httpx.URL) -> clic
 
 def _starters() -> str:
     """Return the command to suggest for starting the service, such as `ropewalk up NAME`."""
-    system = system_of(click.get_current_context())
+    # A worker thread has no context.
+    system = (context := click.get_current_context(silent=True)) and system_of(context)
     return f"`ropewalk up {system}`" if system else "`ropewalk up` or `ropewalk serve`"
 
 

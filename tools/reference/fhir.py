@@ -120,8 +120,9 @@ A match is never certain with another gender or birth order, another identifier 
 `ropewalk clinical import` appends the extension `urn:ropewalk:origin` to `meta`, with the record's URL or id at its
 source, and its `versionId` and `lastUpdated` there, as far as the input has them.
 
-- A version is left out if a newer one was imported, or if it has been edited here since. A newer version replaces
-  local edits, except a patient's links to other sources. A record that you deleted is imported again.
+- A version is left out if a newer one was imported, or if it has been edited here since. With `--source` or `--from`,
+  a change of a record that was edited here is refused; otherwise it replaces the edit. A patient's links to other
+  sources stay. A record that you deleted is imported again.
 - Without a time or version number, the last import wins.
 - With `--source` or `--from`, unedited copies of your own records are left out, and links to them lead to the
   originals. An edited copy becomes a separate record.

@@ -1,6 +1,7 @@
 """The change that a submitted resource becomes: its conditional references resolved, and an import's origin added.
 
 Promise:    an import replaces no record by an older version of its source, even if two imports run at once.
+            One from a named source replaces no local edit unasked.
 Checked by: tests/systems/clinical/test_links.py, tests/systems/clinical/cli/test_import_sources.py
 """
 
@@ -17,7 +18,15 @@ from ropewalk.systems.clinical.feed import earlier_versions
 from ropewalk.systems.clinical.fhir.codec import Resource, read, read_roughly, write
 from ropewalk.systems.clinical.links import is_conditional, references_of, relinked
 from ropewalk.systems.clinical.messages import ABSENT, REFUSE_REFERENCES, REPLACE, Change
-from ropewalk.systems.clinical.origins import Origin, content_checksum, is_older, origins_of, with_origins
+from ropewalk.systems.clinical.origins import (
+    Origin,
+    content_checksum,
+    has_same_content,
+    is_older,
+    last_imported,
+    origins_of,
+    with_origins,
+)
 from ropewalk.systems.clinical.outcomes import refused
 from ropewalk.systems.clinical.requests import FhirRequest
 from ropewalk.systems.clinical.resources import change_of
@@ -116,6 +125,13 @@ async def _imported(caller: FhirRequest, resource: Resource, seen: str) -> Chang
     is_outdated = is_edited or any(is_older(origins, origins_of(each)) for _, each in stored if own is None)
     if is_outdated and not any(each in present for each in equal):
         return None
+    if origin.key != key and present[0].content and (imported := last_imported([each for _, each in stored])):
+        new, current = read_roughly(change.content), [each for version, each in stored if version in present]
+        if not all(has_same_content(each, imported) or has_same_content(each, new) for each in current):
+            if has_same_content(new, imported):
+                return None
+            text = f"{key} was edited both here and at its source. Make them equal, or use --replace to take theirs."
+            raise refused(HTTPStatus.CONFLICT, text)
     return change if seen or is_conflict(present) else msgspec.structs.replace(change, seen=version_id(present))
 
 

@@ -23,6 +23,9 @@ NEWER: Final = "newer"
 REPLACE: Final = "replace"
 """The header of an import's writes. It says `NEWER`, or `REPLACE` for older versions too, and then the source."""
 
+MATCH: Final = "match"
+"""The `IMPORT` header of a read whose patient is sent to a source, which the audit trail then names."""
+
 OUTDATED: Final = HTTPStatus.ALREADY_REPORTED
 """The status of an import's write that was skipped, since the server has a newer version."""
 

@@ -89,6 +89,18 @@ def is_older(origins: Sequence[Origin], others: Sequence[Origin]) -> bool:
     return False
 
 
+def last_imported(history: Sequence[Resource]) -> Resource | None:
+    """Return the version that the last import stored, given the newest first. An edit may drop its origins."""
+    origins = next(filter(None, map(origins_of, history)), None)
+    return next((each for each in reversed(history) if origins_of(each) == origins), None)
+
+
+def has_same_content(one: Resource, other: Resource) -> bool:
+    """Compare two versions without their `meta`, and without a patient's links, which an import merges."""
+    ignored = dict.fromkeys(("meta", "link") if one["resourceType"] == "Patient" else ("meta",))
+    return one | ignored == other | ignored
+
+
 def content_checksum(resource: Resource) -> str:
     """Return a checksum of a resource without its `meta`. A file's data is left out, since it may be in chunks."""
     content = {name: each for name, each in resource.items() if name not in ("meta", "data", "_data")}

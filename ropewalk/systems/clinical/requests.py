@@ -219,7 +219,9 @@ class FhirRequest:
         if (level := header(self.http, _CONSISTENCY)) not in (None, "strong", "causal"):
             raise refused(HTTPStatus.BAD_REQUEST, f"Invalid {messages.CONSISTENCY} {level!r}. Use strong or causal.")
         self.asks_strong = level == "strong"
-        if given := header(self.http, _IMPORT):
+        if (given := header(self.http, _IMPORT) or "").startswith(f"{messages.MATCH} "):
+            self.ask_for(given[:500])
+        elif given:
             self.imports, _, source = given.partition(" ")
             if self.imports not in (messages.NEWER, messages.REPLACE):
                 raise refused(HTTPStatus.BAD_REQUEST, f"Invalid {messages.IMPORT} {given!r}. Use newer or replace.")

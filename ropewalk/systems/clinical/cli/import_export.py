@@ -45,7 +45,13 @@ from ropewalk.console import pluralize
 from ropewalk.systems.clinical.audit_trail import TRAIL_KEY
 from ropewalk.systems.clinical.chunks import FILE_URL
 from ropewalk.systems.clinical.cli.import_links import BrokenLink, Linked, LinkResolver
-from ropewalk.systems.clinical.cli.import_remote import PatientDownload, base_and_patient, default_source, merge_into
+from ropewalk.systems.clinical.cli.import_remote import (
+    PatientDownload,
+    base_and_patient,
+    check_merge,
+    default_source,
+    merge_into,
+)
 from ropewalk.systems.clinical.cli.import_sources import (
     ANY_ID,
     Replacement,
@@ -183,15 +189,16 @@ class _Loaded(msgspec.Struct):
     default="",
     metavar="PATIENT",
     callback=patient_id,
-    help="Merge the fetched patient into this local one.",
+    help="Merge the fetched patient into this local one, if they are a certain match.",
 )
+@click.option("--same-person", is_flag=True, help="With --link: merge them even if the match is not certain.")
 @click.option(
     "--source",
     metavar="NAME",
     callback=source_name,
     help="Put this name before each id, also in links: Patient/1001 becomes Patient/NAME.1001.",
 )
-@click.option("--replace", is_flag=True, help="Replace records even if they are newer, or of another source.")
+@click.option("--replace", is_flag=True, help="Replace records even if they are newer, edited, or of another source.")
 @asked_by
 def load(
     *,
@@ -204,6 +211,7 @@ def load(
     replace: bool = False,
     remote: str = "",
     link: str = "",
+    same_person: bool = False,
     **login: Any,
 ) -> None:
     """Import records from files, or from another server.
@@ -219,10 +227,12 @@ def load(
     """
     if bool(files) == bool(remote) or (files and (link or any(login.values()))):
         raise click.UsageError("Give either FILES, or --from URL. --link and the --from-… options need --from.")
+    if same_person and not link:
+        raise click.UsageError("--same-person needs --link.")
     base, id_ = base_and_patient(remote) if remote else ("", "")
     source = source or (base and default_source(base))
     mode = f"{REPLACE if replace else NEWER} {quote(remote, safe=':/$') or source}".strip()
-    with ExitStack() as stack:
+    with _noting_interruption(), ExitStack() as stack:
         client = stack.enter_context(open_command_client(url, headers={**terms(who, why), IMPORT: mode}))
         download = None
         if remote:
@@ -235,17 +245,20 @@ def load(
         check, input_ = SourceCheck(client, any_site=source != ""), _Input(files, download, source)
         if source:
             input_.originals |= check.own_copies(bytes(each.content) for each in input_.unchanged() if not each.kind)
+        patient = input_.originals.get(f"Patient/{id_}", f"Patient/{id_at(id_, source)}")
+        if download and link:
+            check_merge(client, f"Patient/{link}", patient, download, is_verified=same_person)
         with _progress(len(files) or 1, quiet=as_json) as show:
             total = _checked_import(client, check, input_, show, replace=replace)
         if download and not check.clashes:
-            total.refused += download.failures
-            total.patient = input_.originals.get(download.patient, f"Patient/{id_at(id_, source)}")
+            total.patient = patient
             try:
-                total.deleted = download.delete_withdrawn(client, total.patient, source)
+                total.deleted = download.delete_withdrawn(client, patient, source, replace=replace)
                 if link:
                     merge_into(client, f"Patient/{link}", total.patient)
             except Refusal as refusal:
                 total.refused.append(f"{total.patient}: {refusal.message}")
+            total.refused += download.failures
             total.warnings = download.warnings
     if check.warning and not source:
         say(f"{check.warning} Their records may have the same ids. --source NAME rules that out.", err=True)
@@ -256,6 +269,15 @@ def load(
         if check.clashes:
             say("These records are of another source. Pass --source NAME to keep both, or --replace.", err=True)
     sys.exit(1 if total.refused or any(each.is_permanent for each in total.broken_links or []) else 0)
+
+
+@contextmanager
+def _noting_interruption() -> Iterator[None]:
+    try:
+        yield
+    except KeyboardInterrupt:
+        say("Interrupted. Some records may be loaded. A second run duplicates only those without an id.", err=True)
+        raise
 
 
 def _checked_import(
@@ -854,6 +876,8 @@ def _result_of(answer: _Answer, group: Sequence[_Sent]) -> _Result:
         unsaid: _Issue = {"diagnostics": response["status"]}
         issues = response["outcome"]["issue"] if "outcome" in response else [unsaid]
         told = [" ".join((*issue.get("expression", []), issue["diagnostics"])) for issue in issues]
+        if sent.is_new and response["status"].startswith(f"{HTTPStatus.PRECONDITION_FAILED:d}"):
+            told = ["Another writer created it during this import. Run the import again."]
         refused.append(f"{sent.where}: {' '.join(told)}")
     older = sum(each["response"]["status"].startswith(f"{OUTDATED:d}") for each in answer.get("entry", []))
     return _Result(stored, accepted, refused, older=older)

@@ -20,11 +20,13 @@ from ropewalk.cli import CommandClient, json_with
 from ropewalk.systems.clinical.cli.import_sources import ANY_ID, id_at, without_foreign_merges
 from ropewalk.systems.clinical.cli.options import FHIR, bundles
 from ropewalk.systems.clinical.cli.remote import RemoteRefusal, RemoteServer, issues_in
-from ropewalk.systems.clinical.fhir.codec import Unreadable, read, write
+from ropewalk.systems.clinical.fhir.codec import Resource, Unreadable, read, read_roughly, write
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
+from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import FETCHED_PAGES_MAX, PAGE_DEFAULT
 from ropewalk.systems.clinical.links import references_of, relinked, urls_of
-from ropewalk.systems.clinical.origins import origins_of
+from ropewalk.systems.clinical.match_rules import Demographics, Grade, compare
+from ropewalk.systems.clinical.origins import has_same_content, last_imported, origins_of
 from ropewalk.systems.clinical.ownership import SHARED
 
 _KEY: Final = re.compile(rf"(([A-Z][A-Za-z]+)/{ANY_ID.pattern})(?:/_history/.*)?")
@@ -109,30 +111,40 @@ class PatientDownload:
         for key, _, content in (line.rstrip().partition(b" ") for line in self._spool):
             yield f"{self._server.base}/{key.decode()}", content
 
-    def delete_withdrawn(self, client: CommandClient, patient: str, source: str) -> int:
-        """Delete a patient's copies whose original was deleted, and count them. Warn of other missing ones."""
-        pages = bundles(client, f"/fhir/{patient}/$everything", warns=False)
-        copies = (read(bytes(entry.resource)) for page in pages for entry in page.entry)
-        missing = {
-            f"{copy['resourceType']}/{copy['id']}": origin.key
-            for copy in copies
-            for origin in origins_of(copy)[-1:]
-            if origin.record == f"{self._server.base}/{origin.key}"
-            and copy["id"] == id_at(origin.key.partition("/")[2], source)
-            and origin.key not in self._keys
-            and copy["resourceType"] not in SHARED
-        }
+    def delete_withdrawn(self, client: CommandClient, patient: str, source: str, *, replace: bool) -> int:
+        """Delete a patient's copies whose original was deleted, and count them. Edited ones need `replace`."""
+        fetched = {_local_key(each, source) for each in self._keys}
+        copies = [
+            f"{each['resourceType']}/{each['id']}"
+            for each in _local_records(client, f"{patient}/$everything")
+            if each["id"].startswith(f"{source}.") and each["resourceType"] not in SHARED
+        ]
         deleted = 0
-        for copy, original in missing.items():
-            try:
-                self._server.request(quote(original), msgspec.Raw)
-            except RemoteRefusal as refusal:
-                if refusal.status == HTTPStatus.GONE:
-                    client.remove(f"/fhir/{copy}")
-                    deleted += 1
-                    continue
-            self.warnings.append(f"{copy} is no longer among the patient's records there. Check it, or delete it.")
+        for copy in (each for each in copies if each not in fetched):
+            history = [*_local_records(client, f"{copy}/_history")]
+            if (imported := last_imported(history)) is None:
+                continue
+            origin = origins_of(imported)[-1]
+            if origin.record != f"{self._server.base}/{origin.key}" or copy != _local_key(origin.key, source):
+                continue
+            if not self._is_deleted(origin.key):
+                self.warnings.append(
+                    f"{copy} is no longer among the patient's records there. Check it, or delete it."
+                )
+            elif replace or has_same_content(history[0], imported):
+                etag = f'W/"{history[0]["meta"]["versionId"]}"'
+                _transact(client, {"request": {"method": "DELETE", "url": copy, "ifMatch": etag}})
+                deleted += 1
+            else:
+                self.failures.append(f"{copy} was deleted at its source, but edited here. Check it, and delete it.")
         return deleted
+
+    def _is_deleted(self, key: str) -> bool:
+        try:
+            self._server.request(quote(key), msgspec.Raw)
+        except RemoteRefusal as refusal:
+            return refusal.status == HTTPStatus.GONE
+        return False
 
     def _search(self, path: str, *, tolerated: tuple[int, ...]) -> list[str]:
         """Add all pages of a search. Return the reason if the first is refused with a `tolerated` status."""
@@ -194,6 +206,46 @@ class PatientDownload:
                 self._spool.write(b"%b %b\n" % (key.encode(), write(resource)))
 
 
+def check_merge(
+    client: CommandClient, survivor: str, replaced: str, download: PatientDownload, *, is_verified: bool
+) -> None:
+    """Raise ClickException if the fetched patient is merged into another, or may not be the `survivor`."""
+    survivors = _survivors_of(client, replaced)
+    if survivor in (replaced, *survivors):
+        return
+    if survivors:
+        raise click.ClickException(
+            f"{replaced} is already merged into {survivors[0]}. Remove that Patient.link first. Nothing was imported."
+        )
+    _, content = next(download.records())
+    if any(each.severity == "error" for each in check(read(content), "Patient")):
+        raise click.ClickException("The fetched Patient is invalid. Import it without --link to see why.")
+    local = client.content(f"/fhir/{survivor}", media=FHIR)
+    match = compare(Demographics.of(read_roughly(local)), Demographics.of(read_roughly(content)))
+    if not is_verified and (match is None or match.grade < Grade.CERTAIN):
+        grade = f"only a {match.grade.name.lower()}" if match else "no"
+        raise click.ClickException(
+            f"The fetched patient is {grade} match for {survivor}. If you have verified that they are one person, "
+            "add --same-person. Nothing was imported."
+        )
+
+
+def _survivors_of(client: CommandClient, patient: str) -> list[str]:
+    """Return the patients of other sources into which an imported one is merged."""
+    survivors = [
+        f"Patient/{each['id']}"
+        for each in _local_records(client, f"Patient?link={patient}")
+        if patient in _linked_as(each, "replaces")
+    ]
+    for each in _local_records(client, f"Patient?_id={patient.partition('/')[2]}"):
+        survivors += _linked_as(each, "replaced-by")
+    return [each for each in survivors if not each.startswith(f"{patient.partition('.')[0]}.")]
+
+
+def _linked_as(patient: Resource, type_: str) -> list[str]:
+    return [each["other"].get("reference", "") for each in patient.get("link", ()) if each.get("type") == type_]
+
+
 def merge_into(client: CommandClient, survivor: str, replaced: str) -> None:
     """Link a local patient to an imported one, whose records then count as theirs."""
     content, etag = client.tagged(f"/fhir/{survivor}", media=FHIR)
@@ -204,4 +256,20 @@ def merge_into(client: CommandClient, survivor: str, replaced: str) -> None:
             "resource": msgspec.Raw(write(patient)),
             "request": {"method": "PUT", "url": survivor, "ifMatch": etag},
         }
-        client.post("/fhir", {"resourceType": "Bundle", "type": "transaction", "entry": [entry]}, json_with(type=str))
+        _transact(client, entry)
+
+
+def _transact(client: CommandClient, entry: Resource) -> None:
+    client.post("/fhir", {"resourceType": "Bundle", "type": "transaction", "entry": [entry]}, json_with(type=str))
+
+
+def _local_records(client: CommandClient, path: str) -> Iterator[Resource]:
+    for page in bundles(client, f"/fhir/{path}", warns=False):
+        yield from (
+            read_roughly(bytes(it.resource)) for it in page.entry if it.resource and it.search.mode != "outcome"
+        )
+
+
+def _local_key(key: str, source: str) -> str:
+    type_, _, id_ = key.partition("/")
+    return f"{type_}/{id_at(id_, source)}"

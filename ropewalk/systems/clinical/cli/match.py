@@ -5,6 +5,7 @@ Checked by: tests/systems/clinical/cli/test_remote.py
 
 import sys
 from typing import Any, Final
+from urllib.parse import quote
 
 import click
 import msgspec
@@ -13,7 +14,7 @@ from ropewalk.cli import open_command_client, print_rows, say
 from ropewalk.systems.clinical.cli.options import FHIR, Entry, asked_by, patient_id, terms
 from ropewalk.systems.clinical.cli.remote import RemoteLogin, issues_in, open_remote, printable, remote_options
 from ropewalk.systems.clinical.fhir.codec import read, write
-from ropewalk.systems.clinical.messages import MATCH_GRADE
+from ropewalk.systems.clinical.messages import IMPORT, MATCH, MATCH_GRADE
 
 _SENT: Final = (
     "resourceType", "identifier", "name", "telecom", "gender", "birthDate", "address", "multipleBirthBoolean",
@@ -48,7 +49,7 @@ def match(*, patient: str, base: str, who: str, why: str, url: str, as_json: boo
     """
     with (
         open_remote(base, RemoteLogin(**login), who=who, why=why) as server,
-        open_command_client(url, headers=terms(who, why)) as client,
+        open_command_client(url, headers={**terms(who, why), IMPORT: f"{MATCH} {quote(base, safe=':/')}"}) as client,
     ):
         local = read(client.content(f"/fhir/Patient/{patient}", media=FHIR))
         sent = {"name": "resource", "resource": {name: each for name, each in local.items() if name in _SENT}}

@@ -132,6 +132,9 @@ async def test_an_import_never_takes_a_record_back_in_time(tmp_path: Path, optio
         assert await after(of_day(2, "final")) == await after(transaction(put)) == (0, "cancelled")
         await site.put(await site.get(key) | {"status": "amended", "meta": {"versionId": "1"}})
         assert await after(of_day(2, "final")) == await after(of_day(3, "cancelled")) == (0, "amended")
+        if options:
+            assert (await imported(site, tmp_path, [of_day(4, "corrected")], *options))[:2] == (1, 0)
+            await site.put(await site.get(key) | {"status": "corrected"})
         assert await after(of_day(4, "corrected")) == (1, "corrected")
         assert await after(of_day(2, "final"), "--replace") == (1, "final")
 

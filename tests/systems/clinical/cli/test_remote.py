@@ -152,3 +152,39 @@ async def test_a_server_without_everything_is_searched_and_changes_no_local_reco
             await site.ask("PATCH", f"/fhir/{report['patient']}", merge)
             await run(site, "import", "--from", f"{base}/Patient/1")
             assert (await site.get("Observation?patient=1"))["total"] == 1
+
+
+async def test_a_link_needs_a_certain_match_or_a_flag_and_has_one_survivor() -> None:
+    async with open_site() as south, open_site() as north:
+        await south.put(MARIA)
+        await north.put(MARIA | {"id": "maria"})
+        await north.put(MARIA | {"id": "twin", "name": [{"given": ["Ines"]}]})
+        await run(north, "match", "maria", "--from", f"{south.url}/fhir")
+        query = b64encode(f"match {south.url}/fhir".encode()).decode()
+        assert query in str(await north.get("AuditEvent?patient=maria"))
+        fetch = ("import", "--from", f"{south.url}/fhir/Patient/1", "--link")
+        assert "--same-person" in (await run(north, *fetch, "twin")).output
+        assert len(await north.keys("Patient")) == 2
+        for flags in (["--same-person"], []):
+            assert (await run(north, *fetch, "twin", *flags)).exit_code == 0
+        assert "already merged into Patient/twin" in (await run(north, *fetch, "maria", "--same-person")).output
+
+
+async def test_local_edits_outlast_changes_and_deletions_at_the_source() -> None:
+    async with open_site() as south, open_site() as north:
+        for each in (patient(), *map(observation, "abcd")):
+            await south.put(each)
+        fetch = ("import", "--from", f"{south.url}/fhir/Patient/1", "--source", "s")
+        await run(north, *fetch)
+        for with_meta, without_meta in ("ac", "bd"):
+            await north.ask("PATCH", f"/fhir/Observation/s.{with_meta}", {"status": "amended"})
+            await north.put(observation(f"s.{without_meta}", about="s.1", status="amended"))
+        assert (await run(north, *fetch)).exit_code == 0
+        for changed, deleted in ("ab", "cd"):
+            await south.put(observation(changed, status="cancelled"))
+            await south.ask("DELETE", f"/fhir/Observation/{deleted}")
+        result = await run(north, *fetch)
+        assert (result.exit_code, result.stdout.count("edited")) == (1, 4)
+        assert len(await north.keys("Observation?status=amended")) == 4
+        assert (await run(north, *fetch, "--replace")).exit_code == 0
+        assert [each["resource"]["status"] for each in (await north.get("Observation"))["entry"]] == ["cancelled"] * 2
