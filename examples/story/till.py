@@ -98,7 +98,7 @@ def answering(do: Handler) -> Handler:
         try:
             return await do(task)
         except Problem as refusal:
-            return str(refusal)
+            return f"declined: {refusal}"
 
     return answer
 

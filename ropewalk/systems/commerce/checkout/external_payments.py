@@ -2,7 +2,7 @@
 
     ROPEWALK_PAYMENT_HANDLER=bank         buyers can pay with the handler `bank`
 
-    Kind.AUTHORISE    hold the money         AUTHORISED, or any other text that says why not
+    Kind.AUTHORISE    hold the money         AUTHORISED, or "declined: " and the reason
     Kind.CAPTURE      take it                CAPTURED
     Kind.VOID         release the hold       VOIDED, or CAPTURED if it was already taken: then change nothing
     Kind.REFUND       give it back           REFUNDED
@@ -18,6 +18,7 @@ Checked by: tests/systems/commerce/checkout/test_external_payments.py
 """
 
 import os
+import re
 from enum import StrEnum
 from typing import Final
 
@@ -43,12 +44,21 @@ AUTHORISED, CAPTURED, VOIDED, REFUNDED = "authorised", "captured", "voided", "re
 PENDING: Final = "pending"
 """The result of a task whose outcome the worker does not know yet."""
 
-_NO_REFUSALS: Final = frozenset({
-    AUTHORISED, CAPTURED, REFUNDED, PENDING, "", "accepted", "approved", "authorized", "completed", "done", "ok",
-    "paid", "processing", "received", "requires_capture", "settled", "settling", "submitted_for_settlement",
-    "succeeded", "success", "timed out", "timeout", "unknown",
-})  # fmt: skip
-"""Statuses that a worker may pass on from its processor. Sagas are replayed: a change needs new saga versions."""
+# Sagas are replayed: a change of these patterns needs new saga versions.
+_REFUSAL: Final = re.compile(r"(declined|refused|rejected|denied)\b|(no|failed|cancell?ed|voided)$")
+"""The start of an answer that refuses, whatever follows."""
+
+_REASON: Final = re.compile(
+    r"\b(declin|refus|reject|denied|insufficient|not enough|exceed|limit|expired|invalid|incorrect|stolen|lost card"
+    r"|fraud|blocked|frozen|closed|restricted|disputed|unsupported|too (old|late)|must not|already failed"
+    r"|not (honou?r|found|allowed|permitted|supported|authori[sz]ed|approved)"
+    r"|(no|unknown|bad) (such|card|token|account|funds|money))"
+)
+_DOUBT: Final = re.compile(
+    r"\b(5\d\d\b|time ?out|timed out|deadline|retries|connect|socket|network|gateway|upstream|server|respon|json"
+    r"|pending|duplicate|already (captured|refunded|paid))"
+)
+"""The usual reasons for a refusal, and the words that void one, as in "connection refused"."""
 
 
 class Charge(msgspec.Struct, frozen=True, gc=False):
@@ -72,8 +82,11 @@ class PartialRefund(Charge, frozen=True, gc=False, kw_only=True):
 
 
 def may_have_happened(answer: object) -> bool:
-    """Return False only if a worker's answer is a refusal: False, or a text that is no status of a payment."""
-    return answer.strip().lower() in _NO_REFUSALS if isinstance(answer, str) else answer is not False
+    """Return False only if a worker's answer is a refusal: False, or a text that clearly says so."""
+    if not isinstance(answer, str):
+        return answer is not False
+    text = re.sub(r"(?<=[a-z])(?=[A-Z])|[_-]", " ", answer.strip()).lower()
+    return not (_REFUSAL.match(text) or (_REASON.search(text) and not _DOUBT.search(text)))
 
 
 def handler() -> str:

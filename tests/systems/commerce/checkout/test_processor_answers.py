@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.worker import working
-from ropewalk.systems.commerce.checkout.external_payments import HANDLER, Charge, Kind
+from ropewalk.systems.commerce.checkout.external_payments import HANDLER, Charge, Kind, may_have_happened
 from ropewalk.systems.commerce.service import commerce
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import begin, open_shop
@@ -16,11 +16,11 @@ from tests.systems.commerce.checkout.test_external_payments import ANSWERS, by_c
 
 pytestmark = pytest.mark.slow
 
-UNCLEAR = ("pending", None)
+UNCLEAR = ("error 502", None)
 """Each stands for a step that happened, and for one that did not."""
 
 AUTHORISATIONS = [("authorised", False), ("declined", False), ("captured", True), *product(UNCLEAR, (False, True))]
-CAPTURES = [("captured", True), *product((*UNCLEAR, "error 502"), (False, True))]
+CAPTURES = [("captured", True), *product((*UNCLEAR, "declined"), (False, True))]
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +46,7 @@ def test_taken_money_is_an_order_or_waits_for_an_operator() -> None:
     async def buy(client: Any, card: int) -> None:
         response = await client.post(f"{await begin(client, rose=1)}/complete", json=by_card(f"{card}"))
         _, (capture, _), void = scripts[card]
-        is_known = void == "the truth" and not (capture == "error 502" and card in taken)
+        is_known = void == "the truth" and not (capture == "declined" and card in taken)
         allowed = {"order" if card in taken else "payment_failed", *([] if is_known else ["stuck"])}
         assert response.json().get("code", "order") in allowed, scripts[card]
 
@@ -60,7 +60,7 @@ def test_taken_money_is_an_order_or_waits_for_an_operator() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.parametrize("unclear", [None, "Pending"])
+@pytest.mark.parametrize("unclear", [None, "error 502"])
 def test_a_pending_refund_is_asked_about_again_and_cannot_be_paid_twice(unclear: object) -> None:
     answers: dict[str, object] = {**ANSWERS, Kind.REFUND_PART: unclear}
 
@@ -83,3 +83,9 @@ def test_a_pending_refund_is_asked_about_again_and_cannot_be_paid_twice(unclear:
             assert await payments(client) == [("captured", 4000)]
 
     asyncio.run(main())
+
+
+def test_only_a_clear_refusal_means_that_nothing_happened() -> None:
+    refusals = (False, "declined: timeout", "card_declined", "InsufficientFunds", "Do not honor", "exceeds_credits")
+    unclear = ("", "Pending", "oops", "error 502", "connection refused", "invalid JSON", "deadline exceeded", 502)
+    assert tuple(filter(may_have_happened, (*refusals, *unclear))) == unclear

@@ -1,13 +1,18 @@
 """Values are read as versions 2 and 3 of the shop stored them."""
 
 from datetime import UTC, datetime
+from pathlib import Path
 
-from ropewalk.core import decode_value
+from ropewalk.coordination.sagas.messages import ListSagas
+from ropewalk.core import decode_value, encode_value
+from ropewalk.storage import MemorySegmentStore
 from ropewalk.systems.commerce.checkout.discounts import Redeeming, Uses
 from ropewalk.systems.commerce.checkout.documents import Buyer, Order, Progress
 from ropewalk.systems.commerce.checkout.messages import PaymentRow, RefundRow
 from ropewalk.systems.commerce.checkout.settings import Discount
 from ropewalk.systems.commerce.checkout.state import Count, HourStart, OrderKept, Unsent, Value
+from ropewalk.systems.commerce.service import commerce
+from tests.stored import replay
 
 STORED = bytes.fromhex(
     "9487a4636f6465a54541524c59a474797065a56669786564a576616c756564a57469746c65a54561726c79a7656e64735f6174d6ff6b36"
@@ -50,3 +55,12 @@ def test_order_records_and_their_indexes_are_read_whole() -> None:
             9, "p", "c", "o", 1, refunds=(RefundRow("r", 1, "", "", (), (), returned=(("li", 1),)),), begun_ns=7
         ),
     ]
+
+
+def test_a_stored_checkout_and_refund_of_version_2_replay_their_unclear_answers() -> None:
+    """The authorisation and the refund were first answered with "error 502"."""
+    service = next(each for each in commerce.together() if each.name == "commerce-sagas")
+    machine = service.machine(MemorySegmentStore(), service.places[0])
+    replay(Path(__file__).parent / "stored" / "sagas-2.txt", machine)
+    sagas = decode_value(machine.read(encode_value(ListSagas())), list[dict])
+    assert [each["state"] for each in sagas] == ["completed"] * 2
