@@ -4,7 +4,8 @@ Encoders use the same file names for different bytes. The first upload of a name
 stored in a folder of its own. So a spare's files, such as its initialization section, are there when it takes over.
 
 Pure:       no I/O, clock or randomness.
-Not given:  telling two encoders apart that have the same key, address and User-Agent.
+Not given:  keeping apart the files of twins: encoders with the same key, address and User-Agent. If they number their
+            segments alike, each segment plays once, from either.
 Checked by: tests/systems/media/test_encoders.py
 """
 
@@ -43,8 +44,29 @@ def is_rival(known: MediaList, given: MediaList, encoder: str) -> bool:
     """Return True if a playlist is another encoder's. One that continues the stored playlist is the same stream."""
     if not (encoder and known.segments and given.segments) or known.feed is None or known.feed.encoder == encoder:
         return False
-    last = known.segments[-1]
-    return not any((each.source, each.file) == (last.source, last.file) for each in reversed(given.segments))
+    return not _lists(given, known.segments[-1])
+
+
+def has_twin(state: State, command: PutList, known: MediaList, given: MediaList) -> bool:
+    """Return True if the followed encoder's playlist neither continues the stored one, nor comes from a restart.
+
+    A restarted encoder lists only files that it has uploaded since the stored playlist last grew.
+    """
+    if command.uploaded or command.skipped or len(given.segments) < 2 or not known.segments:
+        return False
+    if known.feed is None or known.feed.encoder != command.encoder or given.number == known.segments[-1].source + 1:
+        return False
+    if _lists(given, known.segments[-1]):
+        return False
+    files = (state.get(f"{command.title}/{each.file.path}") for each in given.segments)
+    return any(isinstance(each, File) and each.versions[-1].put_ns < _fed_ns(known) for each in files)
+
+
+def as_played(known: MediaList, given: MediaList) -> MediaList:
+    """Give a playlist's segments the stored versions of their files, which a twin has since replaced."""
+    played = {(it.source, it.file.path): it for it in known.segments if it.source <= known.segments[-1].source}
+    pairs = [(each, played.get((each.source, each.file.path), each)) for each in given.segments]
+    return replace(given, segments=tuple(replace(old, is_discontinuous=new.is_discontinuous) for new, old in pairs))
 
 
 def is_silent(playlist: MediaList, time_ns: int) -> bool:
@@ -62,6 +84,10 @@ def unplayed(state: State, title: str, known: MediaList, given: MediaList) -> Me
     segments = [*takewhile(is_new, reversed(given.segments))][::-1]
     segments[:1] = [replace(each, is_discontinuous=True) for each in segments[:1]]
     return replace(given, segments=tuple(segments), number=given.number + len(given.segments) - len(segments))
+
+
+def _lists(playlist: MediaList, segment: Segment) -> bool:
+    return any((each.source, each.file) == (segment.source, segment.file) for each in reversed(playlist.segments))
 
 
 def _fed_ns(playlist: MediaList) -> int:

@@ -284,13 +284,15 @@ def _put_list(state: State, command: messages.PutList, entry: Entry[Command | Fo
         return Applied(Refused("bad_range", f"{key} {detail}"))
     if keeps_lines and not (known is None and given.is_ended):
         given = msgspec.structs.replace(given, segments=_dated(given.segments))
-    if (
-        isinstance(known, MediaList)
-        and encoders.is_rival(known, given, command.encoder)
-        and not encoders.is_silent(known, entry.time_ns)
-    ):
-        detail = f"{key} follows another encoder. This one takes over if that is silent for {known.target_s} s."
-        return Applied(Refused("other_encoder", detail))
+    if isinstance(known, MediaList) and not encoders.is_silent(known, entry.time_ns):
+        if encoders.has_twin(state, command, known, given):
+            given = encoders.as_played(known, given)
+        would_repeat = encoders.has_twin(state, command, known, given) and _new_segments(
+            known, given, leaves_out=True
+        )
+        if would_repeat or encoders.is_rival(known, given, command.encoder):
+            detail = f"{key} follows another encoder. This one takes over if that is silent for {known.target_s} s."
+            return Applied(Refused("other_encoder", detail))
     if not (isinstance(known, MediaList) and _only_appends(known, given, command.skipped)):
         if command.skipped:
             return Applied(Refused(INCOMPLETE, f"{key} does not continue the stored playlist. Send all of it."))

@@ -15,8 +15,8 @@ class Broadcast:
     def __init__(self, window: int) -> None:
         self.window, self.state, self.contents, self.played = window, {}, {}, {}
 
-    def apply(self, command: object, number: int) -> object:
-        applied = machine.apply(self.state, Entry(command, (1 + 2 * number) * 10**9, 1, version=machine.RULES))
+    def apply(self, command: object, number: float) -> object:
+        applied = machine.apply(self.state, Entry(command, int(1 + 2 * number) * 10**9, 1, version=machine.RULES))
         for key, value in applied.writes.items():
             self.state[key] = value
         machine.check(self.state)
@@ -51,3 +51,19 @@ def test_a_spare_takes_over_where_the_main_encoder_fell_silent(window: int, orde
             assert isinstance(reply, Refused) == (encoder == "s" and number < 9)
     assert " ".join(broadcast.played.values()) == "m0 m1 m2 m3 m4 m5 m6 |s7 s8 s9 s10 s11"
     assert (broadcast.state["match/i"].number == 0) == (window == 100)
+
+
+@pytest.mark.parametrize("lag", range(7))
+@pytest.mark.parametrize("name", ["{number}", "{encoder}{number}"])
+def test_encoders_that_look_alike_do_not_loop(name: str, lag: int) -> None:
+    broadcast = Broadcast(5)
+    for tick in range(20):
+        for encoder, number, delay in [("m", tick, 0), ("s", tick - lag, 0.5)][: 1 + (tick >= lag)]:
+            listed = range(max(0, number - 4), number + 1)
+            paths = [name.format(encoder=encoder, number=each) for each in listed]
+            blob = BlobRef(checksum(f"{encoder}{number}".encode()).hex() * 2, 1, bytes(32))
+            broadcast.apply(PutFile("match", paths[-1], blob, "same"), tick + delay)
+            playlist = MediaList(2, tuple(Segment(Named(each), 2_000_000) for each in paths), listed[0])
+            broadcast.apply(PutList("match", "i", playlist, encoder="same"), tick + delay)
+    stored = broadcast.state["match/i"]
+    assert 20 <= stored.number + stored.length <= 22 + min(lag, 4)
