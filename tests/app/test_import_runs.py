@@ -14,9 +14,13 @@ def sent_by(story):
     """Return the rows that each file's run applies, or ? if it asks.
 
     A letter is a row, which is refused if it is a capital. A run is interrupted at !. A day passes at /.
+    The runs before ^ were those of a release without records.
     """
     remembered, record, age_s, results = set(), None, 0, []
     for word in story.split():
+        if word == "^":
+            record = None
+            continue
         if word == "/":
             remembered.clear()
             age_s = 86_400
@@ -46,6 +50,9 @@ def sent_by(story):
     [
         ("ab ab abc xy", "ab - c xy"),
         ("aBcD abc abc", "ac b -"),
+        ("ab ^ ab ^ abc ^ xy", "ab - c xy"),
+        ("ab ^ xb xb--again", "ab ? xb"),
+        ("ab ^ xb--name ^ yb--resume", "ab x y"),
         ("aBc ca", "ac -"),
         ("aB!cd abcd", "a bcd"),
         ("a b a a--again a", "a b ? a -"),

@@ -78,6 +78,20 @@ class ImportRun:
             is_mended = last.refused and last.last_key and last.last_key.removesuffix(last.salt) in self._keys
             if is_mended and not self._find([last.last_key]):
                 raise _forgotten("Correct the refused rows without adding or removing lines")
+        elif intent is Intent.UNKNOWN:
+            self._follow_unrecorded()
+
+    def _follow_unrecorded(self) -> None:
+        """Continue a run of release 0.4.0 or earlier, which left no record, only if it had this file's first rows."""
+        readable = [place for place, key in enumerate(self._keys) if key]
+        repeated = self.imported_among(readable)
+        if repeated != readable[: len(repeated)]:
+            self._ask(repeated)
+        elif 0 < len(repeated) < len(readable):
+            self.notice = (
+                f"An earlier release has imported the first {len(repeated):,} rows under this name, so they are "
+                "skipped. If that was another file, import those rows with a new --name."
+            )
 
     def _continue(self, last: ImportRecord, expected: list[int], age_s: float, intent: Intent) -> None:
         if not last.has_ended:
