@@ -1,12 +1,16 @@
 """Every notation of an item finds the same item, also in the data of version 2; and shipments expire."""
 
+import asyncio
 from itertools import product
+from types import SimpleNamespace
 
 import pytest
 
 from ropewalk import Entry
-from ropewalk.systems.logistics.shipments import machine, messages
+from ropewalk.errors import NotAccepted
+from ropewalk.systems.logistics.shipments import machine, messages, upkeep
 from ropewalk.systems.logistics.shipments.queries import answer
+from ropewalk.testing.virtual_time import run_virtual
 from tests.systems.logistics.shipments.test_machine import Goods, event, withdrawn
 
 CASE = (
@@ -60,3 +64,31 @@ def test_a_shipment_expires_after_its_last_change_or_the_first_pass() -> None:
     for day, left in ((31, ["b", "old"]), (51, ["old"]), (62, [])):
         apply(goods, messages.ExpireShipments(("a", "b", "old"), 30), day=day)
         assert [each.id for each in answer(goods.state, messages.ListShipments())] == left
+
+
+def test_the_upkeep_outlasts_a_failure_and_goes_through_all_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    goods, failures = Goods(2), [NotAccepted("no leader")]
+    for module in (machine, upkeep):
+        monkeypatch.setattr(module, "UPKEEP_ROWS", 1)
+    goods.capture(event("shipping", minute=1, epcList=[CASE[0], PALLET[0]]))
+    for id_ in "abc":
+        apply(goods, messages.PutShipment(id_, messages.Shipment((), "van", messages.Place(1, 1, 1))), version=2)
+
+    async def ask(query: object) -> object:
+        return SimpleNamespace(value=answer(goods.state, query))
+
+    async def call(command: object) -> None:
+        if failures:
+            raise failures.pop()
+        apply(goods, command, day=int(asyncio.get_running_loop().time() // 86_400))
+        goods.state = {key: value for key, value in goods.state.items() if value is not None}
+
+    async def ask_as(_: object, query: object, __: object) -> object:
+        return answer(goods.state, query)
+
+    monkeypatch.setattr(upkeep, "ask_as", ask_as)
+    with pytest.raises(TimeoutError):
+        run_virtual(
+            asyncio.wait_for(upkeep.keep_up(SimpleNamespace(ask=ask, call=call), retention_days=1), 3 * 86_400)
+        )
+    assert (goods.status(PALLET[1]), [*answer(goods.state, messages.ListShipments())]) == ("in_transit", [])
