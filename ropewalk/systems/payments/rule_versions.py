@@ -107,4 +107,7 @@ BANKS_ARE_ISOLATED: Final = 9
 """From this version, each bank has its own room for uploads and held files, and can't probe others' trace numbers."""
 
 FAILURES_ARE_KEPT: Final = 9
-"""From this version, an instant payment's rejection is permanent, and a failed reversal is added to the journal."""
+"""From this version, an instant payment's rejection is permanent, and a failed reversal is added to the journal.
+
+Also, a payment may have a UETR that another bank has used.
+"""

@@ -45,6 +45,9 @@ from ropewalk.cli import (
 from ropewalk.core import Checksum
 
 _POLL_S: Final = 0.05
+_EARLY_NS: Final = 5 * 86_400 * 10**9
+"""A window that is further ahead is not just the next one after a long weekend."""
+
 _CODES: Final = {
     "accepted": 0, "refused": 1, "unreadable": 2, "no_service": NO_SERVICE, "not_accepted": TRY_AGAIN,
     "unknown": TRY_AGAIN,
@@ -67,7 +70,9 @@ _DELIVERY_TITLES: Final = {
 
 _OUTGOING: Final = json_with(window=int, routing=str, part=int)
 _WINDOW: Final = json_with(window=int, closed_ns=int)
-_SETTLED: Final = json_with(window=int, closed_ns=int, posted=int, returned=int, rejected=int, positions=[dict])
+_SETTLED: Final = json_with(
+    window=int, closed_ns=int, through_ns=int, settled=str, posted=int, returned=int, rejected=int, positions=[dict]
+)
 
 
 @click.command()
@@ -145,7 +150,7 @@ def match(
 @click.option("--through-ns", default=0, help="Settle all that is due by this time, in nanoseconds since 1970.")
 @with_client
 def settle(client: CommandClient, *, through_ns: int, as_json: bool) -> None:
-    """Settle now what is due next.
+    """Settle now what is due next, even if that is days ahead.
 
     Prints what each institution owes and is owed.
     """
@@ -156,6 +161,8 @@ def settle(client: CommandClient, *, through_ns: int, as_json: bool) -> None:
             raise click.ClickException("Nothing to settle: no entry waits for a window.") from refusal
         raise
     window = _closed(client, started["window"])
+    if not through_ns and window["through_ns"] - window["closed_ns"] > _EARLY_NS:
+        say(f"These entries were not due until {window['settled']}. --through-ns limits what is settled.", err=True)
     if as_json:
         print_json(window)
         return
@@ -257,13 +264,16 @@ def _closed_windows(client: CommandClient, after: int | None = None) -> list[int
 def _saved(client: CommandClient, row: Json, folder: Path | None, *, route: str, stem: str) -> Json:
     if folder is None:
         return row
-    folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{stem}-{row['window']}-{row['routing']}-{row['part']}.ach"
     url = f"/windows/{row['window']}/{route}/{row['routing']}/{row['part']}"
-    with (
-        spinner(f"saving {path}"),
-        client.download(url, media="text/plain", method="GET") as chunks,
-        atomic_write_to(path) as file,
-    ):
-        file.writelines(chunks)
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        with (
+            spinner(f"saving {path}"),
+            client.download(url, media="text/plain", method="GET") as chunks,
+            atomic_write_to(path) as file,
+        ):
+            file.writelines(chunks)
+    except OSError as error:
+        raise click.ClickException(f"Can't save {path}: {error.strerror}. Check --output.") from error
     return {**row, "saved": str(path)}

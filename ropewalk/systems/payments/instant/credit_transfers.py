@@ -16,15 +16,17 @@ The first of these events decides, and a later verdict changes nothing. A shard 
 the decision arrives. It does not poll, since the decision is sent as soon as it is made.
 `coordination.two_phase_commit` has the rules for both sides.
 
-Promise:    a known UETR gets its payment's status, and moves money at most once, for ever; a different payment with a
+Promise:    a bank's UETR gets its payment's status, and moves money at most once, for ever; its next payment with a
             used UETR changes nothing (DUPL). Both halves of a cross-shard payment move or neither does, and both
             shards end with identical responses; the debtor's shard responds in bounded time, whatever happens to the
             other.
-Not given:  that a shard without a half of a payment knows its UETR: if two banks use one UETR for two payments, only
-            a shard that sees both detects it.
+Not given:  one UETR for two banks' cross-shard payments that meet on a shard: messages between shards name only the
+            UETR, so the second gets DUPL.
 Checked by: tests/systems/payments/instant/test_stories.py, test_properties.py, test_cross_shard_messages.py,
             test_elsewhere_properties.py
 """
+
+from msgspec import UNSET
 
 from ropewalk.coordination import Decision, ParticipantState, two_phase_commit
 from ropewalk.systems.payments.instant import refusals, responses
@@ -40,12 +42,16 @@ from ropewalk.systems.payments.iso20022.reasons import REASONS
 
 def take_payment(record: Record, transfer: CreditTransfer, *, time_ns: int) -> StatusReport:
     """Process a credit transfer and return its status report: accepted, rejected or pending."""
-    known = record.find(transfer.uetr)
+    known, is_later = record.find_own(transfer)
     if known is not None:
         if _is_same(known, transfer):
             return responses.report(known)
         return responses.rejection(transfer, "DUPL", time_ns=time_ns)
     if reason := record.rejections.reason_of(transfer):
+        return responses.rejection(transfer, reason, time_ns=time_ns)
+    peer = refusals.peer_of(record, transfer.creditor_agent)
+    if is_later and (reason := _against_sharing(record, transfer, peer=peer)):
+        record.rejections.add(transfer, reason)
         return responses.rejection(transfer, reason, time_ns=time_ns)
     payment = Payment(
         transfer=transfer,
@@ -53,9 +59,9 @@ def take_payment(record: Record, transfer: CreditTransfer, *, time_ns: int) -> S
         creditor=refusals.account_of(record.directory, transfer.creditor_agent, transfer.creditor.account),
         taken_ns=time_ns,
         status=Status.PENDING,
+        is_later=is_later or UNSET,
     )
     payment.note(Note(time_ns, "taken", transfer.debtor_agent.routing))
-    peer = refusals.peer_of(record, transfer.creditor_agent)
     if peer < 0:
         reason = refusals.against_payment(record, transfer, debtor=payment.debtor, creditor=payment.creditor)
     else:
@@ -82,7 +88,7 @@ def settle(record: Record, payment: Payment, *, peer: int, time_ns: int) -> None
     if record.policies.get(payment.creditor, USUAL_POLICY).asks:
         reason = refusals.against_ledger(hold(record.ledger, transfer, time_ns=time_ns))
         if not reason:
-            record.waiting.begin(transfer.uetr, time_ns=time_ns)
+            record.waiting.begin(payment.key, time_ns=time_ns)
             return
     else:
         reason = refusals.against_ledger(pay(record.ledger, transfer, time_ns=time_ns))
@@ -99,7 +105,7 @@ def conclude(record: Record, payment: Payment, reason: str, *, time_ns: int) -> 
     reason = reason or refusals.against_ledger(post(record.ledger, transfer, time_ns=time_ns))
     if reason:
         void(record.ledger, transfer, time_ns=time_ns)
-    record.waiting.end(transfer.uetr)
+    record.waiting.end(payment.key)
     responses.close(record, payment, reason, time_ns=time_ns)
 
 
@@ -168,7 +174,7 @@ def set_out(record: Record, payment: Payment, *, peer: int, time_ns: int) -> str
     if reason:
         payment.peer = -1
     else:
-        record.waiting.begin(transfer.uetr, time_ns=time_ns)
+        record.waiting.begin(payment.key, time_ns=time_ns)
         tell(record, peer, Weigh(transfer, time_ns))
     return reason
 
@@ -176,7 +182,8 @@ def set_out(record: Record, payment: Payment, *, peer: int, time_ns: int) -> str
 def weigh(record: Record, sender: int, message: Weigh, *, time_ns: int) -> None:
     """Vote on an incoming cross-shard payment: yes, no, or pending a person's decision."""
     transfer = message.transfer
-    if record.find(transfer.uetr) is not None:
+    known, is_later = record.find_own(transfer)
+    if known is not None or (is_later and _has_crossed(record, transfer.uetr)):
         tell(record, sender, Verdict(transfer.uetr, "DUPL"))
         return
     payment = Payment(
@@ -185,6 +192,7 @@ def weigh(record: Record, sender: int, message: Weigh, *, time_ns: int) -> None:
         creditor=refusals.account_of(record.directory, transfer.creditor_agent, transfer.creditor.account),
         taken_ns=message.taken_ns,
         status=Status.PENDING,
+        is_later=is_later or UNSET,
         peer=sender,
         arrives=True,
         far=far_key(transfer.debtor_agent.routing, transfer.debtor.account),
@@ -212,7 +220,7 @@ def give_verdict(record: Record, payment: Payment, reason: str, *, time_ns: int)
 
 def hear_verdict(record: Record, sender: int, verdict: Verdict, *, time_ns: int) -> None:
     """Apply the creditor shard's verdict to a pending payment: conclude it, or wait for a person."""
-    payment = record.find(verdict.uetr)
+    payment = record.find_crossing(verdict.uetr)
     if payment is None or payment.status is not Status.PENDING or not payment.leaves or payment.peer != sender:
         return
     if verdict.asks:
@@ -233,14 +241,14 @@ def conclude_leaving(record: Record, payment: Payment, reason: str, *, time_ns: 
         void_half(record.ledger, half, time_ns=time_ns)
     else:
         post_half(record.ledger, half, time_ns=time_ns)
-    record.waiting.end(uetr)
+    record.waiting.end(payment.key)
     tell(record, payment.peer, Concluded(uetr, reason, time_ns))
     responses.close(record, payment, reason, time_ns=time_ns)
 
 
 def hear_concluded(record: Record, sender: int, message: Concluded, *, time_ns: int) -> None:
     """Apply the debtor shard's decision, unless this shard refused the UETR as a duplicate."""
-    payment = record.find(message.uetr)
+    payment = record.find_crossing(message.uetr)
     if payment is None or payment.status is not Status.PENDING or not payment.arrives or payment.peer != sender:
         return
     is_held = payment.stand is ParticipantState.PREPARED
@@ -251,6 +259,17 @@ def hear_concluded(record: Record, sender: int, message: Concluded, *, time_ns: 
     elif is_held:
         post_half(record.ledger, record.half_of(payment), time_ns=time_ns)
     responses.close(record, payment, message.reason, time_ns=message.time_ns)
+
+
+def _against_sharing(record: Record, transfer: CreditTransfer, *, peer: int) -> str:
+    """Return why a payment can't share its UETR, or an empty string. Only members can, which bounds the keys."""
+    if refusals.institution_of(record.directory, transfer.debtor_agent) < 0:
+        return "RC03"
+    return "DUPL" if peer >= 0 and _has_crossed(record, transfer.uetr) else ""
+
+
+def _has_crossed(record: Record, uetr: str) -> bool:
+    return any(each.peer >= 0 for each in record.find_all(uetr))
 
 
 def _is_same(known: Payment, given: CreditTransfer) -> bool:

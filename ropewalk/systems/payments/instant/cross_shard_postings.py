@@ -22,6 +22,7 @@ from ropewalk.core import checksum
 from ropewalk.errors import invariant
 from ropewalk.systems.payments.banks.accounts import USD, Holder, Move, Party, account_id
 from ropewalk.systems.payments.instant.postings import Moved, transfer_id
+from ropewalk.systems.payments.instant.shared_uetrs import uetr_in
 from ropewalk.systems.payments.ledger.layout import TRANSFER, Rows, TransferFlags, get, ids_of, put
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
@@ -132,7 +133,7 @@ def _row(half: Half, purpose: Move, *, number: int) -> Rows:
     """Build the transfer row for half of a payment. In a post or void, zero fields inherit from the hold."""
     rows = np.zeros(1, TRANSFER)
     put(rows[0], "id", transfer_id(purpose, half.uetr, number))
-    put(rows[0], "user_data_128", int(half.uetr.replace("-", ""), 16))
+    put(rows[0], "user_data_128", int(uetr_in(half.uetr).replace("-", ""), 16))
     rows["user_data_64"], rows["user_data_32"] = half.key, half.peer + 1
     return rows
 

@@ -5,7 +5,7 @@
     events     ◄─ instant.payment · instant.return · instant.recall: the message that reports it
     messages   ◄► the other bank's shard, if that is another (`cross_shard_messages`)
 
-Promise:    a UETR moves money at most once, for ever; pending payments are decided or time out; every pending cent is
+Promise:    a payment moves money at most once, ever; pending payments are decided or time out; every pending cent is
             reserved, and returns never exceed the payment (`check`). A cross-shard payment moves on both shards or on
             neither.
 Checked by: tests/systems/payments/instant/test_instant.py, test_stories.py, test_properties.py,
@@ -118,24 +118,22 @@ def _done(
     record: Record, command: messages.Take | messages.Decide | messages.DecideRecall, *, time_ns: int
 ) -> AnyReply:
     match command:
-        case messages.Take(message):
-            return messages.Answered(_take(record, message, time_ns=time_ns))
+        case messages.Take():
+            return messages.Answered(_take(record, command, time_ns=time_ns))
         case messages.Decide():
             return credit_transfers.decide(record, command, time_ns=time_ns)
         case messages.DecideRecall():
             return recalls.decide_recall(record, command, time_ns=time_ns)
 
 
-def _take(
-    record: Record, message: model.CreditTransfer | model.PaymentReturn | model.CancellationRequest, *, time_ns: int
-) -> model.StatusReport | model.Resolution:
-    match message:
+def _take(record: Record, command: messages.Take, *, time_ns: int) -> model.StatusReport | model.Resolution:
+    match message := command.message:
         case model.CreditTransfer():
             return take_payment(record, message, time_ns=time_ns)
         case model.PaymentReturn():
-            return take_return(record, message, time_ns=time_ns)
+            return take_return(record, message, time_ns=time_ns, payment_key=command.key or "")
         case model.CancellationRequest():
-            return recalls.take_recall(record, message, time_ns=time_ns)
+            return recalls.take_recall(record, message, time_ns=time_ns, payment_key=command.key or "")
 
 
 def _set_policy(record: Record, command: messages.SetPolicy) -> AnyReply:
@@ -187,7 +185,7 @@ def hear(record: Record, shard: int, message: cross_shard.AnyMessage, *, time_ns
         case cross_shard.RecallAnswered():
             recalls.hear_recall_answered(record, message)
         case cross_shard.Noted(uetr, note):
-            payment = record.find(uetr)
+            payment = record.find_crossing(uetr)
             if payment is not None:
                 payment.note(note)
 
@@ -205,6 +203,8 @@ def answer(record: Record, query: messages.AnyQuery) -> object:
             return responses.report(payment)
         case messages.GetPayment(uetr):
             return _view(record, _payment(record, uetr))
+        case messages.FindPayments(uetr):
+            return {each.key: _view(record, each) for each in record.find_all(uetr)}
         case messages.GetReport(uetr):
             return responses.report(_payment(record, uetr))
         case messages.GetReturn(uetr, number):

@@ -24,9 +24,10 @@ class Command(msgspec.Struct, frozen=True, tag=True, tag_field="command"):
 
 
 class Take(Command, frozen=True):
-    """Process a credit transfer, a return or a recall, and respond to it."""
+    """Process a credit transfer, a return or a recall, and respond to it. `key` is for a shared UETR."""
 
     message: model.CreditTransfer | model.PaymentReturn | model.CancellationRequest
+    key: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class Decide(Command, frozen=True):
@@ -105,6 +106,12 @@ class GetPayment(Query, frozen=True):
     uetr: str
 
 
+class FindPayments(Query, frozen=True):
+    """Get all payments with a UETR, by their keys. Other queries and decisions take such a key as their `uetr`."""
+
+    uetr: str
+
+
 class GetReport(Query, frozen=True):
     """Get the latest status report (pacs.002) of a payment."""
 
@@ -150,6 +157,7 @@ class ListDeciders(Query, frozen=True):
 AnyQuery: TypeAlias = (
     AskStatus
     | GetPayment
+    | FindPayments
     | GetReport
     | GetReturn
     | GetRecall

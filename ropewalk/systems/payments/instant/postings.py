@@ -9,8 +9,8 @@ is sent, so it moves the banks' own money together with the customers'.
 While a payment awaits a decision, its first transfer is pending, so that the money can't be spent twice. The decision
 posts it together with the second, or voids it. A return is the mirror image.
 
-Ids derive from the UETR (and a return's number), and the ledger never accepts an id twice. So a payment moves money
-at most once, for ever, even after its details are evicted.
+Ids derive from the payment's key (`uetr` here: see `shared_uetrs`) and a return's number. The ledger never accepts
+an id twice. So a payment moves money at most once, for ever, even after its details are evicted.
 
 Promise:    each move is atomic; no UETR moves money twice.
 Checked by: tests/systems/payments/instant/test_properties.py, test_stories.py
@@ -23,6 +23,7 @@ import numpy as np
 
 from ropewalk.errors import invariant
 from ropewalk.systems.payments.banks.accounts import USD, Holder, Move, Party, account_id, hashed_id, predicted_status
+from ropewalk.systems.payments.instant.shared_uetrs import uetr_in
 from ropewalk.systems.payments.ledger.layout import TRANSFER, Rows, TransferFlags, get, ids_of, put
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
@@ -188,7 +189,7 @@ def _row(transfer: Transfer, purpose: Move, accounts: tuple[int, int]) -> Rows:
 
 
 def _number(uetr: str) -> int:
-    return int(uetr.replace("-", ""), 16)
+    return int(uetr_in(uetr).replace("-", ""), 16)
 
 
 def transfer_id(purpose: Move, uetr: str, number: int) -> int:

@@ -40,9 +40,9 @@ _POLICIES: Final = {
 """The history note and rejection code (if any) for each policy that decides a recall automatically."""
 
 
-def take_recall(record: Record, request: CancellationRequest, *, time_ns: int) -> Resolution:
+def take_recall(record: Record, request: CancellationRequest, *, time_ns: int, payment_key: str = "") -> Resolution:
     """Process a recall and return its resolution: accepted, rejected, pending or cancelled."""
-    payment = record.find(request.original.uetr)
+    payment = record.find(payment_key or request.original.uetr)
     if payment is None:
         return responses.recall_rejection(request, "NOOR", time_ns=time_ns)
     known = payment.recall

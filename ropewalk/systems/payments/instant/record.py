@@ -33,6 +33,7 @@ from ropewalk.systems.payments.instant.cross_shard_postings import (
 from ropewalk.systems.payments.instant.limits import NOTES_MAX, OPEN_MAX, RETURNS_AND_RECALL_MAX, Terms
 from ropewalk.systems.payments.instant.postings import Moved, Transfer, held, moved_at, payment_moved, returns_moved
 from ropewalk.systems.payments.instant.rejections import Rejections
+from ropewalk.systems.payments.instant.shared_uetrs import SharedUetrs, later_key, uetr_in
 from ropewalk.systems.payments.iso20022.model import Agent, CancellationRequest, CreditTransfer, Party, PaymentReturn
 from ropewalk.systems.payments.iso20022.money import Amount
 from ropewalk.systems.payments.ledger.ledger import Ledger
@@ -131,6 +132,12 @@ class Payment(msgspec.Struct):
     asks: bool = False
     returning: list[Returning] = []
     coming: list[Coming] = []
+    is_later: bool | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def key(self) -> str:
+        """The payment's key on this shard: see `shared_uetrs`."""
+        return later_key(self.transfer) if self.is_later else self.transfer.uetr
 
     @property
     def leaves(self) -> bool:
@@ -245,6 +252,7 @@ class Record:
         self.place = place
         self.outgoing = outgoing
         self.rejections = rejections
+        self._shared = SharedUetrs(rejections.store)
         self.terms = terms
         self.archive = Archive(shelf)
         self.policies: dict[int, Policy] = {}
@@ -253,26 +261,53 @@ class Record:
         self.waiting = Waiting(seconds=terms.decision_seconds)
         self._attempts = 0
 
-    def find(self, uetr: str) -> Payment | None:
-        """Return the payment with this UETR, rebuilt from the ledger if it was evicted, or None."""
-        return self._payments.get(uetr) or self._remembered(uetr)
+    def find(self, key: str) -> Payment | None:
+        """Return the payment with this key, rebuilt from the ledger if it was evicted, or None."""
+        return self._payments.get(key) or self._remembered(key)
+
+    def find_all(self, uetr: str) -> list[Payment]:
+        """Return all senders' payments with this UETR."""
+        return [*filter(None, [self.find(uetr)]), *self._later(uetr)]
+
+    def find_crossing(self, uetr: str) -> Payment | None:
+        """Return the payment that another shard means by a UETR. At most one payment with it crosses shards."""
+        return next((each for each in self._later(uetr) if each.peer >= 0), None) or self.find(uetr)
+
+    def find_own(self, transfer: CreditTransfer) -> tuple[Payment | None, bool]:
+        """Return the sender's payment with a transfer's UETR, if any, and whether another had that UETR first."""
+        first = self.find(transfer.uetr)
+        if not self.rejections.is_open:
+            return first, False
+        if first is not None and first.transfer.debtor_agent.routing in ("", transfer.debtor_agent.routing):
+            return first, False
+        if first is None and self._shared.keys_of(transfer.uetr) is None:
+            return None, False
+        return self.find(later_key(transfer)), True
+
+    def _later(self, uetr: str) -> list[Payment]:
+        return [*filter(None, map(self.find, self._shared.keys_of(uetr) or ()))]
 
     def messages_of(self, uetrs: list[str]) -> list[CreditTransfer]:
         """Return the messages of these payments that are in memory or in the archive."""
         kept = [self._payments[uetr].transfer for uetr in uetrs if uetr in self._payments]
         times = moved_at(self.ledger, [uetr for uetr in uetrs if uetr not in self._payments])
         archived = [self.archive.find(uetr, moved_ns=moved_ns) for uetr, moved_ns in times.items()]
+        kept += [each.transfer for uetr in uetrs for each in self._later(uetr)]
         return kept + [transfer for transfer in archived if transfer is not None]
 
     def keep(self, payment: Payment) -> None:
         """Retain a payment if it is new, and evict the oldest payments that are not open."""
-        self._payments.setdefault(payment.transfer.uetr, payment)
+        self._payments.setdefault(payment.key, payment)
+        if payment.is_later:
+            self._shared.add(payment.key)
         excess = len(self._payments) - self.terms.payments_kept
         for uetr in list(self._oldest(2 * excess)):
             if excess > 0 and not self._payments[uetr].is_open:
                 evicted = self._payments.pop(uetr)
                 if evicted.status is Status.REJECTED and not evicted.arrives:
                     self.rejections.add(evicted.transfer, evicted.reason)
+                if evicted.status is Status.REJECTED and self.rejections.is_open:
+                    self._shared.add(evicted.key)
                 excess -= 1
 
     def has_room(self) -> bool:
@@ -296,7 +331,7 @@ class Record:
     def transfer_of(self, payment: Payment) -> Transfer:
         """Return the transfer that moves a payment's money."""
         return Transfer(
-            payment.transfer.uetr,
+            payment.key,
             self._party(payment.debtor),
             self._party(payment.creditor),
             payment.transfer.amount.minor,
@@ -306,14 +341,12 @@ class Record:
         """Return the local half of a cross-shard payment."""
         side, slot = (IS_PAID, payment.creditor) if payment.arrives else (PAYS, payment.debtor)
         amount = payment.transfer.amount.minor
-        return Half(payment.transfer.uetr, side, self._party(slot), amount, payment.peer, payment.far)
+        return Half(payment.key, side, self._party(slot), amount, payment.peer, payment.far)
 
     def half_of_return(self, payment: Payment, return_: Coming) -> Half:
         """Return the local half of a cross-shard return."""
         side, slot = (PAYS_BACK, payment.creditor) if payment.arrives else (IS_PAID_BACK, payment.debtor)
-        return Half(
-            payment.transfer.uetr, side, self._party(slot), return_.amount, payment.peer, return_.key, return_.attempt
-        )
+        return Half(payment.key, side, self._party(slot), return_.amount, payment.peer, return_.key, return_.attempt)
 
     def save(self) -> dict[str, bytes]:
         """Return a snapshot, in named parts."""
@@ -328,7 +361,7 @@ class Record:
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
         """Restore from a snapshot."""
         payments = msgspec.msgpack.decode(parts["payments"], type=list[Payment])
-        self._payments = {payment.transfer.uetr: payment for payment in payments}
+        self._payments = {payment.key: payment for payment in payments}
         self.promised = self._count_promised()
         self.policies = dict(msgspec.msgpack.decode(parts["policies"], type=list[tuple[int, Policy]]))
         self.waiting.load(parts["due"])
@@ -346,7 +379,7 @@ class Record:
             is_reserved = all(has >= waits for has, waits in zip(reserved, sums, strict=True))
             invariant(is_reserved, "what waits for a decision is reserved", reserved=reserved, waiting=sums)
         for payment in self._payments.values():
-            invariant(payment.left >= 0, "no more goes back than came", uetr=payment.transfer.uetr)
+            invariant(payment.left >= 0, "no more goes back than came", uetr=payment.key)
         invariant(self.promised == self._count_promised(), "what is promised is counted", counted=self.promised)
 
     def _reserved(self) -> Iterator[Half]:
@@ -386,11 +419,21 @@ class Record:
         payment.peer, payment.arrives, payment.far = half.peer, half.moved.payer < 0, half.moved.key
         return payment
 
-    def _payment_of(self, uetr: str, moved: Moved, returns: list[Moved]) -> Payment:
+    def _payment_of(self, key: str, moved: Moved, returns: list[Moved]) -> Payment:
         went_back = [Returned("", "", each.amount, "", each.key, each.time_ns) for each in returns]
-        status, time_ns = Status.ACCEPTED, moved.time_ns
+        status, time_ns, uetr = Status.ACCEPTED, moved.time_ns, uetr_in(key)
         transfer = self.archive.find(uetr, moved_ns=time_ns) or self._transfer_of(uetr, moved)
-        return Payment(transfer, moved.payer, moved.payee, time_ns, status, "", time_ns, went_back)
+        return Payment(
+            transfer,
+            moved.payer,
+            moved.payee,
+            time_ns,
+            status,
+            "",
+            time_ns,
+            went_back,
+            is_later=key != uetr or msgspec.UNSET,
+        )
 
     def _transfer_of(self, uetr: str, moved: Moved) -> CreditTransfer:
         """Rebuild an unarchived payment's message from the ledger, as far as possible."""

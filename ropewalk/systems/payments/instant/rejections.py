@@ -15,16 +15,16 @@ class Rejections:
 
     def __init__(self, store: OrderedStore) -> None:
         self.is_open = True
-        self._store = store
+        self.store = store
 
     def add(self, transfer: CreditTransfer, reason: str) -> None:
         """Store why a payment was rejected."""
         if self.is_open:
-            self._store.put(_key(transfer), _terms(transfer) + reason.encode())
+            self.store.put(_key(transfer), _terms(transfer) + reason.encode())
 
     def reason_of(self, transfer: CreditTransfer) -> str:
         """Return why this payment was rejected, DUPL if another of its bank with its UETR was, or an empty string."""
-        if (stored := self._store.get(_key(transfer))) is None:
+        if (stored := self.store.get(_key(transfer))) is None:
             return ""
         terms = _terms(transfer)
         return stored.removeprefix(terms).decode() if stored.startswith(terms) else "DUPL"

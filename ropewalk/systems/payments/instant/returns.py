@@ -33,9 +33,9 @@ from ropewalk.systems.payments.instant.record import Coming, Note, Payment, Reco
 from ropewalk.systems.payments.iso20022.model import PaymentReturn, StatusReport
 
 
-def take_return(record: Record, message: PaymentReturn, *, time_ns: int) -> StatusReport:
+def take_return(record: Record, message: PaymentReturn, *, time_ns: int, payment_key: str = "") -> StatusReport:
     """Process a payment return (pacs.004), and build its status report."""
-    payment = record.find(message.original.uetr)
+    payment = record.find(payment_key or message.original.uetr)
     if payment is None or payment.status is not Status.ACCEPTED:
         return responses.return_report(message, "AG09", time_ns=time_ns)
     return_id = message.return_id or message.message_id
@@ -99,7 +99,7 @@ def set_out_back(
     if not reason:
         payment.returning.append(Returning(attempt, wanted, message))
         record.keep(payment)
-        record.waiting.begin(payment.transfer.uetr, attempt=attempt, time_ns=time_ns)
+        record.waiting.begin(payment.key, attempt=attempt, time_ns=time_ns)
         tell(record, payment.peer, WeighReturn(payment.transfer.uetr, attempt, wanted.amount, wanted.key))
     return reason
 
@@ -129,7 +129,7 @@ def conclude_return(record: Record, payment: Payment, attempt: int, *, reason: s
     uetr, wanted = payment.transfer.uetr, msgspec.structs.replace(ended.wanted, time_ns=time_ns)
     half = record.half_of_return(payment, Coming(attempt, wanted.amount, wanted.key))
     payment.returning.remove(ended)
-    record.waiting.end(uetr, attempt=attempt)
+    record.waiting.end(payment.key, attempt=attempt)
     if reason:
         void_half(record.ledger, half, time_ns=time_ns)
         tell(record, payment.peer, ReturnConcluded(uetr, attempt, None))
@@ -159,7 +159,7 @@ def hear_return_concluded(record: Record, message: ReturnConcluded, *, time_ns: 
 
 def known(record: Record, uetr: str) -> Payment:
     """Look up a cross-shard payment. Raises Bug if this shard does not know it."""
-    payment = record.find(uetr)
+    payment = record.find_crossing(uetr)
     invariant(payment is not None and payment.peer >= 0, "both shards know what was paid between them", uetr=uetr)
     return cast(Payment, payment)
 

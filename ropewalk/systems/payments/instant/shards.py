@@ -13,6 +13,7 @@ from ropewalk.core import log_name
 from ropewalk.systems.payments.instant.messages import Answered, AnyReply, Decide, DecideRecall, Refused, Take
 from ropewalk.systems.payments.instant.record import Outcome, Payment, Record, Status
 from ropewalk.systems.payments.instant.responses import about_payment, about_recall, about_return
+from ropewalk.systems.payments.instant.shared_uetrs import uetr_in
 from ropewalk.systems.payments.iso20022.model import CancellationRequest, CreditTransfer, PaymentReturn, StatusReport
 
 
@@ -20,7 +21,7 @@ def against_shard(record: Record, command: Take | Decide | DecideRecall) -> Refu
     """Return a refusal if the command belongs on the payment's other shard, else None."""
     if record.place.partitions == 1 or (isinstance(command, Take) and isinstance(command.message, CreditTransfer)):
         return None
-    payment = record.find(uetr_of(command))
+    payment = _payment_of(record, command)
     if payment is None or direction_of(payment) != unsuited(command):
         return None
     whose, there = "creditor's" if payment.leaves else "debtor's", log_name(record.place.service, payment.peer)
@@ -29,7 +30,7 @@ def against_shard(record: Record, command: Take | Decide | DecideRecall) -> Refu
 
 def with_asking(record: Record, command: Take | Decide | DecideRecall, reply: AnyReply) -> AnyReply:
     """Set `is_asking` in a reply if its outcome still depends on another shard."""
-    payment = record.find(uetr_of(command)) if record.place.partitions > 1 else None
+    payment = _payment_of(record, command) if record.place.partitions > 1 else None
     if payment is None or payment.peer < 0 or not isinstance(reply, Answered):
         return reply
     if isinstance(reply.message, StatusReport):
@@ -71,4 +72,13 @@ def uetr_of(command: Take | Decide | DecideRecall) -> str:
         case Take(message):
             return message.uetr if isinstance(message, CreditTransfer) else message.original.uetr
         case Decide(uetr) | DecideRecall(uetr):
-            return uetr
+            return uetr_in(uetr)
+
+
+def _payment_of(record: Record, command: Take | Decide | DecideRecall) -> Payment | None:
+    """Return the payment that a command refers to, or None."""
+    if not isinstance(command, Take):
+        return record.find(command.uetr)
+    if isinstance(command.message, CreditTransfer):
+        return record.find_own(command.message)[0]
+    return record.find(command.key or uetr_of(command))

@@ -2,7 +2,7 @@
 
     POST message ─► parse ─► schemas ─► view ─► machine ─► view ─► schemas ─► the response message
 
-A payment's idempotency key is its UETR, and a return's is its id, so a message can be resent without any header.
+A payment's idempotency key is its sender and UETR, and a return's its id, so a message can be resent as it is.
 
 Promise:    a message that gets a response was read whole; with schemas, it and its response are valid.
 Not given:  without a schema folder, validation beyond what `iso20022.reader` checks; each response says which
@@ -63,7 +63,7 @@ from ropewalk.systems.payments.iso20022.reader import Parts, read_parts
 from ropewalk.systems.payments.iso20022.schemas import Schemas
 from ropewalk.systems.payments.iso20022.writer import write
 from ropewalk.systems.payments.iso20022.xml_parser import parse
-from ropewalk.systems.payments.routes.instant_routing import INSTANT, do, look, shard_of, status_of
+from ropewalk.systems.payments.routes.instant_routing import INSTANT, do, locate, look, status_of
 from ropewalk.systems.payments.routes.ownership import BY_HANDLER, BY_ROUTING, bank_of, check_message_senders
 from ropewalk.systems.payments.routes.requests import ACCOUNT, ROUTING, number, signed_reader
 from ropewalk.systems.payments.routes.statements import XML, accepted
@@ -74,6 +74,7 @@ SCHEMAS: Final = "Ropewalk-Schemas"
 _GROUP: Final = "instant payments"
 _UETR: Final = Parameter("uetr", "UETR of a payment.", place="path")
 _BANK: Final = Parameter("bank", "Routing number of the bank to act for, if several payments have the UETR.")
+_SENDER: Final = Parameter("sender", "Routing number of the debtor's bank, if several payments have the UETR.")
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -157,25 +158,25 @@ class Desk:
 
     async def payment(self, service: ServiceHandle, http: HttpRequest) -> Response:
         """Show a payment as JSON, or as its status report."""
-        uetr = http.path_params["uetr"]
-        shard = await shard_of(service, http, uetr)
+        shard, key = await locate(service, http, http.path_params["uetr"])
         if accepted(http, JSON, XML) == XML:
-            report, token = await look(service, http, ask_for.GetReport(uetr), kind=StatusReport, shard=shard)
+            report, token = await look(service, http, ask_for.GetReport(key), kind=StatusReport, shard=shard)
             return self.answer(report, token)
-        view, token = await look(service, http, ask_for.GetPayment(uetr), kind=PaymentView, shard=shard)
+        view, token = await look(service, http, ask_for.GetPayment(key), kind=PaymentView, shard=shard)
         return json_response(view, token=token)
 
     async def give_back(self, service: ServiceHandle, http: HttpRequest) -> Response:
         """Respond with the pacs.004 message of a payment's return."""
-        query = ask_for.GetReturn(http.path_params["uetr"], number(http.path_params["number"], "number"))
-        shard = await shard_of(service, http, query.uetr)
+        place = number(http.path_params["number"], "number")
+        shard, key = await locate(service, http, http.path_params["uetr"])
+        query = ask_for.GetReturn(key, place)
         message, token = await look(service, http, query, kind=PaymentReturn, shard=shard)
         return self.answer(message, token)
 
     async def recall(self, service: ServiceHandle, http: HttpRequest) -> Response:
         """Respond with the current resolution (camt.029) of a payment's recall."""
-        query = ask_for.GetRecall(http.path_params["uetr"])
-        shard = await shard_of(service, http, query.uetr)
+        shard, key = await locate(service, http, http.path_params["uetr"])
+        query = ask_for.GetRecall(key)
         message, token = await look(service, http, query, kind=Resolution, shard=shard)
         return self.answer(message, token)
 
@@ -236,7 +237,7 @@ def _operation(
     """Build an instant payments operation, adding the standard parameters for its HTTP method."""
     return Operation(
         method=method, path=path, summary=summary, handler=handler, body=body or {}, answer=answer,
-        parameters=(*parameters, _BANK, *(LEVEL_PARAMETERS if method == "GET" else COMMAND_PARAMETERS)),
+        parameters=(*parameters, _BANK, _SENDER, *(LEVEL_PARAMETERS if method == "GET" else COMMAND_PARAMETERS)),
         group=_GROUP, needs="read" if method == "GET" else "write", owner=BY_HANDLER,
     )  # fmt: skip
 

@@ -13,7 +13,9 @@ Checked by: tests/systems/payments/routes/test_instant.py, test_instant_shards.p
 """
 
 from contextlib import AsyncExitStack, suppress
+from functools import partial
 from http import HTTPStatus
+from itertools import chain
 from typing import Final, NamedTuple, TypeVar, cast
 
 from msgspec.structs import replace
@@ -73,6 +75,14 @@ class Shards(NamedTuple):
     other: int
 
 
+class _Side(NamedTuple):
+    """A payment as one shard has it."""
+
+    shard: int
+    key: str
+    view: PaymentView
+
+
 def urgent(http: HttpRequest) -> CallOptions:
     """Return a command's call options, at critical priority since people wait for instant payments."""
     return write_terms(http, usual=Priority.CRITICAL)
@@ -83,7 +93,7 @@ async def do(
 ) -> tuple[StatusReport | Resolution, VectorClock]:
     """Run a command and return its response message. Raises Problem if it is refused."""
     terms = urgent(http)
-    shards = await _shards_of(service, http, command)
+    shards, command = await _routed(service, http, command)
     if shards is None:
         return _answer_to_unknown(command), VectorClock()
     asked, other = (service.partitions[shard] for shard in shards)
@@ -124,44 +134,39 @@ async def status_of(
     service: ServiceHandle, http: HttpRequest, request: StatusRequest
 ) -> tuple[StatusReport, VectorClock]:
     """Answer a status request. Another bank's payment is reported as unknown to a limited caller."""
-    shard = await _shard_of(service, http, request.original.uetr)
-    if shard is None:
+    if sides := await _sides_of(service, http, request.original.uetr):
+        return await look(service, http, ask_for.GetReport(sides[0].key), kind=StatusReport, shard=sides[0].shard)
+    if _is_narrowed(http):
         return responses.unknown(request.original, time_ns=now_ns()), VectorClock()
-    return await look(service, http, ask_for.AskStatus(request), kind=StatusReport, shard=shard)
+    return await look(service, http, ask_for.AskStatus(request), kind=StatusReport, shard=0)
 
 
-async def shard_of(service: ServiceHandle, http: HttpRequest, uetr: str) -> int:
-    """Return a shard that knows a payment: the debtor's if both do, and the first shard if none does.
-
-    Raises Problem (404) if the caller is limited to a bank that has no such payment.
-    """
-    shard = await _shard_of(service, http, uetr)
-    if shard is None:
+async def locate(service: ServiceHandle, http: HttpRequest, uetr: str) -> tuple[int, str]:
+    """Return a payment's shard, the debtor's if both know it, and its key there. Raises Problem (404, 409)."""
+    if not (sides := await _sides_of(service, http, uetr)):
         raise not_found(_UNKNOWN.format(uetr))
-    return shard
+    return sides[0].shard, sides[0].key
 
 
-async def _shard_of(service: ServiceHandle, http: HttpRequest, uetr: str) -> int | None:
-    if (bank := _acting_bank(http)) is not None:
-        return None if await _own_payment(service, http, bank, uetr) is None else service.partition_of(bank)
-    seen = await _directions(service, http, uetr)
-    return next((shard for direction, shard in seen.items() if direction != "in"), seen.get("in", 0))
-
-
-async def _shards_of(
+async def _routed(
     service: ServiceHandle, http: HttpRequest, command: Take | Decide | DecideRecall
-) -> Shards | None:
-    """Return a command's shards, or None if the caller is limited to a bank that has no such payment."""
+) -> tuple[Shards | None, Take | Decide | DecideRecall]:
+    """Return a command's shards, or None if its bank has no such payment, and the command with the payment's key."""
     if isinstance(command, Take) and isinstance(command.message, CreditTransfer):
         ends = (command.message.debtor_agent, command.message.creditor_agent)
-        return Shards(*(service.partition_of(agent.routing) for agent in ends))
+        return Shards(*(service.partition_of(agent.routing) for agent in ends)), command
+    if not (sides := await _sides_of(service, http, uetr_of(command), as_creditor=unsuited(command) == "out")):
+        return None if _is_narrowed(http) else Shards(0, 0), command
+    side = next((each for each in sides if each.view.direction != unsuited(command)), sides[0])
+    if side.key != uetr_of(command):
+        command = replace(command, key=side.key) if isinstance(command, Take) else replace(command, uetr=side.key)
     if (bank := _acting_bank(http)) is not None:
-        payment = await _own_payment(service, http, bank, uetr_of(command))
-        return None if payment is None else _shards_of_bank(service, bank, command, payment)
-    seen = await _directions(service, http, uetr_of(command))
-    suited = [shard for direction, shard in seen.items() if direction != unsuited(command)]
-    asked = suited[0] if suited else 0
-    return Shards(asked, next((shard for shard in seen.values() if shard != asked), asked))
+        return _shards_of_bank(service, bank, command, side.view), command
+    return Shards(side.shard, next((each.shard for each in sides if each is not side), side.shard)), command
+
+
+def _is_narrowed(http: HttpRequest) -> bool:
+    return _acting_bank(http) is not None or bool(http.query_params.get("sender"))
 
 
 def _acting_bank(http: HttpRequest) -> str | None:
@@ -170,19 +175,6 @@ def _acting_bank(http: HttpRequest) -> str | None:
     if own is not None and named not in (None, own):
         raise may_not(f"The caller is limited to {own}, and can't act for another bank.")
     return named if own is None else own
-
-
-async def _own_payment(service: ServiceHandle, http: HttpRequest, bank: str, uetr: str) -> PaymentView | None:
-    """Return a payment that the bank has sent or received, or None."""
-    terms = read_terms(http) if http.method != "POST" else replace(read_terms(http), level=STRONG)
-    query, shard = ask_for.GetPayment(uetr), service.partition_of(bank)
-    try:
-        payment, _ = await INSTANT.ask(service, query, terms, answer=PaymentView, partition=shard)
-    except Problem as problem:
-        if problem.status is not HTTPStatus.NOT_FOUND:
-            raise
-        return None
-    return payment if bank in (payment.debtor_routing, payment.creditor_routing) else None
 
 
 def _shards_of_bank(
@@ -208,39 +200,50 @@ def _answer_to_unknown(command: Take | Decide | DecideRecall) -> StatusReport | 
             raise Problem(HTTPStatus.NOT_FOUND, "unknown_payment", _UNKNOWN.format(uetr_of(command)))
 
 
-async def _directions(service: ServiceHandle, http: HttpRequest, uetr: str) -> dict[str, int]:
-    """Return the shards that know a payment, keyed by its direction there: in, out or within.
+async def _sides_of(
+    service: ServiceHandle, http: HttpRequest, uetr: str, *, as_creditor: bool = False
+) -> list[_Side]:
+    """Return the sides of the payment that a request means, the debtor's first.
 
-    Shards don't share their UETRs, so several payments may have this one. A rejected one then gives way to the
-    others. Raises Problem (409) if several remain.
+    Several banks may have used the UETR. Payments in which the acting bank has the other role then give way, and next
+    the rejected ones. Raises Problem (409) if several remain.
     """
-    if len(service.partitions) == 1:
-        return {"within": 0}
+    bank, sender = _acting_bank(http), http.query_params.get("sender")
+    if bank is None:
+        sides = [*chain(*await ask_each(service.partitions, partial(_sides_in, service, http, uetr)))]
+    else:
+        sides = await _sides_in(service, http, uetr, service.partition_of(bank))
+    sides = [each for each in sides if not sender or each.view.debtor_routing == sender]
+    if bank is not None:
+        sent = [each for each in sides if each.view.debtor_routing == bank]
+        received = [each for each in sides if each.view.creditor_routing == bank]
+        sides = (received or sent) if as_creditor else (sent or received)
+    sides.sort(key=lambda each: each.view.direction == "in")
+    banks = sorted({each.view.debtor_routing for each in sides if each.view.status != Status.REJECTED} - {""})
+    if len(banks) > 1:
+        detail = (
+            f"The banks {', '.join(banks)} each sent a payment with this UETR. Name one with ?sender=ROUTING, or the "
+            "bank that you act for with ?bank=ROUTING."
+        )
+        raise Problem(HTTPStatus.CONFLICT, "several", detail)
+    return [each for each in sides if not banks or each.view.debtor_routing in ("", *banks)]
 
-    async def seen_in(shard: int) -> PaymentView | None:
+
+async def _sides_in(service: ServiceHandle, http: HttpRequest, uetr: str, shard: int) -> list[_Side]:
+    terms = read_terms(http) if http.method != "POST" else replace(read_terms(http), level=STRONG)
+
+    async def ask(query: AnyQuery, kind: type[T]) -> T | None:
         try:
-            view, _ = await look(service, http, ask_for.GetPayment(uetr), kind=PaymentView, shard=shard)
+            return (await INSTANT.ask(service, query, terms, answer=kind, partition=shard))[0]
         except Problem as problem:
             if problem.status is not HTTPStatus.NOT_FOUND:
                 raise
             return None
-        return view
 
-    views = {shard: view for shard, view in enumerate(await ask_each(service.partitions, seen_in)) if view}
-    debtors = [view for view in views.values() if view.direction != "in"]
-    banks = [view.debtor_routing for view in debtors if view.status != Status.REJECTED]
-    if len(banks) > 1:
-        detail = (
-            f"The banks {', '.join(banks)} each sent a payment with this UETR. Name the bank that you act for with "
-            "?bank=ROUTING: for a return or a decision, the creditor's."
-        )
-        raise Problem(HTTPStatus.CONFLICT, "several", detail)
-    if banks and len(debtors) > 1:
-        views = {shard: view for shard, view in views.items() if view.status != Status.REJECTED}
-    directions: dict[str, int] = {}
-    for shard, view in views.items():
-        directions.setdefault(view.direction, shard)
-    return directions
+    if (views := await ask(ask_for.FindPayments(uetr), dict[str, PaymentView])) is None:
+        # A leader of release 0.4.0 rejects that query, and has one payment for each UETR.
+        views = {uetr: view} if (view := await ask(ask_for.GetPayment(uetr), PaymentView)) else {}
+    return [_Side(shard, *each) for each in views.items()]
 
 
 async def _by_now(

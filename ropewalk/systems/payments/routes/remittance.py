@@ -45,8 +45,8 @@ async def with_purposes(service: ServiceHandle, statement: StatementView, *, ter
     def told(line: StatementLine) -> StatementLine:
         if line.transfer_id in merchants:
             return msgspec.structs.replace(line, party=merchants[line.transfer_id])
-        if line.uetr in transfers:
-            return _of_transfer(line, transfers[line.uetr], account)
+        if transfer := _transfer_of(line, transfers.get(line.uetr, []), account):
+            return _of_transfer(line, transfer, account)
         if (line.file, line.row) in purposes:
             return _of_entry(line, purposes[line.file, line.row], account)
         return line
@@ -62,12 +62,13 @@ def _some(asked: list[T]) -> Iterator[list[T]]:
 
 async def _transfers(
     service: ServiceHandle, statement: StatementView, *, terms: CallOptions
-) -> dict[str, CreditTransfer]:
+) -> dict[str, list[CreditTransfer]]:
     shard = service.partition_of(statement.account.routing)
-    found: dict[str, CreditTransfer] = {}
+    found: dict[str, list[CreditTransfer]] = {}
     for asked in _some(sorted({line.uetr for line in statement.lines} - {""})):
         answer, _ = await read(service, shard, instant.encode_query(instant.GetMessages(asked)), terms=terms)
-        found |= {each.uetr: each for each in msgspec.msgpack.decode(answer, type=list[CreditTransfer])}
+        for each in msgspec.msgpack.decode(answer, type=list[CreditTransfer]):
+            found.setdefault(each.uetr, []).append(each)
     return found
 
 
@@ -109,6 +110,14 @@ async def _purposes(
 
     await ask_each(service.partitions[:homes], ask)
     return found
+
+
+def _transfer_of(line: StatementLine, transfers: list[CreditTransfer], account: AccountView) -> CreditTransfer | None:
+    """Choose a line's payment among those that share its UETR. Return None in case of doubt."""
+    own = [it for it in transfers if account.routing in (it.debtor_agent.routing, it.creditor_agent.routing)]
+    if len(own) > 1 and "return" not in line.what:
+        own = [each for each in own if each.amount.minor == abs(line.amount_cents)]
+    return own[0] if len(own) == 1 else None
 
 
 def _of_transfer(line: StatementLine, transfer: CreditTransfer, account: AccountView) -> StatementLine:

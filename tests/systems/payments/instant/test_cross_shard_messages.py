@@ -211,12 +211,12 @@ def test_a_debtor_s_account_that_is_restricted_before_the_decision_pays_nothing(
     assert letters.balances() == NOTHING_MOVED
 
 
-def test_a_uetr_that_the_creditor_s_shard_knows_is_a_duplicate(letters: Letters) -> None:
+def test_a_uetr_that_the_creditor_s_shard_knows_from_another_bank_is_paid(letters: Letters) -> None:
     letters.run("pay a harbor/1000 meadow/2001 40")
     letters.town.settle()
     letters.run("pay b meadow/2001 meadow/2002 1\npay b harbor/1000 meadow/2001 2")
     letters.town.settle()
-    assert letters.statuses("b") == ["RJCT DUPL", "PDNG"]
+    assert letters.statuses("b") == ["ACCC", "PDNG"]
     assert letters.settle("decide b accept") == "ACCC"
 
 

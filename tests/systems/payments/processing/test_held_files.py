@@ -17,7 +17,7 @@ from ropewalk.systems.payments.processing.messages import (
     SubmitFile,
 )
 from ropewalk.systems.payments.rule_versions import HELD_FILES_ARE_KEPT
-from tests.systems.payments.processing.test_duplicates import opened, payroll
+from tests.systems.payments.processing.test_duplicates import HARBOR, opened, payroll
 from tests.systems.payments.processing.town import Town
 
 
@@ -115,3 +115,10 @@ def test_a_record_of_an_older_program_keeps_no_file() -> None:
     town.do(SubmitFile(payroll("A")))
     assert hold(town, "B") is msgspec.UNSET
     assert listed(town) == []
+
+
+def test_each_bank_has_its_own_room_for_held_files(town: Town, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(held_files, "HELD_MAX", 1)
+    assert hold(town, "C") is msgspec.UNSET
+    held = [town.do(SubmitFile(payroll(each), holds_repeats=True, bank=HARBOR)).held for each in "DE"]
+    assert held == [1, msgspec.UNSET]
