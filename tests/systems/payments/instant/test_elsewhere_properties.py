@@ -5,6 +5,7 @@ undecided or reserved, no money is made or lost, and both shards of a payment te
 """
 
 from collections.abc import Sequence
+from itertools import product
 from typing import Any
 
 import pytest
@@ -16,7 +17,7 @@ from ropewalk.systems.payments.instant import returns as returning
 from ropewalk.systems.payments.instant.cross_shard_postings import post_half
 from ropewalk.systems.payments.instant.messages import PaymentView
 from tests.systems.payments.instant.desks import Apart
-from tests.systems.payments.instant.story import Story, uetr
+from tests.systems.payments.instant.story import BANKS, Story, uetr
 
 TOWN = """
 bank harbor
@@ -98,16 +99,18 @@ class Play:
     def check_rest(self) -> None:
         assert "reserved" not in self.story.run(f"balances {' '.join(ACCOUNTS)}")
         assert sum(map(self.balance, ACCOUNTS)) == FUNDS, "no money is made or lost"
+        assert all(view.status != "PDNG" for view in self.views()), "nothing is undecided"
         for letter in LETTERS:
-            ours, theirs = (self.desk.view(shard, uetr(letter)) for shard in self.desk.all())
-            for view in (ours, theirs):
-                assert view is None or view.status != "PDNG", "nothing is undecided"
-            if ours and theirs and {ours.direction, theirs.direction} == {"in", "out"}:
-                assert outcome(ours, theirs) == outcome(theirs, ours), "both shards tell the same"
+            for ours, theirs in product(*(self.views_in(shard, letter) for shard in self.desk.all())):
+                if {ours.direction, theirs.direction} == {"in", "out"}:
+                    assert outcome(ours, theirs) == outcome(theirs, ours), "both shards tell the same"
 
     def views(self) -> list[PaymentView]:
-        found = (self.desk.view(shard, uetr(letter)) for shard in self.desk.all() for letter in LETTERS)
-        return [view for view in found if view is not None]
+        return [view for shard in self.desk.all() for letter in LETTERS for view in self.views_in(shard, letter)]
+
+    def views_in(self, shard: int, letter: str) -> list[PaymentView]:
+        keys = [uetr(letter), *(f"{uetr(letter)}/{bank}" for bank in BANKS.values())]
+        return [view for key in keys if (view := self.desk.view(shard, key))]
 
     def balance(self, name: str) -> int:
         shown = self.story.run(f"balances {name}").split(": ")[1].split(",")[0]

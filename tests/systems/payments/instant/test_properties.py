@@ -42,10 +42,13 @@ class Told:
         self.balances = {"harbor/1000": 10.0, "meadow/2000": 0.0, "meadow/2001": 0.0}
         self.paid: dict[str, tuple[str, str, float]] = {}
         self.asked: dict[str, tuple[str, str, float]] = {}
+        self.first_senders: dict[str, str] = {}
         self.returned: dict[tuple[str, str], float] = {}
 
     def see(self, line: Sequence[str], answer: str) -> None:
-        """Take note of an answer."""
+        """Take note of an answer. Lines other than `pay` mean the first sender's payment."""
+        if line[0] == "pay" and self.first_senders.setdefault(line[1], bank := line[2].partition("/")[0]) != bank:
+            line = ("pay", f"{line[1]} of {bank}", *line[2:])
         match (*line, answer):
             case ["pay", letter, debtor, creditor, amount, "ACCC" | "PDNG" as status]:
                 self.asked.setdefault(letter, (debtor, creditor, float(amount)))
