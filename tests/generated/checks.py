@@ -55,7 +55,7 @@ def fresh_time(history: GeneratedHistory) -> Iterator[str]:
     """A command that has waited doesn't commit a time from before."""
     for each in history.serial.commands:
         age_ns = each.run.committed_ns - each.run.time_ns
-        if age_ns > _STALE_NS and b'"now ' in each.run.call.arguments and each.reply.startswith(RESULT):
+        if age_ns > _STALE_NS and each.reply.startswith(RESULT):
             yield f"#{each.at} commits {age_ns / 1e9} s after its time"
 
 

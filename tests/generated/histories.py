@@ -48,11 +48,12 @@ async def seconds_pass(seconds: float) -> None:
 class GeneratedHistory(RetryingCallers):
     """Rounds of concurrent calls, each beside one of the `incidents`, and a last round without faults."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, incidents: list[str] | None = None) -> None:
         random = Random(f"shape {seed}")
         focus = self._focus = apps.FOCUSES[seed % len(apps.FOCUSES)]
         self.shape = apps.draw_shape(random, focus)
-        self.incidents = [random.choice(focus.incidents), random.choice(apps.Focus.incidents)]
+        drawn = [random.choice(focus.incidents), random.choice(apps.Focus.incidents)]
+        self.incidents = drawn if incidents is None else incidents
         first = apps.build(self.shape, is_second=False)
         super().__init__(first, random.choice(focus.partitions), seed, is_calm=random.random() < 0.5)
         self._second = apps.build(self.shape, is_second=True) if "deploy" in self.incidents else self.app

@@ -162,10 +162,17 @@ class AppSimulation(Harness):
 
     async def query(self, call: Call, *, deadline_s: float) -> bytes:
         """Make one attempt of a Strong query, and return its checked reply."""
-        follows, first, reply = self._commits, len(self.recording.queries), b""
-        with suppress(Failed):
-            query = messages.encode_query(call, None)
-            reply = (await self.leader(self.home_of(call)).read(query, level=STRONG, deadline_s=deadline_s)).answer
+        follows, first = self._commits, len(self.recording.queries)
+        home = self.leader(self.home_of(call))
+        try:
+            reply = (await home.read(messages.encode_query(call, None), level=STRONG, deadline_s=deadline_s)).answer
+        except Failed:
+            reply = b""
+        except NotAccepted:
+            if not self.is_calm or home in self.partitions[home.identity.partition].leaders:
+                raise
+            # The query has outlived its process. A real caller would have lost its connection, and retried.
+            return await self.query(call, deadline_s=deadline_s)
         self._check_accepted(reply)
         self.check_records()
         runs = [each for each in self.recording.queries[first:] if (each.call, each.reply) == (call, reply)]
@@ -199,8 +206,8 @@ class AppSimulation(Harness):
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
         app = self._deployed.get(place.partition, self.app)
-        store, skew_ns = app._machine(shelf, place).store, self._skews_ns.get(shelf, 0)
-        machine = self._machine_type(app.code, store, place, now_ns=lambda: virtual_loop().now_ns() + skew_ns)
+        store, loop, skew_ns = app._machine(shelf, place).store, virtual_loop(), self._skews_ns.get(shelf, 0)
+        machine = self._machine_type(app.code, store, place, now_ns=lambda: loop.now_ns() + skew_ns)
         machine.replica_of, machine.is_only_replica = self._replica_of, False
 
         def pace() -> None:
