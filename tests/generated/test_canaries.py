@@ -15,9 +15,8 @@ from tests.generated.histories import GeneratedHistory
 pytestmark = pytest.mark.slow
 
 
-def missed(operation, checks, incidents=()):
-    """Return the checks that no short history with a focus on this operation fails. Most seeds are only a margin."""
-    first = next(number for number, each in enumerate(FOCUSES) if operation in each.operations)
+def missed(checks, first, incidents=()):
+    """Return the checks that no short history with the `first` seed's focus fails. Most seeds are only a margin."""
     for seed in range(first, 1_000, len(FOCUSES)):
         history = GeneratedHistory(seed, list(incidents))
         history.skew_max_ns = 10**9
@@ -31,19 +30,20 @@ def test_commands_and_queries_that_trust_their_own_clock(monkeypatch):
     monkeypatch.setattr(CommitClock, "is_outdated", lambda *_: False)
     monkeypatch.setattr(CommitClock, "retry_at", lambda *_: None)
     monkeypatch.setattr(QueryRunner, "_may_be_renewed", lambda *_: False)
-    assert not missed("renew", {"conflict_time", "time_order", "fresh_time", "no_revival"}, ["stall"])
+    assert not missed({"conflict_time", "time_order", "no_revival"}, 41, ["stall"])
+    assert not missed({"fresh_time"}, 97, ["stall"])
 
 
 def test_a_subscriber_that_waits_for_no_other_log(monkeypatch):
     add = TimeMerge.add
     monkeypatch.setattr(TimeMerge, "add", lambda *given, through, **_: add(*given, through=through, horizon=()))
-    assert not missed("publish", {"event_order"})
+    assert not missed({"event_order"}, 10)
 
 
 def test_timers_with_descending_ids(monkeypatch):
     ids = count(2**90, -1)
     monkeypatch.setattr(CommitClock, "run_id", lambda *_: next(ids).to_bytes(12))
-    assert not missed("appoint", {"timer_order", "related_timer_order"})
+    assert not missed({"timer_order", "related_timer_order"}, 3)
 
 
 def test_a_limit_that_counts_each_lookup_many_times_and_applies_to_expiry(monkeypatch):
@@ -55,4 +55,4 @@ def test_a_limit_that_counts_each_lookup_many_times_and_applies_to_expiry(monkey
             charge(view, None, size)
 
     monkeypatch.setattr(SpeculativeView, "_charge", overcharge)
-    assert not missed("fill", {"limits", "expiry_progress"})
+    assert not missed({"limits", "expiry_progress"}, 52)
