@@ -118,6 +118,16 @@ async def commit_cursor(
     await _update(partition, reader, lambda cursor: cursor.moved(mode, through, rewinds=rewinds))
 
 
+async def commit_unless_forgotten(partition: PartitionHandle, reader: str, through: int, *, mode: ReaderMode) -> None:
+    """Register or move a reader, unless an operator has forgotten it, even during this call."""
+
+    def change(cursor: ReaderCursor) -> ReaderCursor:
+        is_forgotten = cursor.generation and cursor.mode is ReaderMode.FORGOTTEN
+        return cursor if is_forgotten else cursor.moved(mode, through, rewinds=True)
+
+    await _update(partition, reader, change)
+
+
 async def introduce_reader(partition: PartitionHandle, reader: str, through: int, *, mode: ReaderMode) -> None:
     """Register a reader, unless the partition knows it or has forgotten it."""
     await _update(partition, reader, lambda cursor: cursor if cursor.generation else ReaderCursor(1, mode, through))

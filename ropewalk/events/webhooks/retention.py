@@ -8,7 +8,13 @@ from collections.abc import Sequence
 from ropewalk.core.event_readers import ReaderMode
 from ropewalk.events.webhooks.messages import State
 from ropewalk.host.tasks import open_tasks
-from ropewalk.runtime.event_readers import WEBHOOK, commit_cursor, forget_reader, introduce_reader, list_readers
+from ropewalk.runtime.event_readers import (
+    WEBHOOK,
+    commit_cursor,
+    commit_unless_forgotten,
+    forget_reader,
+    list_readers,
+)
 from ropewalk.runtime.handles import ServiceHandle
 
 
@@ -23,7 +29,7 @@ async def commit_endpoints(source: ServiceHandle, states: Sequence[State]) -> No
                     tasks.create_task(forget_reader(partition, name))
             for name, state in endpoints.items():
                 through, mode = state.progress.after.get(partition.log_name, 0), ReaderMode.RETAINS
-                if state.endpoint.disabled_because and name not in known:
-                    tasks.create_task(introduce_reader(partition, name, through, mode=mode))
+                if state.endpoint.disabled_because:
+                    tasks.create_task(commit_unless_forgotten(partition, name, through, mode=mode))
                 else:
                     tasks.create_task(commit_cursor(partition, name, through, mode=mode, rewinds=True))

@@ -9,7 +9,7 @@ import pytest
 from prometheus_client import generate_latest
 
 from ropewalk.core.limits import EVENTS_KEPT
-from ropewalk.events.webhooks import deliveries
+from ropewalk.events.webhooks import deliveries, retention
 from ropewalk.events.webhooks.limits import JITTER_PERCENT, RETRY_DELAYS_S, WAITING_MAX
 from ropewalk.events.webhooks.messages import (
     ChangeEndpoint,
@@ -22,7 +22,7 @@ from ropewalk.events.webhooks.messages import (
 from ropewalk.events.webhooks.signatures import secret_text, verify
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.observability.traces import TRACER
-from ropewalk.runtime.event_readers import forget_reader
+from ropewalk.runtime.event_readers import forget_reader, list_readers
 from ropewalk.runtime.retained_data import INVENTORY
 from ropewalk.runtime.service import Service
 from tests.events.webhooks.receiver import CLOSED, TAKEN, Receiver, answer, receiving
@@ -433,6 +433,24 @@ def test_events_that_are_no_longer_kept_are_counted_and_said(caplog: pytest.LogC
         assert state.progress.missed == 3
         assert receiver.subjects == {"last": 1}
         assert "a: 3 events of orders/0 are no longer kept and were not sent" in caplog.text
+
+    play(story)
+
+
+def test_a_disabled_endpoint_that_is_forgotten_during_a_commit_stays_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def list_and_forget(partition):
+        readers = await list_readers(partition)
+        await forget_reader(partition, "webhook:a")
+        return readers
+
+    async def story(shop: Shop, receiver: Receiver) -> None:
+        await shop.add(receiver)
+        await until(lambda: list_readers(shop.node.partitions[0]))
+        await shop.tell(SwitchEndpoint("a", "for a test"))
+        states = await deliveries.states_of(shop.node.companions["orders-webhooks"])
+        monkeypatch.setattr(retention, "list_readers", list_and_forget)
+        await retention.commit_endpoints(shop.node, states)
+        assert await list_readers(shop.node.partitions[0]) == []
 
     play(story)
 
