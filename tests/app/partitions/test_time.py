@@ -149,11 +149,12 @@ def test_a_command_is_not_earlier_than_one_that_it_follows_by_a_conflict(tell, w
 def test_a_command_that_waits_is_not_earlier_than_a_reader_that_passes_it_in_its_home(tell):
     async def story(delays_s, _):
         delays_s[2] = 0.1
-        waiting = asyncio.ensure_future(write.call(A[0], [A[1], C[1]]))
-        await seconds_pass(0.05)
-        read_s, found = await read.call(A[0], A[1], "key")
-        assert not found
-        assert read_s <= await waiting
+        async with asyncio.TaskGroup() as tasks:
+            waiting = tasks.create_task(write.call(A[0], [A[1], C[1]]))
+            await seconds_pass(0.05)
+            read_s, found = await read.call(A[0], A[1], "key")
+            assert not found
+            assert read_s <= await waiting
 
     tell(story)
 
@@ -185,11 +186,12 @@ def test_a_query_waits_until_no_leader_with_a_slow_clock_can_renew_a_row(tell, p
         leads_s[:] = [-0.5] * 3
         await seconds_pass(20)
         await hold.call(B[0], B[0], 0.3)
-        asking = asyncio.ensure_future(is_held.call(C[0], key))
-        await seconds_pass(0.1)
-        if is_renewed:
-            await keep.call(A[0], B[0], "holds", C[1])
-        assert await asyncio.wait_for(asking, 1) == is_renewed
+        async with asyncio.TaskGroup() as tasks:
+            asking = tasks.create_task(is_held.call(C[0], key))
+            await seconds_pass(0.1)
+            if is_renewed:
+                await keep.call(A[0], B[0], "holds", C[1])
+            assert await asyncio.wait_for(asking, 1) == is_renewed
 
     tell(story, partitions)
 
