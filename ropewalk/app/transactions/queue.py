@@ -193,9 +193,10 @@ def dequeue(transaction: Transaction, key: bytes) -> bool:
     if marker and (store.get(marker) or b"").startswith(key[1:].hex().encode()):
         store.writes[marker] = b""
     if marker and (view := transaction.view) is not None:
-        view.assign(alias := marker + ALIAS, view.owner(key))
-        if store.get(alias):
-            store.writes[alias] = b""
+        view.assign(marker + ALIAS, view.owner(key))
+    # A cancelled split leaves aliases on one partition too.
+    if marker and store.get(marker + ALIAS):
+        store.writes[marker + ALIAS] = b""
     return True
 
 

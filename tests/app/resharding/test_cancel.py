@@ -1,6 +1,7 @@
 """A split pauses nothing while it can't end, says why, and can be cancelled until its switch."""
 
 import asyncio
+from datetime import timedelta
 
 import pytest
 
@@ -109,3 +110,30 @@ def test_purges_restarts_backups_and_mirrors_work_with_the_spare_partitions(tmp_
     data = tmp_path / "data"
     club.delay_mail(monkeypatch, unreachable=(unreachable := {"club/2"}))
     asyncio.run(main())
+
+
+@virtual
+async def test_the_key_of_a_timer_that_ends_after_a_cancellation_is_free_after_the_next_split():
+    timers = App("timers", partitions=2)
+
+    @timers.command(partition_by="home")
+    def remind(home: str) -> str:
+        return remind.using(after=timedelta(days=1), key=home).enqueue(home)
+
+    @timers.command
+    def forget(id: str) -> None:
+        timers.cancel(id)
+
+    async with timers.open(engine := Disks(), partitions=1) as node:
+        ids = [await remind.call(each) for each in NAMES]
+        engine.disk("timers/1").is_full = True
+        await begin_split(node, partitions=2)
+        await seconds_pass(1)
+        await (splitter := AppSplitter(timers.code, node)).cancel(None)
+        engine.disk("timers/1").is_full = False
+        await wait_for_split(node, spare=1)
+        for each in ids:
+            await forget.call(each)
+        await splitter.begin(SplitRequest(2), None)
+        await wait_for_split(node)
+        assert not {await remind.call(each) for each in NAMES} & {*ids}
