@@ -8,18 +8,22 @@ import pytest
 from msgspec.structs import replace
 
 from ropewalk import App, open_engine, open_node
+from ropewalk.app.split_control.splitter import AppSplitter
 from ropewalk.errors import NotAccepted
 from ropewalk.events import following
 from ropewalk.events.merge import Horizons, TimeMerge
 from ropewalk.host.tasks import background_tasks
 from ropewalk.http.server import serving
+from ropewalk.runtime.online_split import SplitRequest
 from ropewalk.runtime.partition.leader import Leader
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.app.resharding.test_events import SUBSCRIBER
+from tests.app.test_attention import Disks
 from tests.events.webhooks.receiver import receiving
 from tests.runtime.partition.test_leader import seconds_pass
+from tests.splitting import begin_split, wait_for_split
 from tests.waiting import until
 
 app = App("meters", webhooks=True)
@@ -163,3 +167,52 @@ def test_a_webhook_with_one_message_in_flight_gets_them_in_order(monkeypatch):
 
     monkeypatch.setattr(LocalPartition, "read_events", read_late)
     assert asyncio.run(main()) == COUNTS
+
+
+@pytest.mark.slow
+def test_the_order_holds_across_restarts_although_the_clock_stands():
+    async def main():
+        engine = Disks()
+        for number in COUNTS[:8]:
+            async with app.open(engine, partitions=2, clock_ns=lambda: 10**18):
+                await count.using(deadline_s=60).call(str(number))
+        async with (
+            app.open(engine) as node,
+            open_node(SUBSCRIBER, open_engine("memory:"), check=False) as own,
+            following(own, "meters", at=node),
+        ):
+            await seconds_pass(1)
+            assert (await own.get("m")).value == COUNTS[:8]
+
+    run_virtual(main())
+
+
+@pytest.mark.slow
+def test_a_subscriber_continues_through_a_stuck_split_its_cancellation_and_the_next_split():
+    async def main():
+        async with (
+            app.open(engine := Disks(), partitions=2) as node,
+            open_node(SUBSCRIBER, open_engine("memory:"), check=False) as own,
+            following(own, "meters", at=node),
+        ):
+
+            async def count_to(last):
+                for number in range(last - 5, last):
+                    await count.using(deadline_s=60).call(str(number))
+                await seconds_pass(2)
+                assert (await own.get("m")).value == COUNTS[:last]
+
+            await count_to(5)
+            engine.disk("meters/3").is_full = True
+            await begin_split(node, partitions=4)
+            await count_to(10)
+            await (splitter := AppSplitter(app.code, node)).cancel(None)
+            await count_to(15)
+            engine.disk("meters/3").is_full = False
+            await wait_for_split(node, spare=2)
+            await count_to(20)
+            await splitter.begin(SplitRequest(3), None)
+            await wait_for_split(node, spare=1)
+            await count_to(25)
+
+    run_virtual(main())

@@ -41,7 +41,8 @@ class CommitClock:
 
     def __init__(self, locks: LockTable, *, time_ns: int, tick_ns: int, run_numbers: Iterator[int]) -> None:
         self._locks, self._tick_ns, self._cache = locks, tick_ns, TimestampCache(time_ns)
-        self._after_events_ns, self._run_numbers = 0, run_numbers
+        # The last leader, or the parent in a split, may have published at this very time.
+        self._after_events_ns, self._run_numbers = time_ns + tick_ns, run_numbers
         self._used_ns: dict[int, int] = {}
         """The latest time of a commit under each of this home's locks."""
 
