@@ -146,6 +146,27 @@ def test_a_long_retry_pauses_longer_but_not_for_the_time_in_which_the_queue_stoo
     assert ["b" in queue.record(each) for each in (pause_ns - 1, 1)] == [False, True]
 
 
+@pytest.mark.parametrize(("first", "tried"), [("a", "abc"), ("c", "acd")])
+def test_a_probe_that_ends_at_or_before_the_retry_cursor_cancels_that_retry_and_its_pause(first, tried):
+    queue = Queue("abcde")
+    queue.obstacles = dict.fromkeys("ab", "row") | dict.fromkeys("cde", "index")
+    queue.records(3)
+    queue.record(RETRY_NS)
+    del queue.obstacles[first]
+    assert queue.record(RETRY_NS // 2).startswith(tried)
+    queue.records(2)
+    assert "e" in queue.record(RETRY_NS) + "".join(queue.records(2))
+
+
+def test_a_probe_that_ends_after_the_retry_cursor_lets_that_retry_continue():
+    queue = Queue("abcde")
+    queue.obstacles = dict.fromkeys("abcd", "row") | {"e": "index"}
+    queue.records(3)
+    queue.record(RETRY_NS)
+    del queue.obstacles["e"]
+    assert queue.record() == "aecd"
+
+
 def test_a_slow_deferred_command_fills_neither_every_probe_nor_every_retry():
     queue = Queue("abc")
     queue.obstacles, queue.slow = {"a": "index"}, {"a"}

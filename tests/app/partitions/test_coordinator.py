@@ -2,6 +2,7 @@
 
 from collections import Counter
 from dataclasses import dataclass
+from datetime import timedelta
 
 import pytest
 
@@ -29,9 +30,20 @@ class Row:
     value: int = 0
 
 
+@dataclass
+class Audited(Row): ...
+
+
+@dataclass
+class Replicated(Row): ...
+
+
 rows = app.table(Row)
+audited = app.table(Audited, history=timedelta(days=1))
+replicated = app.table(Replicated, history=timedelta(days=1), replicated=True)
+audited.index("value")
 TABLES = tables_under(migrations.reconciled(Schema(), app.code, OrderedStore()), app.code)
-[TABLE] = TABLES.values()
+[TABLE] = [each for each in TABLES.values() if each.history is None]
 HERE, THERE = ([each for each in range(40) if owner_of(encode_key(each), 2) == owner] for owner in (0, 1))
 PLACE = PartitionId("edges", 0, 2)
 
@@ -161,3 +173,22 @@ def test_many_ranges_are_locked_and_released_over_several_records(monkeypatch):
         (4, True),
         (1, False),
     ]
+
+
+@pytest.mark.parametrize(
+    ("function", "size"),
+    [
+        (lambda: [audited.put(Audited(each)) for each in THERE[:2]], 200),
+        (lambda: audited.put(Audited(HERE[0])), 0),
+        (lambda: audited.get(THERE[0]), 0),
+        (lambda: rows.put(Row(THERE[0], 1)), 0),
+        (lambda: replicated.put(Replicated(THERE[0])), 0),
+    ],
+)
+def test_replaced_bytes_are_the_old_values_of_remote_rows_with_a_history(function, size):
+    home = Home()
+    for ask in home.run(function):
+        space = home.placement.by_id[ask.space]
+        old = space.prefix + ask.start, space.generation.ljust(100)
+        home.take(1, Grant(ask.id, space.prefix, space.generation, [old]))
+    assert home.replaced_bytes(home.command, home.writes) == size

@@ -69,6 +69,13 @@ def scan(home: str) -> tuple[float, int]:
 
 
 @command
+def take_number(home: str) -> tuple[int, float]:
+    last = by_id.between("", None).reversed().first()
+    holds.add(Hold(str(uuid4()), app.now() + timedelta(days=1)))
+    return int(notes.add(Note(f"{int(last.id) + 1 if last else 0:03}")).id), app.now().timestamp()
+
+
+@command
 def hold(home: str, key: str, seconds: float) -> None:
     holds.add(Hold(key, app.now() + timedelta(seconds=seconds)))
     notes.add(Note(key, key))
@@ -238,6 +245,20 @@ def test_an_insert_under_random_keys_commits_in_order_although_others_keep_scann
             await seconds_pass(10 * delay_s)
         assert max(at for at, count in scans if not count) <= written_s <= min(at for at, count in scans if count)
 
+    tell(story)
+
+
+@pytest.mark.parametrize("delay_s", [0.005, 0.15])
+@pytest.mark.parametrize("has_replicas", [True, False])
+def test_the_times_of_a_rush_ascend_with_its_numbers(tell, monkeypatch, has_replicas, delay_s):
+    async def story(delays_s, leads_s):
+        delays_s[:], leads_s[:] = [delay_s] * 3, [0, 0.3, 0.1]
+        calls = map(take_number.using(deadline_s=60).call, [*A[:10], *B[:10], *C[:10]])
+        numbers, times = zip(*sorted(await asyncio.gather(*calls)), strict=True)
+        assert (list(numbers), list(times)) == (list(range(30)), sorted(times))
+
+    if not has_replicas:
+        monkeypatch.setattr("ropewalk.app.machine.AppMachine._replica", lambda *_: None)
     tell(story)
 
 

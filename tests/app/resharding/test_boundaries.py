@@ -10,18 +10,21 @@ from ropewalk.app.locking.lock_messages import PART_BYTES
 from ropewalk.app.resharding.protocol import SplitStage
 from ropewalk.app.resharding.requests import begin_call, begin_split, cancel_split
 from ropewalk.app.resharding.resharder import Resharder
-from ropewalk.app.resharding.shares import Locality
+from ropewalk.app.resharding.shares import Locality, Shares
+from ropewalk.app.resharding.transfer import ShareCopy
 from ropewalk.app.sharding.placement import owner_of
 from ropewalk.app.state import AppState
 from ropewalk.app.store.keys import encode_key
 from ropewalk.app.store.overlay import CommandOverlay
-from ropewalk.app.store.schema import COUNTS, SCHEMA, WAITING, decode_schema, prefix_of
+from ropewalk.app.store.schema import COUNTS, QUEUE_KEYS, SCHEMA, WAITING, decode_schema, prefix_of
+from ropewalk.app.transactions.queue import ALIAS, MARKER_BYTES
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
 from ropewalk.core.machine import Batch, Message, Request
 from ropewalk.core.mailbox import Delivery, Mailbox, Receipt
 from ropewalk.core.ordered_store import OrderedStore
-from ropewalk.core.partitioning import PartitionId, count_of, place_in
+from ropewalk.core.partitioning import PartitionId, count_of, map_of, partition_of, place_in
+from ropewalk.core.reply_store import ReplyStore
 from tests.app.resharding.test_split import release
 
 
@@ -147,6 +150,31 @@ def test_a_write_before_at_or_after_the_last_copied_key_arrives_once(value):
         resharder.keys_per_step = 99
         parts[0].record()
         parts.assert_ends_with(2)
+
+
+@pytest.mark.parametrize("locality", Locality)
+@pytest.mark.parametrize("home", [0, 1])
+@pytest.mark.parametrize("owner", [0, 1])
+def test_a_marker_is_copied_and_deleted_wherever_functions_look_for_it(owner, home, locality):
+    after, stores = map_of(1).grown(2), [OrderedStore(), OrderedStore()]
+    keys = [QUEUE_KEYS.ljust(MARKER_BYTES, bytes([each])) for each in range(20)]
+    marker, home_key = (next(key for key in keys if partition_of(key.hex(), after) == each) for each in (owner, home))
+    id_, copy = b"00." + home_key.hex().encode(), ShareCopy(Shares(0, [1], map_of(1), after, {}, locality))
+
+    def places(copies):
+        for child, message in copies:
+            stores[child].put_all(message.pairs)
+        pairs = [(number, *pair) for number, store in enumerate(stores) for pair in store.page(limit=9)]
+        return {(number, key): value for number, key, value in pairs if number or copy.shares.stays(key, value)}
+
+    expected = {(home if locality is Locality.ALL else owner, marker): id_}
+    if locality is Locality.SOME:
+        expected[home, marker + ALIAS] = id_
+    stores[0].put(marker, id_)
+    assert places(copy.step(stores[0], ReplyStore(), 9)) == expected
+    deletions = copy.before_write(stores[0], [marker, b""])
+    stores[0].delete(marker)
+    assert places(deletions) == {}
 
 
 def test_moved_rows_are_hidden_at_each_step_of_the_sweep_unless_they_are_written_again():
