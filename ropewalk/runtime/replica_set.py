@@ -198,7 +198,8 @@ class ReplicaSet:
             await self._recover(service, partition)
         await self._recover_grown(service, partitions, is_wanted)
         if self._switchboard is None and self._worker is None and not self._accept_replay:
-            recovered = [*self.local.values(), *partitions]
+            # A replica without the code that wrote its log has not sent the same messages.
+            recovered = [each for each in (*self.local.values(), *partitions) if not each.partition.only_shows]
             check_messages({each.log_name: each.partition.mailbox.counts() for each in recovered})
         # The workers' supervisor has had the whole node checked.
         if self._worker is None and (check_start := START_CHECK.of(service)) is not None:
