@@ -122,7 +122,7 @@ class AppSplitter:
         return value_in(answers.replies[0] or b"")
 
     async def _check_deliveries(self, partitions: int) -> None:
-        """Raise Rejected if another service accepts none of its messages, for which the split would wait."""
+        """Raise NotAccepted if another service accepts none of its messages, and Rejected if it is not served."""
 
         async def first_messages(numbers: Iterable[int]) -> set[tuple[int, str, int]]:
             reports = await self._reports(sorted(numbers))
@@ -133,11 +133,16 @@ class AppSplitter:
         while stuck and now_s() < ends_s:
             await asyncio.sleep(_POLL_S)
             stuck &= await first_messages({number for number, _, _ in stuck})
-        if names := " and ".join(sorted({receiver.partition("/")[0] for _, receiver, _ in stuck})):
-            raise Rejected(
-                f"{self.service} has messages for {names} that were not accepted within {_DELIVERY_S:g} s, and a "
-                f"split must deliver them first. Serve {names} with it, then split again. Nothing was changed."
-            )
+        if not (receivers := {receiver.partition("/")[0] for _, receiver, _ in stuck}):
+            return
+        problem = (
+            f"{self.service} has messages for {' and '.join(sorted(receivers))} that were not accepted within "
+            f"{_DELIVERY_S:g} s, and a split must deliver them first."
+        )
+        if absent := " and ".join(sorted(receivers - {*self._node.colocated, *self._node.companions})):
+            raise Rejected(f"{problem} Serve {absent} with it, then split again. Nothing was changed.")
+        # It may only be failing over.
+        raise NotAccepted(f"{problem} See /health. Nothing was changed.")
 
     def _earlier(self, report: _Report, partitions: int | None, key: str | None) -> SplitPlan | None:
         """Return the running or finished split that has the requested result, if any."""

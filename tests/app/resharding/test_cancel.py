@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import App
 from ropewalk.app.split_control.splitter import AppSplitter
-from ropewalk.errors import Rejected
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.online_split import SplitRequest, SplitStatus
 from ropewalk.runtime.restore import restore
@@ -46,7 +46,7 @@ async def test_a_receiver_that_accepts_nothing_is_named_and_pauses_no_command():
             await splitter.cancel(None)
         engine.disk("shop-jobs/0").is_full = True
         await sell.call(1)
-        with pytest.raises(Rejected, match="has messages for shop-jobs"):
+        with pytest.raises(NotAccepted, match="has messages for shop-jobs"):
             await splitter.begin(SplitRequest(3), None)
         await begin_split(node, partitions=3)
         for count in range(2, 9):
