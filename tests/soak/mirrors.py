@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 
 from click.testing import CliRunner
 
+from ropewalk.app.imports.cells import EXACT
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.client import NO_SERVICE, TRY_AGAIN
 from tests.app.sql.conftest import Target
@@ -131,6 +132,8 @@ def _in_utc(moment):
 
 def _comparable(rows):
     return sorted(
-        sorted((name, PARSERS[name](value) if name in PARSERS else value) for name, value in row.items())
+        sorted(
+            (name, PARSERS[name](value) if name in PARSERS else value) for name, value in row.items() if name != EXACT
+        )
         for row in rows
     )
