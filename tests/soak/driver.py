@@ -121,6 +121,7 @@ def soak(
         wait(is_unlocked, splits.partitions, model.books_of(done).sampled)
         wait(lambda: live_balances() == model.books_of(done).balances)
         for node in deployment.nodes:
+            node.rolls_back = False
             node.end()
         check_books(deployment, done)
         check_history(wait, done)

@@ -26,14 +26,14 @@ class Node:
         self.audit_url = f"https://127.0.0.1:{port}/audit"
         self.words = ["--engine", engine, "--port", str(port), "--access", str(folder / "access/node")]
         self.words += options
-        self.exit_codes, self.is_lost = [], False
+        self.exit_codes, self.is_lost, self.rolls_back = [], False, True
         self.start()
 
     def start(self):
         apps = "tests.soak.untidy:app", "tests.soak.untidy:audit"
         command = [sys.executable, "-m", "ropewalk", "serve", *apps, *self.words]
         # Each restart is a deploy or a rollback.
-        self.release = len(self.exit_codes) % 2
+        self.release = len(self.exit_codes) % 2 if self.rolls_back else 1
         environment = {**os.environ, "UNTIDY_RELEASE": str(self.release)}
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=log, stderr=log)
@@ -98,6 +98,14 @@ class Deployment:
                 if (code := node.process.poll()) is not None and not node.is_lost:
                     node.exit_codes.append(code)
                     node.start()
+
+    def finish_deploy(self):
+        """Restart the nodes with the old release, if others have the new one. Its index waits for all of them."""
+        nodes = [each for each in self.nodes if not each.is_lost]
+        if any(each.release for each in nodes):
+            for node in nodes:
+                if not node.release:
+                    node.end()
 
     def lose_region(self, node):
         """Kill a node and its NATS server. They stay down until `restore_regions`."""

@@ -55,6 +55,8 @@ class Repairs:
         assert code in (None, 0, NO_SERVICE, TRY_AGAIN), self.log.read_text()[-3_000:]
         if code:
             self._start()
+        elif code is None and "Charge" in self.log.read_text().rstrip().rpartition("\n")[2]:
+            self.deployment.finish_deploy()
         return code == 0
 
     def _begun(self):

@@ -54,10 +54,8 @@ class Splits:
         """Do what a split asks for if restarts have left the nodes with different releases."""
         nodes = [each for each in self.deployment.nodes if not each.is_lost]
         status = self.deployment.get(nodes[0], "/cluster/split?service=untidy")
-        if status and "Finish the deploy" in status.text and any(each.release for each in nodes):
-            for node in nodes:
-                if not node.release:
-                    node.end()
+        if status and "Finish the deploy" in status.text:
+            self.deployment.finish_deploy()
 
     def _start(self):
         credentials = {"ROPEWALK_API_KEY": self.deployment.key, "ROPEWALK_CA": str(self.deployment.ca)}
