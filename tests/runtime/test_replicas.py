@@ -775,3 +775,26 @@ def test_a_leader_that_dies_before_it_tells_of_its_last_record_is_followed_at_on
                 assert sorted(each.leads for each in followers) == [False, True]
 
     run_virtual(main())
+
+
+def test_a_deposed_leader_follows_while_its_last_requests_wait_for_the_next_ones_records(monkeypatch) -> None:
+    answering, pending, answers = MemoryRpcTransport.answering, {}, []
+
+    @asynccontextmanager
+    async def finishing_requests(transport, name, handler):
+        """End as the transports of NATS and PostgreSQL do."""
+        async with answering(transport, name, handler):
+            yield
+        if replica := pending.pop(name, None):
+            answers.append(await replica.last_sent("other/0"))
+
+    async def scenario() -> None:
+        async with asyncio.timeout(30), two_nodes() as (first, second):
+            old, new = (each.replicas[each.partition_of("visits")] for each in (first, second))
+            pending[old.log_name] = old
+            await new.take_lead()
+            await until(lambda: answers)
+            assert (await add(second), (await first.get("visits", level=STRONG)).value) == (1, 1)
+
+    monkeypatch.setattr(MemoryRpcTransport, "answering", finishing_requests)
+    run_virtual(scenario())

@@ -26,7 +26,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, described, sentence
 from ropewalk.host.io_timeouts import IoTimeout
-from ropewalk.host.tasks import Tasks, fail_future, is_set_within
+from ropewalk.host.tasks import Tasks, fail_future, is_set_within, open_tasks
 from ropewalk.host.wake_event import WakeEvent
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.rpc import Blocked
@@ -420,7 +420,24 @@ class PartitionLifecycle:
             self.stopped_because = error
             self._leader.end(error)
             self.metrics.leads.set(0)
-            await term.aclose()
+            await self._end_term(term)
+
+    async def _end_term(self, term: AsyncExitStack) -> None:
+        """Finish the pending requests to this leader. A Strong read among them needs the next one's records."""
+        ended = asyncio.Event()
+
+        async def catch_up() -> None:
+            while not ended.is_set():
+                await self._catch_up()
+                await is_set_within(ended, _FOLLOW_S)
+
+        async with open_tasks() as tasks:
+            timer = asyncio.get_running_loop().call_later(_FOLLOW_S, lambda: tasks.create_task(catch_up()))
+            try:
+                await term.aclose()
+            finally:
+                timer.cancel()
+                ended.set()
 
     async def _take_lead(self, asked: "asyncio.Future[None]") -> None:
         """Try to open a term. On failure, keep following unless a record was only partly applied.
