@@ -182,6 +182,9 @@ def wait_for(deployment, attempt, *arguments):
             error = raised
         deployment.check()
         deployment.ended.wait(0.3)
+    for node in () if deployment.ended.is_set() else deployment.nodes:
+        if health := deployment.get(node, "/health"):
+            node.log.with_suffix(".health.json").write_text(health.text)
     raise AssertionError(f"No result of {attempt} for {arguments} within {PATIENCE_S} s: {error}")
 
 

@@ -92,18 +92,23 @@ async def wait_for_inbox(
         progressed()
 
     first = node.partitions[0]
+    awaited = f"the queue of {first.log_name}"
     with suppress(TimeoutError):
         async with asyncio.timeout(PATIENCE_S) as patience:
             until_ns, _ = await _QUEUE_HEAD.of(first, None, on_leader=True)
             start = QUEUE + (since_ns if since_ns <= until_ns else 0).to_bytes(8)
             await _wait_until_run(first, handlers, start, until_ns, note_progress)
             for other in (await active_partitions(node))[1:]:
+                awaited = f"the messages of {first.log_name} to {other.log_name}"
                 sent = await first.last_sent(other.log_name)
                 while await other.last_accepted(first.log_name) < sent:
                     await asyncio.sleep(_POLL_S)
+                awaited = f"the queue of {other.log_name}"
                 await _wait_until_run(other, handlers, start, until_ns, note_progress)
             return until_ns
-    raise NotAccepted(f"{node.name} has not yet run the events and commands that it has received. See /health.")
+    raise NotAccepted(
+        f"{node.name} has not yet run the events and commands that it has received. It waits for {awaited}."
+    )
 
 
 async def _wait_until_run(
