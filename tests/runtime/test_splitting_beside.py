@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk.coordination.transactions.client import transact, transactions
 from ropewalk.coordination.two_phase_commit import Decision
-from ropewalk.errors import OutcomeUnknown
+from ropewalk.errors import Damaged, OutcomeUnknown
 from ropewalk.http.companions import Caller
 from ropewalk.runtime.node import open_node
 from ropewalk.runtime.repartition import renumber, split
@@ -72,13 +72,17 @@ def test_transactions_go_on_in_a_divided_service_with_what_they_know(tmp_path: P
     asyncio.run(main())
 
 
-def test_a_coordinator_that_is_copied_as_it_was_is_not_heard(tmp_path: Path) -> None:
+def test_a_coordinator_that_is_copied_as_it_was_is_not_heard(tmp_path: Path, monkeypatch) -> None:
     """What `renumber` is for: this is what happens without it."""
 
     async def main() -> None:
         await fill(bank(2), tmp_path / "a")
         await move_money(bank(2), tmp_path / "a", begin=0)
         await divide(tmp_path / "a", tmp_path / "b", renumbers=False)
+        with pytest.raises(Damaged, match="older than the other partitions"):
+            async with open_node(bank(4, coordinators=2), SqliteEngine(tmp_path / "b")):
+                pass
+        monkeypatch.setenv("ROPEWALK_ACCEPT_LOSS", "1")
         async with open_node(bank(4, coordinators=2), SqliteEngine(tmp_path / "b")) as node:
             with pytest.raises(OutcomeUnknown):
                 await transact(node, Move("m9", "bob", "eve", 1), caller=Caller(deadline_s=0.5))

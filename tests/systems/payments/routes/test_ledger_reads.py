@@ -241,9 +241,13 @@ def test_what_asks_several_shards_takes_no_longer_than_it_may(path: str) -> None
     assert run_virtual(timed(path, takes_s=11.0)) == (503, pytest.approx(10.0))
 
 
-@pytest.mark.parametrize("path", ["/ledger/accounts", "/accounts", "/institutions", PATHS[-1]])
+@pytest.mark.parametrize("path", ["/ledger/accounts", "/accounts", "/institutions"])
 def test_what_asks_shards_twice_has_one_deadline_for_both(path: str) -> None:
     assert run_virtual(timed(path, takes_s=6.0)) == (503, pytest.approx(10.0))
+
+
+def test_an_unknown_instant_payment_takes_one_round_of_the_shards() -> None:
+    assert run_virtual(timed(PATHS[-1], takes_s=6.0)) == (404, pytest.approx(6.0))
 
 
 @pytest.mark.parametrize("path", ["/ledger/transfers", "/files", "/controls", "/card-stand-ins", "/instant/payments"])
