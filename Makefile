@@ -63,8 +63,8 @@ newest:  ## the quick tests with the newest release of every dependency
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
 EXAMPLE_TESTS := tests/systems/test_story.py tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
 
-newest-python: $(NEWEST_PYTHON)  ## the tests of apps and examples on Python 3.14, with the newest dependencies
-	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="-m '' -n 4 tests/app $(EXAMPLE_TESTS)"
+newest-python: $(NEWEST_PYTHON) .venv/ready  ## the tests of apps and examples on Python 3.14, with the newest dependencies
+	EARLIER_PYTHON=$(CURDIR)/$(BIN)/python $(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="-m '' -n 4 tests/app $(EXAMPLE_TESTS)"
 	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or tutorials)"
 
 .tools/python3.14/bin/python:

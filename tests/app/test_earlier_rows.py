@@ -20,6 +20,8 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 COMMITS = {"0.3.0": "4a3177f0", "0.4.0": "3ca85b60"}
+# Those releases do not run on Python 3.14, so `make newest-python` reads what an older Python has written.
+PYTHON = os.environ.get("EARLIER_PYTHON", sys.executable)
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +38,7 @@ def releases(tmp_path_factory):
 @pytest.fixture
 def run(releases, tmp_path, monkeypatch):
     def run(release, seed, *steps):
-        command = [sys.executable, "-P", generated_rows.__file__, str(seed), *steps]
+        command = [PYTHON, "-P", generated_rows.__file__, str(seed), *steps]
         output = subprocess.check_output(command, env=os.environ | {"PYTHONPATH": releases / release}, timeout=240)
         return list(map(json.loads, output.splitlines()))
 
