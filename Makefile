@@ -65,7 +65,7 @@ EXAMPLE_TESTS := tests/systems/test_story.py tests/benchmarks/test_tpcc.py tests
 
 newest-python: $(NEWEST_PYTHON) .venv/ready  ## the tests of apps and examples on Python 3.14, with the newest dependencies
 	EARLIER_PYTHON=$(CURDIR)/$(BIN)/python $(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="-m '' -n 4 tests/app $(EXAMPLE_TESTS)"
-	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or tutorials)"
+	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or first-)"
 
 .tools/python3.14/bin/python:
 	micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python3.14 --channel conda-forge python=3.14
