@@ -17,9 +17,11 @@ Checked by: tests/host/test_tasks.py
 import asyncio
 from collections.abc import AsyncIterator, Coroutine
 from contextlib import asynccontextmanager
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from ropewalk.host.task_groups import LongLivedTaskGroup
+
+T = TypeVar("T")
 
 
 @asynccontextmanager
@@ -94,3 +96,23 @@ def fail_future(future: "asyncio.Future[Any] | None", error: Exception) -> None:
     if future is not None and not future.done():
         future.set_exception(error)
         future.exception()
+
+
+def shielded(shared: "asyncio.Future[T]") -> "asyncio.Future[T]":
+    """Return a view of a future that its waiter may cancel. `asyncio.shield` of Python 3.14 logs a later error."""
+    if shared.done():
+        return shared
+    view: asyncio.Future[T] = shared.get_loop().create_future()
+
+    def forward(_: object) -> None:
+        error = None if shared.cancelled() else shared.exception()
+        if shared.cancelled() or view.done():
+            view.cancel()
+        elif error is not None:
+            view.set_exception(error)
+        else:
+            view.set_result(shared.result())
+
+    shared.add_done_callback(forward)
+    view.add_done_callback(lambda _: shared.remove_done_callback(forward))
+    return view

@@ -36,7 +36,7 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.core.result_digests import shown
 from ropewalk.core.trace_context import Traced
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
-from ropewalk.host.tasks import Tasks, fail_future
+from ropewalk.host.tasks import Tasks, fail_future, shielded
 from ropewalk.host.wake_event import WakeEvent
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.resilience.admission import Priority
@@ -307,7 +307,7 @@ class Leader:
         if self._rewinding is None:
             self._rewinding = self._loop.create_future()
             self._arrived.set()
-        return await asyncio.shield(self._rewinding)
+        return await shielded(self._rewinding)
 
     async def deliver(self, delivery: Delivery) -> int:
         """Accept another partition's messages, and return the number of the last one stored in the log."""
@@ -334,7 +334,7 @@ class Leader:
             self._confirming.append(self._loop.create_future())
             self._arrived.set()
         # A reader that goes away leaves the others waiting.
-        return await asyncio.shield(self._confirming[0])
+        return await shielded(self._confirming[0])
 
     def pause(self, *, for_s: float) -> Pause:
         """Pause writing for up to `for_s`. Raises NotAccepted if it is already paused, or does not lead."""

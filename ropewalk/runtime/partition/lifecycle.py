@@ -26,7 +26,7 @@ from ropewalk.core.partition import Partition
 from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, described, sentence
 from ropewalk.host.io_timeouts import IoTimeout
-from ropewalk.host.tasks import Tasks, fail_future, is_set_within, open_tasks
+from ropewalk.host.tasks import Tasks, fail_future, is_set_within, open_tasks, shielded
 from ropewalk.host.wake_event import WakeEvent
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.rpc import Blocked
@@ -307,7 +307,7 @@ class PartitionLifecycle:
             raise self._refusal()
         self._step(ElectionEvent.LEAD_REQUESTED)
         self._lead_asked = self._lead_asked or asyncio.get_running_loop().create_future()
-        await asyncio.shield(self._lead_asked)
+        await shielded(self._lead_asked)
 
     async def wait_deposed(self) -> None:
         """Wait until this process has noticed that another process has taken over."""

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable
 from ropewalk.core.chain import Position
 from ropewalk.core.consistent_cut import Reached
 from ropewalk.errors import NotAccepted, RopewalkError
-from ropewalk.host.tasks import fail_future, is_set_within
+from ropewalk.host.tasks import fail_future, is_set_within, shielded
 
 
 class Pause:
@@ -35,7 +35,7 @@ class Pause:
 
     async def began(self) -> Reached:
         """Wait until writing has stopped, and return the partition's progress."""
-        return await asyncio.shield(self._began)
+        return await shielded(self._began)
 
     async def end(self) -> None:
         """Resume the leader. Raises NotAccepted if it has already resumed, or another process leads."""
