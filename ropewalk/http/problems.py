@@ -33,6 +33,14 @@ REFUSAL: Final = "refusal"
 ERROR_RESPONSE: Final = "ropewalk.error_response"
 """The ASGI scope key for the function that logs and formats an error, given its operation and request."""
 
+_TITLES: Final = {
+    413: "Request Entity Too Large",
+    414: "Request-URI Too Long",
+    416: "Requested Range Not Satisfiable",
+    422: "Unprocessable Entity",
+}
+"""The phrases that Python 3.13 has changed. A problem's JSON is the same on every Python."""
+
 
 class Problem(Rejected):
     """A `Rejected` with an HTTP status. `name` is a machine-readable code; `more` holds extra members."""
@@ -130,7 +138,7 @@ def _response(
 ) -> Response:
     body = {
         "type": f"urn:ropewalk:problem:{name}",
-        "title": status.phrase,
+        "title": _TITLES.get(status, status.phrase),
         "status": status.value,
         "detail": detail,
         **(more or {}),
