@@ -73,22 +73,25 @@ def test_names_of_devices_are_text_and_never_markup(service: Running) -> None:
 
 def test_open_shipments_have_their_estimates_and_visits_their_times(service: Running) -> None:
     httpx.put(f"{service.url}/geofences/depot", json=DEPOT).raise_for_status()
-    for id_, device, lat in (("<b>far", "van", 52.8), ("near", "van", 52.7), ("idle", "a:b", 52.7)):
+    for id_, device, lat in (("<b>far", "lorry", 52.9), ("near", "van", 52.7), ("idle", "a:b", 52.7)):
         shipment = {"device": device, "to": {"lat": lat, "lon": 13.4, "metres": 100}}
         httpx.put(f"{service.url}/shipments/{id_}", json=shipment).raise_for_status()
     report(service, "van", 52.5, 0)
     report(service, "van", 52.6, 610)
+    report(service, "lorry", 52.6, 0)
+    report(service, "lorry", 52.7, 610)
     with opened(f"{service.url}/map") as page:
         page.wait("byId('visits').textContent === 'van at depot 2026-01-01 09:10 to 09:20'")
         page.wait(
-            "byId('shipments').textContent === 'near2026-01-01 09:30<b>far2026-01-01 09:40idlewaiting for a fix'"
+            "byId('shipments').textContent === "
+            "'near2026-01-01 09:30 (stale)<b>far2026-01-01 09:40 (stale)idlewaiting for a fix'"
         )
         ids, after = [], ""
         while after is not None:
             listed = httpx.get(f"{service.url}/open-shipments", params={"after": after, "limit": 1}).json()
             ids, after = ids + [each["id"] for each in listed["items"]], listed["next"]
         assert ids == ["idle", "<b>far", "near"]
-        page.wait("vehicles.size === 1")
+        page.wait("vehicles.size === 2")
         assert page.run("byId('shipments').querySelector('button').click(); selected") == "van"
         report(service, "van", 52.7, 1_200)
         page.wait("destinations.getLayers().length === 2")
