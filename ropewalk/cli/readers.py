@@ -22,7 +22,7 @@ readers = Group("readers", help="List and forget the readers that events are kep
 @readers.command("list")
 @with_client
 def list_(client: CommandClient, *, as_json: bool) -> None:
-    """List the subscribers and webhook endpoints of each partition, with their backlog."""
+    """List subscribers and webhook endpoints, with their backlog."""
     print_rows(
         _TITLES, client.get("/event-readers", json_with(readers=list))["readers"], as_json=as_json, shown=_shown
     )

@@ -25,6 +25,7 @@ access rotate harbor
 access whoami
 dead-letters list
 dead-letters retry
+payments ach deliveries
 payments ach entries 1
 payments ach files
 payments ach held
@@ -46,6 +47,7 @@ clinical audit who 1
 clinical conflicts
 clinical export
 clinical import tests/systems/clinical/patient.json
+clinical match 1 --from STRANGER
 clinical refusals
 clinical resolve Patient/1
 commerce export it.csv
@@ -139,6 +141,8 @@ purge --before now
 split --partitions 2
 job split mail
 job resume-timers
+readers forget audit
+readers list
 rewind
 saga answer 1 pay done
 saga compensate 1
@@ -231,7 +235,7 @@ def url() -> Iterator[str]:
 def test_every_command_that_asks_a_url_is_here() -> None:
     asking = {words for words, command in every_command() if "--url" in {each.opts[0] for each in command.params}}
     # These only ask a node whose key they have, or begin with certificates.
-    asking -= {"console invite", "console remove", "console actions", "console users", "sites revoke"}
+    asking -= {"console invite", "console remove", "console actions", "console users", "repair", "sites revoke"}
     assert {words for words in asking if not any(f"{each} ".startswith(f"{words} ") for each in COMMANDS)} == set()
 
 
@@ -240,7 +244,7 @@ def test_every_command_that_asks_a_url_is_here() -> None:
 @pytest.mark.parametrize("words", COMMANDS)
 def test_what_a_stranger_answers_is_told_as_one(words: str, content: bytes, url: str, tmp_path: Path) -> None:
     Stranger.content = content
-    command, *run = words.replace("TMP", str(tmp_path)).split(" -- ")
+    command, *run = words.replace("TMP", str(tmp_path)).replace("STRANGER", url).split(" -- ")
     runner = CliRunner(env={"XDG_CACHE_HOME": str(tmp_path)})
     done = runner.invoke(main, [*command.split(), "--url", url, *(["--", *run] if run else [])])
     if words in NONE_LISTED and content == b"[]":
