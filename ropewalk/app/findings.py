@@ -1,4 +1,4 @@
-"""What needs attention in an app's partition: enqueued commands and splits that don't get on.
+"""The findings of an app's partition: stalled enqueued commands and splits.
 
 Checked by: tests/app/test_attention.py
 """

@@ -1,4 +1,4 @@
-"""What an app knows of its mirrors. Their reports are in its first partition, so they outlast a deploy.
+"""The status reports of an app's mirrors. They are in its first partition, so they outlast a deploy.
 
 A report has no error message, which might quote a row or an address.
 
@@ -28,7 +28,7 @@ _KEY: Final = JOURNAL + b"m"
 
 
 class MirrorCondition(StrEnum):
-    """What a mirror says of itself. The values are stored. One that is `DONE` is forgotten."""
+    """A mirror's reported condition. The values are stored. One that is `DONE` is forgotten."""
 
     FOLLOWING = "following"
     INCOMPLETE = "incomplete"

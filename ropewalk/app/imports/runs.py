@@ -25,7 +25,7 @@ _RECENT_S: Final = 3_600
 
 
 class Intent(Enum):
-    """What the user has said about earlier runs: nothing, `--name`, `--resume` or `--again`."""
+    """The user's flag for earlier runs: nothing, `--name`, `--resume` or `--again`."""
 
     UNKNOWN = auto()
     NAMED = auto()

@@ -59,7 +59,7 @@ class SpeculativeView(View, msgspec.Struct, kw_only=True):
     last_used: dict[Scan, bytes] = {}
     """For a scan whose later rows have not mattered, the last key that has."""
     stale: Sequence[bytes] = ()
-    """Those of `keys_read` that the last validation has found changed."""
+    """The keys in `keys_read` that the last validation has found changed."""
     is_blind: bool = False
     failure: Refuse | None = None
     _samples: dict[bytes, bytes] = {}

@@ -45,7 +45,7 @@ def match(*, patient: str, base: str, who: str, why: str, url: str, as_json: boo
     """Find a patient at another organisation.
 
     It sends the identifiers, names, birth date, gender, addresses and contacts of the local PATIENT to that server's
-    Patient/$match, and lists the candidates. Nothing is changed. Exits with 1 if there is none.
+    Patient/$match, and lists the candidates. Nothing is changed. Exits with 1 without a match.
     """
     with (
         open_remote(base, RemoteLogin(**login), who=who, why=why) as server,
