@@ -64,7 +64,7 @@ def run(command: str, url: str) -> Result:
 @pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_refusal_is_text_in_every_command(url: str, command: str, tmp_path) -> None:
-    ran = run(command.replace("TMP", str(tmp_path)), url)
+    ran = run(command.replace("TMP", str(tmp_path)).replace("STRANGER", url), url)
     assert isinstance(ran.exception, SystemExit), ran.exception
     assert "[/B]" in ran.output
     assert not OBEYED.search(ran.output)
