@@ -74,6 +74,8 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
     def __init__(self, shuffle: Random | None = None) -> None:
         self.now_s = 0.0
+        self.simulated_load = 0.0
+        """The load that `ropewalk.host.linger` sees. At 20, even two calls linger."""
         self._shuffle = shuffle
         self._tasks = count()
         super().__init__(_NoWait(self))
