@@ -1,14 +1,12 @@
 """Servers in processes of their own, and the processor time that they use."""
 
-import os
 import subprocess
+import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
 _ROOT = Path(__file__).parents[1]
-_USER_TIME, _SYSTEM_TIME = 11, 12
-"""Where `/proc/PID/stat` has them, counted behind the command's name."""
 
 
 @contextmanager
@@ -23,5 +21,10 @@ def running(command: Sequence[str], *, stdout: int) -> Iterator["subprocess.Pope
 
 def processor_s(pid: int) -> float:
     """Return the processor time that a process has used."""
-    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return (int(fields[_USER_TIME]) + int(fields[_SYSTEM_TIME])) / os.sysconf("SC_CLK_TCK")
+    # The clock's id as `clock_getcpuclockid` computes it. /proc counts only in steps of 10 ms.
+    return time.clock_gettime(~pid << 3 | 2)
+
+
+def children_of(pid: int) -> list[int]:
+    """Return the processes that a process's main thread has started."""
+    return [*map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())]

@@ -184,10 +184,10 @@ class _Cluster:
         http: httpx.AsyncClient,
         stack: AsyncExitStack,
         *,
-        target: str,
+        arguments: Sequence[object],
         service: str,
     ) -> None:
-        self.folder, self._target, self._service = folder, target, service
+        self.folder, self._arguments, self._service = folder, arguments, service
         self._setting, self._servers, self._http, self._stack = setting, servers, http, stack
         self._nodes: dict[int, Served] = {}
         self._empty_mb: dict[int, float] = {}
@@ -210,7 +210,7 @@ class _Cluster:
 
         def start(number: int) -> Served:
             engine = node_engine(self._servers, number, self.folder / node_name(number))
-            node = served(["ropewalk", "serve", self._target, "--engine", engine], poll_s=0.5)
+            node = served(["ropewalk", "serve", *self._arguments, "--engine", engine], poll_s=0.5)
             return self._stack.enter_context(node)
 
         started = await asyncio.gather(*(asyncio.to_thread(start, number) for number in numbers))
@@ -281,7 +281,11 @@ class _Cluster:
 
 @asynccontextmanager
 async def running_cluster(
-    setting: Setting, count: int, target: str = "benchmarks.customers:partitioned", service: str = partitioned.name
+    setting: Setting,
+    count: int,
+    target: str = "benchmarks.customers:partitioned",
+    service: str = partitioned.name,
+    options: Sequence[object] = (),
 ) -> AsyncIterator[_Cluster]:
     """Run empty nodes, each with its share of the replicas and of the leaders."""
     folder, free = setting.folder / f"{count}-nodes", iter(free_ports(3 * _REPLICAS))
@@ -290,7 +294,7 @@ async def running_cluster(
         stack.callback(servers.stop_all)
         await servers.start_all()
         http = await stack.enter_async_context(httpx.AsyncClient(timeout=60))
-        cluster = _Cluster(setting, folder, servers, http, stack, target=target, service=service)
+        cluster = _Cluster(setting, folder, servers, http, stack, arguments=[target, *options], service=service)
         setting.tell(f"{count} nodes: starting")
         try:
             for numbers in range(1), range(1, _REPLICAS), range(_REPLICAS, count):

@@ -6,11 +6,10 @@ are loaded in turn. wrk shares the machine's cores with them, so two cores can't
 
 from collections import defaultdict
 from contextlib import ExitStack
-from pathlib import Path
 from statistics import median
 
 from benchmarks.measures import Measure, Result, Setting
-from benchmarks.processes import processor_s
+from benchmarks.processes import children_of, processor_s
 from benchmarks.rows import access
 from benchmarks.serving import Served, served
 from ropewalk import Service
@@ -51,5 +50,4 @@ def run(setting: Setting) -> Result:
 def _processor_s(server: Served) -> float:
     """Return the processor time of a server and its workers."""
     pid = server.process.pid
-    workers = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
-    return sum(processor_s(int(each)) for each in [pid, *workers])
+    return sum(map(processor_s, [pid, *children_of(pid)]))

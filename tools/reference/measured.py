@@ -53,6 +53,15 @@ SUBJECTS: Final = (
         "buyers share 16 connections, and `FOR UPDATE SKIP LOCKED` need not give the first free seat.",
     ),
     Subject(
+        "More workers and nodes",
+        "scale-out scale-out-steps scale-out-callers scale-out-nodes",
+        "Capacity ends where the busiest process has used its core. An *upper bound* is one worker's processor time "
+        "for a command, divided by that of the busiest of several processes. It is no rate: it leaves out disks, "
+        "waits and NATS, and processes that share two cores form larger batches. Each process has one partition and "
+        "64 connections of wrk, and keys are random. Jobs are empty, and a workflow has a command and an empty step. "
+        "Independent servers are the control: they show what the method gives for perfect scaling.",
+    ),
+    Subject(
         "Splitting a running app",
         "split split-memory split-memory-idle",
         "Eight callers send HTTP requests without pause and without retries, and check every reply. One call in ten "
@@ -233,6 +242,8 @@ def measured_page() -> str:
 
 def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
     rows = [row for row in subject.rows.split() if any(each.row == row for each in measures)]
+    if not rows:
+        return f"## {subject.title}\n\n{subject.method}\n\nNo figures are saved for the rows `{subject.rows}`.\n"
     lines = [_line(each) for row in rows for each in measures if each.row == row]
     figures = table(("what", "measured", "compared with"), lines)
     commits, groups = {each.row: each.commit for each in measures}, dict[str, list[str]]()

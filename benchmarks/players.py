@@ -1,0 +1,67 @@
+"""An app with one command of each kind that scales differently."""
+
+from dataclasses import dataclass
+
+from ropewalk import App, Flow
+
+app = App("players")
+
+
+@dataclass
+class Player:
+    """A small row."""
+
+    name: str
+    score: int = 0
+
+
+players = app.table(Player, key="name")
+
+
+@app.command
+def register(name: str) -> None:
+    """Add a player."""
+    players.put(Player(name))
+
+
+@app.command
+def one_row(name: str) -> None:
+    """Change one row."""
+    players[name].score += 1
+
+
+@app.command
+def two_rows(name: str, rival: str) -> None:
+    """Change two rows, which may be in different partitions."""
+    players[name].score += 1
+    players[rival].score -= 1
+
+
+@app.command
+def job(name: str) -> None:
+    """Change one row, and enqueue a job."""
+    players[name].score += 1
+    congratulate.enqueue(name)
+
+
+@app.command
+def workflow(name: str) -> None:
+    """Change one row, and start a workflow."""
+    players[name].score += 1
+    promote.enqueue(name)
+
+
+@app.job
+async def congratulate(name: str) -> None:
+    """Do nothing, so that only the platform's work is measured."""
+
+
+async def announce(name: str) -> None:
+    """Do nothing, as a workflow's plain step."""
+
+
+@app.workflow
+async def promote(flow: Flow, name: str) -> None:
+    """Run a command and a plain step."""
+    await flow.do(one_row, name)
+    await flow.do(announce, name)
