@@ -204,6 +204,8 @@ class Mailbox:
         self._outbox: dict[str, _Lane] = {}
         self.waiting = 0
         self.waiting_bytes = 0
+        self.deferrable: dict[str, bytes] = {}
+        """By receiver, a message that may wait briefly for the next. It is a leader's hint, and is not saved."""
 
     def post(self, receiver: str, letter: Envelope) -> None:
         """Queue a message for the partition whose log is named `receiver`."""
@@ -241,11 +243,15 @@ class Mailbox:
 
     def settle(self, receipt: Receipt) -> None:
         """Remove acknowledged messages from the outbox."""
-        lane = self._outbox.get(receipt.receiver, _Lane())
+        lane = self._outbox.get(receipt.receiver) or _Lane()
         invariant(receipt.through <= lane.last, "only what was sent is taken in", receipt=receipt, last=lane.last)
-        settled = [lane.letters.popleft() for _ in range(lane.first, receipt.through + 1)]
-        lane.first += len(settled)
-        self._count(settled, -1)
+        settled, size = max(0, receipt.through + 1 - lane.first), 0
+        for _ in range(settled):
+            letter = lane.letters.popleft()
+            size += len(letter.command) + len(letter.tag)
+        lane.first += settled
+        self.waiting -= settled
+        self.waiting_bytes -= size
 
     def taken_in(self, sender: str) -> int:
         """Return the number of the last message accepted from a sender, or 0."""
@@ -278,12 +284,18 @@ class Mailbox:
         """Return the receivers that have undelivered messages."""
         return (receiver for receiver, lane in self._outbox.items() if lane.letters)
 
+    def may_defer(self, receiver: str, *, after: int) -> bool:
+        """Return True if a receiver's only message after number `after` is `deferrable`."""
+        if receiver not in self.deferrable or (lane := self._outbox.get(receiver)) is None:
+            return False
+        return lane.first <= lane.last == after + 1 and lane.letters[-1].command == self.deferrable[receiver]
+
     def letters(self, receiver: str, *, after: int, count_max: int, bytes_max: int) -> tuple[int, list[Envelope]]:
         """Return the number of the first queued message after `after`, and the messages from there on.
 
         Stays within `count_max` and `bytes_max`, but returns at least one message if any is queued.
         """
-        lane = self._outbox.get(receiver, _Lane())
+        lane = self._outbox.get(receiver) or _Lane()
         skipped = max(0, after + 1 - lane.first)
         chosen: list[Envelope] = []
         size = 0
@@ -306,8 +318,5 @@ class Mailbox:
         self._outbox = {name: _Lane(first, letters) for name, first, letters in parts.outbox}
         self.waiting = self.waiting_bytes = 0
         for lane in self._outbox.values():
-            self._count(lane.letters, 1)
-
-    def _count(self, letters: Sequence[Envelope], sign: int) -> None:
-        self.waiting += sign * len(letters)
-        self.waiting_bytes += sign * sum([len(each.command) + len(each.tag) for each in letters])
+            self.waiting += len(lane.letters)
+            self.waiting_bytes += sum([each.size for each in lane.letters])

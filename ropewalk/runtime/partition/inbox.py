@@ -38,12 +38,13 @@ class Arrival:
         if delivery.traces:
             with CONTAINED:
                 self.delivery, self.spans = begin_messages(delivery, after=after)
-        self.bytes = sum([letter.size for letter in delivery.letters])
+        self.bytes = sum([len(each.command) + len(each.tag) for each in delivery.letters])
         self.taken_in = taken_in
 
     def answer(self, through: int) -> None:
         """Acknowledge the sender's messages up to `through`, unless it has stopped waiting."""
-        end_messages(self.spans)
+        if self.spans:
+            end_messages(self.spans)
         if not self.taken_in.done():
             self.taken_in.set_result(through)
 
@@ -76,6 +77,7 @@ class Inbox:
         self._bounds = bounds
         self._version = version
         self._arrived = arrived
+        self._loop = asyncio.get_running_loop()
         self._waiting: deque[Sequence[Arrival]] = deque()
         """Groups that share a record."""
         self._in_flight: dict[Arrival, None] = {}
@@ -85,9 +87,13 @@ class Inbox:
 
         Raises Rejected if it is for another log, since its numbers mean nothing here.
         """
+        return await self.enqueue(delivery, log_name=log_name)
+
+    def enqueue(self, delivery: Delivery, *, log_name: str) -> "asyncio.Future[int]":
+        """Queue a delivery, and return the future of the result of `offer`."""
         self._waiting.append([arrival := self._arrival_of(delivery, log_name)])
         self._arrived.set()
-        return await arrival.taken_in
+        return arrival.taken_in
 
     async def offer_together(self, deliveries: Sequence[Delivery], *, log_name: str) -> list[int]:
         """Offer deliveries for one record, in which they keep their order."""
@@ -101,7 +107,7 @@ class Inbox:
         if 0 < delivery.version <= self._version:
             # Only the version of a newer sender is stored.
             delivery = msgspec.structs.replace(delivery, version=0)
-        taken_in: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+        taken_in: asyncio.Future[int] = self._loop.create_future()
         return Arrival(delivery, taken_in, after=self._mailbox.taken_in(delivery.sender))
 
     @property

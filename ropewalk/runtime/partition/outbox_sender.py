@@ -7,6 +7,9 @@
 An acknowledgement is stored in memory at once, and in the log with the next record. A leader that starts in between
 delivers again, and the receiver skips the duplicates.
 
+Each receiver has one task for the whole term, and all share two timers. A message that nobody waits for
+(`Mailbox.deferrable`) leaves with the next one, which saves a delivery and often a record of the receiver.
+
 Promise:    every message in the outbox is redelivered until its receiver has accepted it, and leaves the outbox soon
             after.
 Checked by: tests/runtime/partition/test_inbox.py, ropewalk.testing.simulation.multi_partition
@@ -15,6 +18,8 @@ Checked by: tests/runtime/partition/test_inbox.py, ropewalk.testing.simulation.m
 import asyncio
 import logging
 from collections.abc import Iterator, Mapping
+from functools import cached_property
+from typing import Final
 
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.limits import (
@@ -30,6 +35,9 @@ from ropewalk.host.retry_loops import schedule
 from ropewalk.net.transport import Transport
 
 LOG = logging.getLogger("ropewalk")
+
+_DEFERRAL_S: Final = 0.01
+"""The longest wait of a deferrable message: a few records of a busy leader."""
 
 
 class OutboxSender:
@@ -60,22 +68,28 @@ class OutboxSender:
         self._taken_in: dict[str, int] = {}
         self._rounds: dict[str, asyncio.Task[None]] = {}
         self._failures: dict[str, str] = {}
+        self._idle: dict[str, asyncio.Future[None]] = {}
+        self._deferral: asyncio.TimerHandle | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self.receipts_are_due = False
+        self._receipts_due_s: float | None = None
+        self.receipts_are_due = self._is_stopped = False
         self.ahead: dict[str, int] = {}
+
+    @cached_property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return asyncio.get_running_loop()
 
     def go(self, tasks: asyncio.TaskGroup) -> None:
         """Start delivering to each receiver that has pending messages and no delivery in flight."""
-        for receiver in self._mailbox.receivers():
-            if receiver not in self._rounds and self._mailbox.sent(receiver) > self._taken_in.get(receiver, 0):
+        for receiver in () if self._is_stopped else self._mailbox.receivers():
+            if receiver not in self._rounds:
                 self._rounds[receiver] = tasks.create_task(self._round(receiver))
+            elif receiver in self._idle and self._should_deliver(receiver):
+                self._wake(receiver)
 
     def receipts(self) -> list[Receipt]:
         """Return the receipts for the next record."""
-        self.receipts_are_due = False
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        self.receipts_are_due, self._receipts_due_s = False, None
         return [
             Receipt(receiver, through)
             for receiver, through in self._taken_in.items()
@@ -103,7 +117,7 @@ class OutboxSender:
 
     def findings(self) -> Iterator[Finding]:
         """Yield a finding for each receiver with pending messages. It is listed if that accepts none for long."""
-        for receiver in self._rounds:
+        for receiver in filter(self._has_pending, self._rounds):
             yield Finding(
                 "outbox",
                 f"{self._log_name} to {receiver}",
@@ -115,23 +129,48 @@ class OutboxSender:
             )
 
     def stop(self) -> None:
-        """Cancel all deliveries and the receipt timer."""
+        """Cancel all deliveries and timers."""
+        self._is_stopped = True
         for task in self._rounds.values():
             task.cancel()
-        if self._timer is not None:
-            self._timer.cancel()
+        for timer in filter(None, [self._timer, self._deferral]):
+            timer.cancel()
 
     async def _round(self, receiver: str) -> None:
-        """Deliver messages to `receiver` until it has accepted all of them."""
-        delays = schedule(DELIVERY_RETRY_DELAYS_S)
+        """Deliver messages to `receiver` until cancelled."""
+        delays: Iterator[float] | None = None
         try:
-            while self._mailbox.sent(receiver) > self._taken_in.get(receiver, 0):
+            while True:
+                if not self._should_deliver(receiver):
+                    self._idle[receiver] = self._loop.create_future()
+                    await self._idle[receiver]
                 if await self._has_gone_on(receiver):
-                    delays = schedule(DELIVERY_RETRY_DELAYS_S)
+                    delays = None
                 else:
+                    delays = delays or schedule(DELIVERY_RETRY_DELAYS_S)
                     await asyncio.sleep(next(delays))
         finally:
             self._rounds.pop(receiver, None)
+            self._idle.pop(receiver, None)
+
+    def _has_pending(self, receiver: str) -> bool:
+        return self._mailbox.sent(receiver) > self._taken_in.get(receiver, 0)
+
+    def _should_deliver(self, receiver: str) -> bool:
+        """Return True if messages must leave now. For one that may wait, set the timer."""
+        if self._mailbox.may_defer(receiver, after=self._taken_in.get(receiver, 0)):
+            self._deferral = self._deferral or self._loop.call_later(_DEFERRAL_S, self._end_deferral)
+            return False
+        return self._has_pending(receiver)
+
+    def _end_deferral(self) -> None:
+        self._deferral = None
+        for receiver in list(filter(self._has_pending, self._idle)):
+            self._wake(receiver)
+
+    def _wake(self, receiver: str) -> None:
+        if not (idle := self._idle.pop(receiver)).cancelled():
+            idle.set_result(None)
 
     async def _has_gone_on(self, receiver: str) -> bool:
         """Make one delivery, and return True if the receiver accepted new messages."""
@@ -174,10 +213,16 @@ class OutboxSender:
         return self._taken_in[receiver] > self._mailbox.settled(receiver)
 
     def _wait_to_note(self) -> None:
+        if self._receipts_due_s is None:
+            self._receipts_due_s = self._loop.time() + RECEIPT_DELAY_S
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(RECEIPT_DELAY_S, self._be_due)
+            self._timer = self._loop.call_at(self._receipts_due_s, self._be_due, self._receipts_due_s)
 
-    def _be_due(self) -> None:
+    def _be_due(self, due_s: float) -> None:
+        """Ask for a record, unless another has taken the receipts for which the timer was set."""
         self._timer = None
-        self.receipts_are_due = True
-        self._arrived.set()
+        if self._receipts_due_s == due_s:
+            self.receipts_are_due, self._receipts_due_s = True, None
+            self._arrived.set()
+        elif self._receipts_due_s is not None:
+            self._wait_to_note()
