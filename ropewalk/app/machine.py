@@ -180,7 +180,7 @@ class AppMachine(AppState, ReportingMachine):
             clock = CommitClock(
                 coordinator.participant.table, time_ns=time_ns, tick_ns=self.tick_ns, run_numbers=self.run_numbers
             )
-            locking = LockingRunner(execute, coordinator, clock, scheduler, self._placement_of)
+            locking = LockingRunner(execute, coordinator, clock, scheduler, self._placement_of, self.mailbox)
         runner = locking or LocalRunner(execute)
         return LeaderState(
             self, self.code, scheduler, runner, locking, self.meter, self._default_timeout_s, self._reroutes

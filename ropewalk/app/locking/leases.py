@@ -72,6 +72,8 @@ class WaitingCommand(msgspec.Struct, eq=False):
     leases: dict[Lease, None] = {}
     missing: int = 0
     """The number of its leases that are not granted."""
+    predicted: int = 0
+    """The number of locks that it has asked for before its first run: see `lock_predictor`."""
     attempt: Any = None
     runs: int = 0
     conflicts: int = 0
@@ -286,7 +288,8 @@ class Leases:
         del self.by_key[lease.key], self.by_id[lease.id]
         self._wounded.pop(lease, None)
         self.histories.pop(lease, None)
-        self.ranges[lease.key[1]].discard(lease)
+        if not isinstance(lease.key[3], bytes):
+            self.ranges[lease.key[1]].discard(lease)
         for command in lease.users:
             del command.leases[lease]
             command.missing -= lease.grant is None

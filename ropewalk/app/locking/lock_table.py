@@ -90,6 +90,10 @@ class LockIndex:
         keys = self._sorted_keys
         return keys[bisect_left(keys, start) : bisect_left(keys, stop)]
 
+    def may_overlap(self, lock: KeyLock) -> bool:
+        """Return False if a lock surely shares no key with those here. It is much faster than `conflicts`."""
+        return lock.stop is not None or lock.start in self.by_key or bool(self.ranges.by_length)
+
     def conflicts(self, holder: Holder, mode: Mode, start: bytes, stop: bytes | None = None) -> Iterator[KeyLock]:
         """Yield the other holders' locks that exclude this mode on a key or range. A range is always shared."""
         overlapping: Iterable[KeyLock]
@@ -166,13 +170,16 @@ class LockTable:
                 continue
             if extent != (lock.start, lock.stop):
                 self._wake_behind(lock)
-            request = (lock.home, lock.ask.holder), lock.ask.mode, lock.start, lock.stop
-            holders = list(self.granted.conflicts(*request))
-            for holder in holders:
-                if holder.wounded_by is None or lock.age < holder.wounded_by:
-                    holder.wounded_by = lock.age
-                    yield holder, lock.age
-            if blockers := [each for each in self._waiting.conflicts(*request) if each.age < lock.age] or holders:
+            blockers = None
+            if self.granted.may_overlap(lock) or self._waiting.may_overlap(lock):
+                request = (lock.home, lock.ask.holder), lock.ask.mode, lock.start, lock.stop
+                holders = list(self.granted.conflicts(*request))
+                for holder in holders:
+                    if holder.wounded_by is None or lock.age < holder.wounded_by:
+                        holder.wounded_by = lock.age
+                        yield holder, lock.age
+                blockers = [each for each in self._waiting.conflicts(*request) if each.age < lock.age] or holders
+            if blockers:
                 # The youngest is likely to end last.
                 blocker = self._blocker_of[lock] = max(blockers, key=lambda each: each.age)
                 self._blocked_by.setdefault(blocker, {})[lock], lock.has_waited = None, True

@@ -53,7 +53,8 @@ class CommitClock:
         cache = self._cache
         if isinstance(message, Commit):
             cache.note(Mode.EXCLUSIVE, message.writes, message.change.time_ns)
-            cache.note(Mode.INCREMENT, message.counts, message.change.time_ns)
+            if message.counts:
+                cache.note(Mode.INCREMENT, message.counts, message.change.time_ns)
             return max(time_ns, message.change.time_ns)
         if isinstance(message, Reset):
             cache.floor_ns = time_ns

@@ -28,10 +28,12 @@ from ropewalk.app.locking.lock_messages import (
     LockMessage,
     Mode,
     Outgoing,
+    Release,
     Reset,
     Wound,
 )
 from ropewalk.app.messages import Call
+from ropewalk.app.partitions.lock_predictor import LockPredictor
 from ropewalk.app.partitions.participant import LockParticipant
 from ropewalk.app.partitions.prefetch import Prefetcher
 from ropewalk.app.partitions.speculation import Replicas, SpeculativeView
@@ -56,6 +58,10 @@ _RANGES_AT_ONCE: Final = 16_384
 _CROWD: Final = 8
 """Waiting readers of a range from which one that also writes to it queues before any conflict."""
 
+_BUSY_COMMANDS: Final = 8
+_CALM_GRANTS: Final = 8
+"""Waiting commands, and an owner's grants since its last conflict, from which releases may wait for other mail."""
+
 _TICK_NS: Final = 250_000_000
 """How often a leader with waiting commands writes a record, to release the locks of those that have expired."""
 
@@ -76,6 +82,9 @@ class LockCoordinator:
         self.participant = LockParticipant(applied, self._outgoing)
         self._written: set[tuple[str, bytes]] = set()
         """The functions, each with a table that it has written. Its blind reads there take exclusive locks."""
+        self.predictor = LockPredictor(self.leases, placement, self._written)
+        self._calm_grants: defaultdict[int, int] = defaultdict(int)
+        self._is_busy = False
         self.is_waiting = applied.get(WAITING) is not None
         for owner in range(placement.partitions) if self.is_waiting else ():
             self._outgoing[owner].append(Reset())
@@ -85,6 +94,8 @@ class LockCoordinator:
         self.store = self.participant.store = store
         if placement is not self.placement:
             self.participant.table.wake_all()
+            self.predictor.reset(placement)
+        self._is_busy = self.leases.commands >= _BUSY_COMMANDS
         self.placement = self.participant.placement = placement
         self.participant.time_ns = time_ns
         self.leases.begin_record(position, time_ns)
@@ -93,6 +104,8 @@ class LockCoordinator:
     def take(self, sender: int, message: LockMessage) -> None:
         """Take a message other than a commit. An owner's may name a lock that was released since."""
         if isinstance(message, (Grant, Wound, Deny)):
+            is_calm = isinstance(message, Grant) and not message.has_waited
+            self._calm_grants[sender] = self._calm_grants[sender] + 1 if is_calm else 0
             if (lease := self.leases.by_id.get(message.id)) is None:
                 return
             if isinstance(message, Grant):
@@ -100,6 +113,8 @@ class LockCoordinator:
             elif isinstance(message, Wound):
                 self.leases.wound(lease, message.age)
             else:
+                for command in [each for each in lease.users if each in self.predictor.pending]:
+                    self.predictor.withdraw(command)
                 self.leases.deny(lease, f"This needs {lease.space.name}, but partition {sender} {message.reason}.")
         elif not isinstance(message, (Commit, SchemaReport)):
             if isinstance(message, Ask):
@@ -142,6 +157,15 @@ class LockCoordinator:
         self._outgoing.clear()
         return outgoing
 
+    def may_defer(self, owner: int, messages: list[LockMessage]) -> bool:
+        """Return True if probably no command waits for a record's messages to an owner, and more will follow soon."""
+        return (
+            self._is_busy
+            and self._calm_grants[owner] >= _CALM_GRANTS
+            and not self.convoys.by_key
+            and {Commit, Release}.issuperset(map(type, messages))
+        )
+
     def _take_own(self) -> bool:
         messages = self._outgoing.pop(self._own, ())
         for message in messages:
@@ -168,7 +192,10 @@ class LockCoordinator:
 
     def stored_elsewhere(self, command: WaitingCommand, call: Call) -> bytes | None:
         """Lock a command's request id at its other homes. Return the reply store's entry if a grant has one."""
-        rules, asked = self.participant.rules, set[int]()
+        rules = self.participant.rules
+        if not rules.other_homes(call):
+            return None
+        asked: set[int] = set()
         # A grant may bring further rules.
         while homes := [each for each in rules.other_homes(call) if each not in asked]:
             asked.update(homes)
@@ -371,6 +398,7 @@ class LockCoordinator:
         if command.has_ended:
             return
         self.leases.end(command)
+        self.predictor.pending.pop(command, None)
         if command in self.convoys.by_command:
             self.convoys.remove(command)
         if command in self.prefetchers:

@@ -37,7 +37,7 @@ from ropewalk.app.limits import (
 )
 from ropewalk.app.locking.convoys import Convoy
 from ropewalk.app.locking.leases import WaitingCommand
-from ropewalk.app.locking.lock_messages import POOL, Commit, decode_mail, encode_mail, sender_of_mail
+from ropewalk.app.locking.lock_messages import POOL, Commit, Wound, decode_mail, encode_mail, sender_of_mail
 from ropewalk.app.messages import Call
 from ropewalk.app.partitions.agreement import report_of
 from ropewalk.app.partitions.backfill import PAUSE_MAX_NS, LockedBackfill
@@ -59,6 +59,7 @@ from ropewalk.app.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import NO_ID, Message, Received
+from ropewalk.core.mailbox import Mailbox
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.proposal import Waiter
 
@@ -115,7 +116,9 @@ class LockingRunner:
         clock: CommitClock,
         scheduler: QueueScheduler,
         placement_of: Callable[[Tables], Placement],
+        mailbox: Mailbox,
     ) -> None:
+        self._mailbox = mailbox
         self._execute, self._coordinator, self._clock, self._scheduler = execute, coordinator, clock, scheduler
         self._placement_of, self._local, self._backfill = placement_of, LocalRunner(execute), LockedBackfill()
 
@@ -190,6 +193,8 @@ class LockingRunner:
                 if isinstance(message, SchemaReport):
                     self._take_report(sender, message)
                     continue
+                if isinstance(message, Wound):
+                    self._mailbox.deferrable.pop(received.sender, None)
                 if not isinstance(message, Commit):
                     self._coordinator.take(sender, message)
                     continue
@@ -205,6 +210,7 @@ class LockingRunner:
         """Continue the enqueued commands that have their locks, and yield the requests' commands that have theirs."""
         record = self._record
         self._coordinator.leases.wake_due(record.time_ns)
+        self._coordinator.predictor.wake_overdue()
         self._coordinator.grant_own()
         while not (record.is_full or record.is_exclusive) and (command := self._coordinator.leases.next_ready()):
             if command is self._backfill.command:
@@ -232,9 +238,12 @@ class LockingRunner:
         outgoing = self._coordinator.end_record(record.time_ns, has_timers=self._scheduler.locking > 0)
         self._clock.end_record(outgoing, record.time_ns, has_events=bool(record.results.events))
         for receiver, messages in outgoing.items():
+            name = log_name(record.place.service, receiver)
             for mail in encode_mail(messages):
-                record.results.sent.append(Message(log_name(record.place.service, receiver), mail))
+                record.results.sent.append(Message(name, mail))
                 record.results.sent_by.append(0)
+            if self._coordinator.may_defer(receiver, messages):
+                self._mailbox.deferrable[name] = record.results.sent[-1].command
 
     # One command.
 
@@ -254,6 +263,12 @@ class LockingRunner:
     ) -> bytes:
         """Run or resume a command, and commit it. Raises MustWait if it lacks locks."""
         coordinator, command = self._coordinator, cast("WaitingCommand | None", waiter)
+        held = 0 if command is None else len(command.leases)
+        if command is None and call.name in coordinator.predictor.patterns and not task and self._may_predict():
+            command = coordinator.predictor.begin(call)
+            if command is not None and command.missing:
+                command.name = call.name
+                raise self._must_wait(command, held)
         if command is None:
             if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS):
                 return self._local.run(call, cause, caller)
@@ -269,16 +284,26 @@ class LockingRunner:
                 self._check_owners(attempt, call)
             command = coordinator.leases.begin()
             command.attempt = self._routed(attempt, call)
-        command.name, command.request_id, held = call.name, request_id, len(command.leases)
+        command.name, command.request_id = call.name, request_id
         try:
             if (validated := self._validated(command, call, caller, task)) is not None:
                 return self._commit_everywhere(command, validated, call, cause)
-            self._record.size += _LOCK_BYTES * max(0, len(command.leases) - held)
-            self._record.is_full |= self._record.size >= RECORD_RESULT_BYTES
         except BaseException:
             coordinator.end(command)
             raise
-        raise MustWait(command)
+        raise self._must_wait(command, held)
+
+    def _may_predict(self) -> bool:
+        """Return False if only a run can tell whether a call is to be refused, or is to queue."""
+        coordinator = self._coordinator
+        is_crowded = coordinator.leases.commands >= WAITING_COMMANDS_MAX // 2
+        return not (is_crowded or self.congested or coordinator.convoys.by_key)
+
+    def _must_wait(self, command: WaitingCommand, held: int) -> MustWait:
+        """Count a command's locks, beyond the number that it `held`, toward the record's size."""
+        self._record.size += _LOCK_BYTES * max(0, len(command.leases) - held)
+        self._record.is_full |= self._record.size >= RECORD_RESULT_BYTES
+        return MustWait(command)
 
     def _check_owners(self, attempt: _Attempt, call: Call) -> None:
         """Refuse a call that needs a congested partition, before its messages fill the outbox for all calls."""
@@ -309,6 +334,8 @@ class LockingRunner:
                     leases.leave_all(command)
                 command.attempt = self._routed(self._attempt(call, caller, command, task, time_ns), call)
                 now_ns = self._record.time_ns
+                if command in coordinator.predictor.pending:
+                    coordinator.predictor.check(command, command.attempt.view)
             attempt: _Attempt = command.attempt
             convoy = convoys.by_command.get(command)
             if convoys.by_key and convoys.join(command, convoys.key_for(command, attempt.view.keys_read())):
@@ -342,6 +369,8 @@ class LockingRunner:
                 command.conflicts += 1
             else:
                 command.attempt = command.contention[stale.name, "restarts"] = None
+                # An exception's traceback refers to the attempt, and only the garbage collector would free both.
+                attempt.outcome = b""
                 command.runs += 1
                 command.has_stalled = False
                 command.conflicts += not attempt.view.is_blind or command.runs > _BLIND_RUNS
@@ -468,11 +497,17 @@ class LockingRunner:
         except Refuse as error:
             self._roll_back(attempt, error)
             return self._commit_everywhere(command, self._routed(attempt, call), call, cause)
+        if (command.predicted or command.runs) and attempt.view.remote_reads and not attempt.task:
+            self._learn_locks(command, call, attempt.view)
         coordinator.commit(command, attempt.writes, change_of(transaction, call.name))
         coordinator.end(command)
         if isinstance(attempt.outcome, BaseException):
             raise attempt.outcome
         return attempt.outcome
+
+    def _learn_locks(self, command: WaitingCommand, call: Call, view: SpeculativeView) -> None:
+        if (function := self._record.code.commands.get(call.name)) is not None:
+            self._coordinator.predictor.learn(command, call, view, function.routing_rule.parameter)
 
     def _commit_here(self, attempt: _Attempt, call: Call, cause: int) -> bytes:
         self._clock.note_commit(attempt.view, attempt.transaction)
