@@ -40,7 +40,7 @@ from ropewalk.app.partitions.speculation import Replicas, SpeculativeView
 from ropewalk.app.sharding.placement import Content, Keyspace, Placement
 from ropewalk.app.sharding.view import Pairs, Scan
 from ropewalk.app.store.overlay import Overlay, Readable
-from ropewalk.app.store.schema import PREFIX_BYTES, REQUESTS, WAITING, SchemaReport
+from ropewalk.app.store.schema import PREFIX_BYTES, QUEUE, REQUESTS, WAITING, SchemaReport
 from ropewalk.app.store.version_store import StoredVersion
 
 Contention = Counter[tuple[str, str, str]]
@@ -371,6 +371,9 @@ class LockCoordinator:
                 self._outgoing[owner].append(commit)
             lease = by_key[holder, owner, Mode.INCREMENT if isinstance(value, int) else Mode.EXCLUSIVE, key]
             grant, command.contention[space.name, "writes"] = cast(Grant, lease.grant), None
+            if space.prefix == QUEUE:
+                # The enqueued command waits for this commit.
+                self._calm_grants[owner] = 0
             remote_key = grant.prefix + key[len(space.prefix) :]
             if isinstance(value, int):
                 commit.counts[remote_key] = value

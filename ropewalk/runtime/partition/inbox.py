@@ -82,15 +82,11 @@ class Inbox:
         """Groups that share a record."""
         self._in_flight: dict[Arrival, None] = {}
 
-    async def offer(self, delivery: Delivery, *, log_name: str) -> int:
-        """Queue a delivery, wait until it is applied, and return the number of the sender's last accepted message.
+    def enqueue(self, delivery: Delivery, *, log_name: str) -> "asyncio.Future[int]":
+        """Queue a delivery. Once it is applied, the future gets the number of the sender's last accepted message.
 
         Raises Rejected if it is for another log, since its numbers mean nothing here.
         """
-        return await self.enqueue(delivery, log_name=log_name)
-
-    def enqueue(self, delivery: Delivery, *, log_name: str) -> "asyncio.Future[int]":
-        """Queue a delivery, and return the future of the result of `offer`."""
         self._waiting.append([arrival := self._arrival_of(delivery, log_name)])
         self._arrived.set()
         return arrival.taken_in

@@ -311,9 +311,13 @@ class Leader:
 
     async def deliver(self, delivery: Delivery) -> int:
         """Accept another partition's messages, and return the number of the last one stored in the log."""
+        return await self.enqueue_delivery(delivery)
+
+    def enqueue_delivery(self, delivery: Delivery) -> "asyncio.Future[int]":
+        """Queue a delivery for a record, and return the future of the result of `deliver`."""
         self._check_serves()
         self._has_mail = True
-        return await self._mail.offer(delivery, log_name=self._identity.log_name)
+        return self._mail.enqueue(delivery, log_name=self._identity.log_name)
 
     async def deliver_together(self, deliveries: Sequence[Delivery]) -> list[int]:
         """Accept deliveries in one record, in order."""

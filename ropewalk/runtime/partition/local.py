@@ -258,6 +258,10 @@ class LocalPartition(PartitionLifecycle):
             return await self._elsewhere.deliver(delivery)
         return await self._leader.deliver(delivery)
 
+    def enqueue_delivery(self, delivery: Delivery) -> "asyncio.Future[int]":
+        """Queue a decoded delivery, without forwarding. Raises as `deliver` does, whose result the future gets."""
+        return self._leader.enqueue_delivery(delivery)
+
     async def deliver_together(self, deliveries: Sequence[Delivery]) -> list[int]:
         """Accept deliveries in one record, in order. Raises NotAccepted if this process does not lead."""
         return await self._leader.deliver_together(deliveries)

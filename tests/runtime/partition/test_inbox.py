@@ -15,7 +15,6 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.mailbox import Delivery, Envelope, Mailbox
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.host.tasks import background_tasks
 from ropewalk.net.transport import Transport
 from ropewalk.runtime.node import Node, open_node
 from ropewalk.runtime.partition.calls import Bounds
@@ -265,9 +264,9 @@ def test_a_record_takes_in_a_bounded_number_of_deliveries_and_the_rest_follow(le
         deliveries = [
             Delivery(f"town/{sender}", "town/0", 1, [Envelope(bytes(size))] * letters) for sender in range(5)
         ]
-        async with background_tasks(*(mail.offer(each, log_name=each.receiver) for each in deliveries)):
-            await asyncio.sleep(0)
-            assert [len(mail.take()) for _ in range(4)] == [2, 2, 1, 0]
+        for each in deliveries:
+            mail.enqueue(each, log_name=each.receiver)
+        assert [len(mail.take()) for _ in range(4)] == [2, 2, 1, 0]
 
     run_virtual(main())
 
