@@ -259,7 +259,7 @@ class Mailbox:
 
     def sent(self, receiver: str) -> int:
         """Return the number of the last message posted to a receiver, or 0."""
-        return self._outbox[receiver].last if receiver in self._outbox else 0
+        return 0 if (lane := self._outbox.get(receiver)) is None else lane.first + len(lane.letters) - 1
 
     def settled(self, receiver: str) -> int:
         """Return the number of the last message that a receiver is known to have accepted."""

@@ -96,7 +96,7 @@ class TimestampCache:
                 for other in _CONFLICTS[mode]:
                     if key in each.times[other]:
                         latest_ns = max(latest_ns, each.times[other][key])
-                if mode is _EXCLUSIVE:
+                if mode is _EXCLUSIVE and len(each.bounds) > 1:
                     latest_ns = max(latest_ns, each.scanned[bisect_right(each.bounds, key) - 1])
         return latest_ns
 

@@ -51,12 +51,12 @@ class CommitClock:
     def receive(self, sender: int, message: LockMessage, time_ns: int) -> int:
         """Note a message before the lock table takes it, and return the record's new time."""
         cache = self._cache
-        if isinstance(message, Commit):
+        if type(message) is Commit:
             cache.note(Mode.EXCLUSIVE, message.writes, message.change.time_ns)
             if message.counts:
                 cache.note(Mode.INCREMENT, message.counts, message.change.time_ns)
             return max(time_ns, message.change.time_ns)
-        if isinstance(message, Reset):
+        if type(message) is Reset:
             cache.floor_ns = time_ns
         elif isinstance(message, Release) and message.time_ns:
             if (lock := self._locks.locks.get((sender, message.id))) is None:
@@ -74,9 +74,9 @@ class CommitClock:
             self._after_events_ns = time_ns + self._tick_ns
         for receiver, messages in outgoing.items():
             for index, message in enumerate(messages):
-                if isinstance(message, Release):
+                if type(message) is Release:
                     messages[index] = Release(message.id, self._used_ns.pop(message.id, 0))
-                elif isinstance(message, Grant) and (lock := self._locks.locks.get((receiver, message.id))):
+                elif type(message) is Grant and (lock := self._locks.locks.get((receiver, message.id))):
                     if lock.stop is None:
                         messages[index] = replace(message, after_ns=cache.latest(lock.ask.mode, (lock.start,)))
                     else:

@@ -103,7 +103,10 @@ class LockCoordinator:
 
     def take(self, sender: int, message: LockMessage) -> None:
         """Take a message other than a commit. An owner's may name a lock that was released since."""
-        if isinstance(message, (Grant, Wound, Deny)):
+        if isinstance(message, Ask):
+            self.leases.observe(message.age[0])
+            self.participant.take(sender, message)
+        elif isinstance(message, (Grant, Wound, Deny)):
             is_calm = isinstance(message, Grant) and not message.has_waited
             self._calm_grants[sender] = self._calm_grants[sender] + 1 if is_calm else 0
             if (lease := self.leases.by_id.get(message.id)) is None:
@@ -117,8 +120,6 @@ class LockCoordinator:
                     self.predictor.withdraw(command)
                 self.leases.deny(lease, f"This needs {lease.space.name}, but partition {sender} {message.reason}.")
         elif not isinstance(message, (Commit, SchemaReport)):
-            if isinstance(message, Ask):
-                self.leases.observe(message.age[0])
             self.participant.take(sender, message)
 
     def send(self, receiver: int, report: SchemaReport) -> None:
@@ -212,7 +213,8 @@ class LockCoordinator:
     def route(self, view: SpeculativeView, writes: Mapping[bytes, bytes]) -> RoutedWrites:
         """Return a run's writes and changes of counts with their owners."""
         changes: list[tuple[int, bytes, bytes | int]] = [(view.owner(key), key, each) for key, each in writes.items()]
-        changes += [(owner, key, added) for (owner, key), added in view.added.items() if added]
+        if view.added:
+            changes += [(owner, key, added) for (owner, key), added in view.added.items() if added]
         routed: RoutedWrites = []
         for owner, key, value in changes:
             if (space := self.placement.space_of(key)).is_replicated:
@@ -381,8 +383,8 @@ class LockCoordinator:
                 commit.writes[remote_key] = value and space.with_generation(value, grant.generation)
                 lease.rows = [(key, value)] if value else []
                 size += len(key) + len(value)
-            shared = by_key.get((holder, owner, Mode.SHARED, key))
-            for each in filter(None, [shared, *self.leases.ranges[owner].containing(key)]):
+            shared, ranges = by_key.get((holder, owner, Mode.SHARED, key)), self.leases.ranges[owner]
+            for each in filter(None, [shared, *ranges.containing(key)]) if shared or ranges.by_length else ():
                 if each.key[0] == holder and not (is_in_turn and _update(each, key, value)):
                     outdated[each] = None
             for each in self.leases.histories:
@@ -406,9 +408,15 @@ class LockCoordinator:
             self.convoys.remove(command)
         if command in self.prefetchers:
             self.leases.leave_all(self.prefetchers.pop(command).reader)
-        self.contention[command.name, "", "calls"] += 1
-        for table, event in (*command.contention, *{("", event): None for _, event in command.contention}):
-            self.contention[command.name, table, event] += 1
+        for counter in _counters(command.name, *command.contention):
+            self.contention[counter] += 1
+
+
+@lru_cache(1_024)
+def _counters(function: str, *events: tuple[str, str]) -> list[tuple[str, str, str]]:
+    """Return the keys of `Contention` that count a command with these events, each with its table."""
+    totals = {("", event): None for _, event in events}
+    return [(function, table, event) for table, event in (("", "calls"), *events, *totals)]
 
 
 def _update(lease: Lease, key: bytes, value: bytes | int) -> bool:

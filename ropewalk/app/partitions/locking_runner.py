@@ -37,7 +37,16 @@ from ropewalk.app.limits import (
 )
 from ropewalk.app.locking.convoys import Convoy
 from ropewalk.app.locking.leases import WaitingCommand
-from ropewalk.app.locking.lock_messages import POOL, Commit, Wound, decode_mail, encode_mail, sender_of_mail
+from ropewalk.app.locking.lock_messages import (
+    POOL,
+    Ask,
+    Commit,
+    Grant,
+    Release,
+    decode_mail,
+    encode_mail,
+    sender_of_mail,
+)
 from ropewalk.app.messages import Call
 from ropewalk.app.partitions.agreement import report_of
 from ropewalk.app.partitions.backfill import PAUSE_MAX_NS, LockedBackfill
@@ -189,21 +198,25 @@ class LockingRunner:
                 continue
             senders.add(sender)
             for message in decode_mail(received.command):
-                record.time_ns = self._clock.receive(sender, message, record.time_ns)
-                if isinstance(message, SchemaReport):
-                    self._take_report(sender, message)
-                    continue
-                if isinstance(message, Wound):
-                    self._mailbox.deferrable.pop(received.sender, None)
-                if not isinstance(message, Commit):
+                if type(message) is Ask or type(message) is Grant:
                     self._coordinator.take(sender, message)
                     continue
-                record.size += write_commit(record.store, message, histories, record.with_history)
-                for key, value in message.writes.items():
-                    record.size += len(key) + len(value)
-                    record.history_bytes += len(key) + len(value) + _LOCK_BYTES
-                    if value and key.startswith(QUEUE):
-                        record.note_enqueued(key)
+                record.time_ns = self._clock.receive(sender, message, record.time_ns)
+                if type(message) is Release:
+                    self._coordinator.participant.take(sender, message)
+                elif type(message) is Commit:
+                    record.size += write_commit(record.store, message, histories, record.with_history)
+                    for key, value in message.writes.items():
+                        record.size += (size := len(key) + len(value))
+                        record.history_bytes += size + _LOCK_BYTES
+                        if value and key.startswith(QUEUE):
+                            record.note_enqueued(key)
+                elif isinstance(message, SchemaReport):
+                    self._take_report(sender, message)
+                else:
+                    # After a wound, a command waits for our release.
+                    self._mailbox.deferrable.pop(received.sender, None)
+                    self._coordinator.take(sender, message)
         return deferred
 
     def ready(self) -> Iterator[Waiter]:
