@@ -14,8 +14,10 @@ from contextlib import AbstractAsyncContextManager
 from typing import Protocol, runtime_checkable
 
 from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.net.rpc_connection import RpcConnection
 
 Handler = Callable[[bytes], Awaitable[bytes]]
+"""A function that answers a request. If it returns a future, which must not fail, it needs no task."""
 
 GroupKeys = Callable[[], Sequence[bytes]]
 """A function that returns the current secrets of a cluster's nodes. The first is used, and all are accepted."""
@@ -64,4 +66,13 @@ class DirectRpcTransport(RpcTransport, Protocol):
         That process may be cut off from the others, so a response does not show that it can make progress. Raises
         OutcomeUnknown if no response came in time, or the connection was lost.
         """
+        ...
+
+
+@runtime_checkable
+class ConnectedRpcTransport(RpcTransport, Protocol):
+    """An RPC transport that lends its connections, on which a request needs no task."""
+
+    def connection_to(self, name: str) -> RpcConnection | None:
+        """Return the connection to the process that last served `name`, if one is known. It may have closed."""
         ...

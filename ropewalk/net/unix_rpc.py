@@ -10,18 +10,21 @@ Checked by: tests/runtime/test_shared_node.py, tests/runtime/test_workers.py
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from itertools import count
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
+
+import msgspec
 
 from ropewalk.errors import OutcomeUnknown, Rejected, reason_of
-from ropewalk.host.io_timeouts import IoTimeout
-from ropewalk.host.tasks import Tasks, fail_future, open_tasks
+from ropewalk.host.tasks import Tasks, open_tasks
+from ropewalk.net.listener import close_server
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Handler
-from ropewalk.net.unix_sockets import FrameStream, connect_unix, serving_unix
+from ropewalk.net.rpc_connection import RpcConnection, begin_answer
+from ropewalk.net.unix_sockets import BACKLOG, short_address
 
 _ROUTES_MAX: Final = 100_000
 """How many names a process remembers the server of. Each restart of another leaves some behind."""
@@ -30,61 +33,91 @@ _BUSY_S: Final = 2.0
 """The least time that a broadcast waits for a process that is connected, and so is running."""
 
 
-class RpcConnection:
-    """The calling end of a connection. Its requests are answered while `receive_responses` runs."""
+_LENGTH_BYTES: Final = 4
 
-    def __init__(self, stream: FrameStream) -> None:
-        self._stream = stream
-        self._numbers = count()
-        self._pending: dict[int, asyncio.Future[bytes | None]] = {}
-        self._is_closed = False
 
-    @property
-    def is_closed(self) -> bool:
-        """True once the connection has ended."""
-        return self._is_closed
+class UnixConnection(RpcConnection):
+    """A connection whose messages are a length and a MessagePack array. By default they are responses."""
 
-    async def ask(self, name: str, request: bytes | None, *, deadline_s: float | None) -> bytes:
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_open = True
+        self._receive: Callable[..., None] = self.settle
+
+    async def ask(self, name: str, request: bytes | None, *, deadline_s: float) -> bytes:
         """Send a request, and return its response. Raises as `RpcTransport.ask` does."""
-        if self._is_closed:
-            raise Unreachable(f"No process serves {name}.")
-        number = next(self._numbers)
-        pending = self._pending[number] = asyncio.get_running_loop().create_future()
-        try:
-            async with IoTimeout(deadline_s):
-                await self._stream.send((number, name, request))
-                response: bytes | None = await pending
-        except (TimeoutError, ConnectionError) as error:
-            # Else a retry could fail here again without ever yielding to `receive_responses`.
-            self._is_closed |= isinstance(error, ConnectionError)
-            raise OutcomeUnknown(f"The process that serves {name} did not answer.") from error
-        finally:
-            del self._pending[number]
+        response = await super().ask(name, cast(bytes, request), deadline_s=deadline_s) if self.is_open else None
         if response is None:
             raise Unreachable(f"No process serves {name}.")
         return response
 
-    async def receive_responses(self) -> None:
-        """Hand responses to their callers until the connection ends, and then fail the pending requests."""
+    def _send(self, *fields: object) -> None:
+        message = msgspec.msgpack.encode(fields)
+        self.write(len(message).to_bytes(_LENGTH_BYTES), message)
+
+    def write_request(self, number: int, name: str, request: bytes) -> None:
+        """Encode a request, and write it."""
+        self._send(number, name, request)
+
+    def parse(self, data: bytearray) -> int:
+        """Handle the complete messages at the start of `data`, and return their length."""
+        start, size = 0, len(data)
+        while (body := start + _LENGTH_BYTES) <= size and (end := body + int.from_bytes(data[start:body])) <= size:
+            self._receive(*msgspec.msgpack.decode(data[body:end]))
+            start = end
+        return start
+
+    async def keep_open(self) -> None:
+        """Wait until the connection ends. Cancelling this closes it."""
         try:
-            with suppress(ConnectionError):
-                while True:
-                    number, response = await self._stream.receive()
-                    pending = self._pending.get(number)
-                    if pending is not None and not pending.done():
-                        pending.set_result(response)
+            await self.has_ended.wait()
         finally:
-            self._is_closed = True
-            self._stream.close()
-            for pending in self._pending.values():
-                fail_future(pending, ConnectionResetError())
+            self.close()
+
+
+async def connect_rpc(path: Path) -> UnixConnection:
+    """Connect to the socket at an absolute path. Raises OSError if nobody listens there."""
+    with short_address(path) as address:
+        return (await asyncio.get_running_loop().create_unix_connection(UnixConnection, address))[1]
+
+
+class _Server(msgspec.Struct):
+    handlers: dict[str, list[Handler]]
+    tasks: Tasks
+    connections: set[UnixConnection] = set()
+    is_open: bool = True
+
+
+class _IncomingConnection(UnixConnection):
+    """The serving end of a connection."""
+
+    def __init__(self, server: _Server) -> None:
+        super().__init__()
+        self._server, self._receive = server, self._answer
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        self._server.connections.add(self)
+        if not self._server.is_open:
+            self.close()
+
+    def connection_lost(self, error: Exception | None) -> None:
+        super().connection_lost(error)
+        self._server.connections.discard(self)
+
+    def _answer(self, number: int, name: str, request: bytes | None) -> None:
+        handlers = self._server.handlers.get(name)
+        if handlers and request is not None:
+            begin_answer(name, handlers[0], self._server.tasks.create_task, request, partial(self._send, number))
+        else:
+            self._send(number, b"" if handlers else None)
 
 
 class UnixRpc:
     """An `RpcTransport` that answers the names served in this process, and sends the others over `connection`."""
 
     def __init__(self) -> None:
-        self.connection: RpcConnection | None = None
+        self.connection: UnixConnection | None = None
         self._handlers: dict[str, list[Handler]] = {}
 
     async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
@@ -113,20 +146,33 @@ class UnixRpc:
             if not handlers:
                 del self._handlers[name]
 
-    async def serve(self, stream: FrameStream) -> None:
-        """Answer another process's requests concurrently, until its connection ends and they are done."""
+    def connection_to(self, name: str) -> RpcConnection | None:
+        """Return the connection to the process that serves `name`, if that is another."""
+        return None if name in self._handlers else self.connection
 
-        async def answer(number: int, name: str, request: bytes | None) -> None:
-            response = None
-            if handlers := self._handlers.get(name):
-                response = b"" if request is None else await handlers[0](request)
-            with suppress(ConnectionError):
-                await stream.send((number, response))
+    @asynccontextmanager
+    async def serving(self, path: Path) -> AsyncIterator[None]:
+        """Answer other processes at an absolute path. When the block ends, cancel their requests.
 
+        A socket that is already there is replaced, so the caller must hold a lock. Raises OSError if it can't listen.
+        """
+        path.unlink(missing_ok=True)
         async with open_tasks() as tasks:
-            with suppress(ConnectionError):
-                while True:
-                    tasks.create_task(answer(*await stream.receive()))
+            server = _Server(self._handlers, tasks)
+            with short_address(path) as address:
+                listener = await asyncio.get_running_loop().create_unix_server(
+                    partial(_IncomingConnection, server), address, backlog=BACKLOG
+                )
+            try:
+                yield
+            finally:
+                server.is_open = False
+                path.unlink(missing_ok=True)
+                for task in tasks.running:
+                    task.cancel()
+                for connection in [*server.connections]:
+                    connection.close()
+                await close_server(listener)
 
 
 class UnixMesh(UnixRpc):
@@ -139,8 +185,8 @@ class UnixMesh(UnixRpc):
         super().__init__()
         self._tasks = tasks
         self._connecting = {path: asyncio.Lock() for path in peers}
-        self._connections: dict[Path, RpcConnection] = {}
-        self._routes: dict[str, RpcConnection] = {}
+        self._connections: dict[Path, UnixConnection] = {}
+        self._routes: dict[str, UnixConnection] = {}
 
     async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes:
         """Send a request to the process that serves `name`, and return its response."""
@@ -175,37 +221,45 @@ class UnixMesh(UnixRpc):
 
         return [each for each in await asyncio.gather(*map(ask, [None, *self._connecting])) if each is not None]
 
-    async def _find(self, name: str, deadline_s: float) -> RpcConnection:
+    def connection_to(self, name: str) -> RpcConnection | None:
+        """Return the connection to the process that last served `name`, if one is known."""
+        return self._routes.get(name)
+
+    def close(self) -> None:
+        """Close the connections to the peers."""
+        for connection in self._connections.values():
+            connection.close()
+
+    async def _find(self, name: str, deadline_s: float) -> UnixConnection:
         """Return the connection to the server of `name`. A silent process delays that only if no other serves it."""
 
-        async def probe(path: Path) -> RpcConnection | OutcomeUnknown | None:
+        async def probe(path: Path) -> UnixConnection | OutcomeUnknown | None:
             try:
                 connection = await self._connected(path)
                 await connection.ask(name, None, deadline_s=deadline_s)
             except Unreachable:
                 return None
             except OutcomeUnknown as error:
-                return None if connection.is_closed else error
+                return error if connection.is_open else None
             return connection
 
         probes = [self._tasks.create_task(probe(path)) for path in self._connecting]
         silent: OutcomeUnknown | None = None
         for each in asyncio.as_completed(probes):
             result = await each
-            if isinstance(result, RpcConnection):
+            if isinstance(result, UnixConnection):
                 return result
             silent = silent or result
         raise silent or Unreachable(f"No worker serves {name} now. If its worker has ended, it is being restarted.")
 
-    async def _connected(self, path: Path) -> RpcConnection:
+    async def _connected(self, path: Path) -> UnixConnection:
         async with self._connecting[path]:
             connection = self._connections.get(path)
-            if connection is None or connection.is_closed:
+            if connection is None or not connection.is_open:
                 try:
-                    connection = self._connections[path] = RpcConnection(await connect_unix(path))
+                    connection = self._connections[path] = await connect_rpc(path)
                 except OSError as error:
                     raise Unreachable(f"No process listens at {path}.") from error
-                self._tasks.create_task(connection.receive_responses())
             return connection
 
 
@@ -215,8 +269,9 @@ async def open_unix_mesh(own: Path, peers: Sequence[Path]) -> AsyncIterator[Unix
     async with open_tasks() as tasks:
         mesh = UnixMesh(peers, tasks)
         async with AsyncExitStack() as stack:
+            stack.callback(mesh.close)
             try:
-                await stack.enter_async_context(serving_unix(own, mesh.serve))
+                await stack.enter_async_context(mesh.serving(own))
             except OSError as error:
                 raise Rejected(f"{own.parent} can't hold a socket: {reason_of(error)}. Use a local disk.") from error
             yield mesh

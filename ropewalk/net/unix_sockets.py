@@ -25,7 +25,7 @@ _PATH_BYTES_MAX: Final = 103
 """`sun_path` has 108 bytes on Linux and 104 on macOS, including the final zero."""
 
 _LENGTH_BYTES: Final = 4
-_BACKLOG: Final = 1_024
+BACKLOG: Final = 1_024
 
 
 class FrameStream:
@@ -57,7 +57,7 @@ class FrameStream:
 
 async def connect_unix(path: Path) -> FrameStream:
     """Connect to the socket at an absolute path. Raises OSError if nobody listens there."""
-    with _short(path) as address:
+    with short_address(path) as address:
         return FrameStream(*await asyncio.open_unix_connection(address))
 
 
@@ -78,8 +78,8 @@ async def serving_unix(path: Path, handle: Callable[[FrameStream], Awaitable[Non
     is_open = True
     path.unlink(missing_ok=True)
     async with open_tasks() as tasks:
-        with _short(path) as address:
-            server = await asyncio.start_unix_server(accept, address, backlog=_BACKLOG)
+        with short_address(path) as address:
+            server = await asyncio.start_unix_server(accept, address, backlog=BACKLOG)
         try:
             yield
         finally:
@@ -100,7 +100,7 @@ async def _serve(handle: Callable[[FrameStream], Awaitable[None]], stream: Frame
 
 
 @contextmanager
-def _short(path: Path) -> Iterator[str]:
+def short_address(path: Path) -> Iterator[str]:
     """Yield an address for `path` that fits `sun_path`: if necessary, through a temporary link to its folder."""
     if len(os.fsencode(path)) <= _PATH_BYTES_MAX:
         yield str(path)

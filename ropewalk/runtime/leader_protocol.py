@@ -17,7 +17,10 @@ from ropewalk.core.mailbox import Delivery
 from ropewalk.net.resilience.admission import Priority
 
 ID_BYTES: Final = 16
+NUMBER_BYTES: Final = 8
 INDEX_BYTES: Final = 2
+RETRY_ID_BYTES: Final = ID_BYTES + NUMBER_BYTES + INDEX_BYTES
+"""A call's id is its caller's id and a number. The retry of one request of a `SubmitEach` adds its index."""
 
 
 class WireLevel(msgspec.Struct, frozen=True, array_like=True):

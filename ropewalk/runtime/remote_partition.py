@@ -36,7 +36,9 @@ from ropewalk.net.disconnects import CALLER
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, RequestBatcher
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.outcomes import Unreachable
-from ropewalk.net.rpc import Blocked, DirectRpcTransport, RpcTransport
+from ropewalk.net.rpc import Blocked, ConnectedRpcTransport, DirectRpcTransport, RpcTransport
+from ropewalk.net.rpc_connection import RpcConnection, RpcOutcome, resolve
+from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.observability.traces import contexts_of
 from ropewalk.runtime import leader_protocol as wire
 from ropewalk.runtime.handles import Answers, FeedPage, ReadAnswer
@@ -75,6 +77,10 @@ _POSITIONS: Final = msgspec.msgpack.Decoder(list[Position | None] | None)
 _OUTCOMES: Final = msgspec.msgpack.Decoder(list[Answers | bytes])
 
 
+_Wait = asyncio.Timeout | tuple[RpcConnection, int]
+"""The means to end a pending request early: its timeout, or its connection and number."""
+
+
 @dataclass(slots=True)
 class _Call:
     """A pending request to the leader, with its retry state."""
@@ -104,16 +110,17 @@ class RemotePartition:
         self._log_name = log_name
         self._switchboard = switchboard
         self._direct = switchboard if isinstance(switchboard, DirectRpcTransport) else None
+        self._connected = switchboard if isinstance(switchboard, ConnectedRpcTransport) else None
         self._leader = b""
         self._looking = asyncio.Lock()
         self._found: tuple[float, bytes] = 0.0, b""
         """The time of the last leader lookup, and the id of the leader that responded."""
-        self._waiting: dict[asyncio.Timeout, bytes] = {}
-        """The timeout of each pending request, with the leader that it was sent to."""
+        self._waiting: dict[_Wait, bytes] = {}
+        """Each pending request, with the leader that it was sent to."""
         self._silent = b""
         """The leader that did not answer the last ping."""
-        self._long_polls: set[asyncio.Timeout] = set()
-        self._seen: set[asyncio.Timeout] = set()
+        self._long_polls: set[_Wait] = set()
+        self._seen: set[_Wait] = set()
         self._shared_polls: dict[wire.ReadEvents, asyncio.Future[FeedPage | None]] = {}
         self._id_prefix, self._numbers = os.urandom(wire.ID_BYTES), count()
         self._submitting = 0
@@ -142,6 +149,7 @@ class RemotePartition:
             await self._ask(wire.Ping(), type(None), wait_s=deadline_s)
         question = _submission(requests, deadline_s, priority, context, self._new_id(), self._leader)
         self._submitting += 1
+        RPC_COUNTS.forwarded_commands += len(requests)
         try:
             return await self._ask(question, Answers, wait_s=deadline_s)
         finally:
@@ -194,6 +202,8 @@ class RemotePartition:
 
     async def _send_each(self, leader: bytes, batch: wire.SubmitEach) -> Sequence[Answers | bytes | RopewalkError]:
         """Return the outcome of each first attempt: its replies, an encoded response, or the RPC's error."""
+        RPC_COUNTS.forwarding_rpcs += 1
+        RPC_COUNTS.forwarded_commands += len(batch.requests)
         try:
             response = await self._exchange(wire.encode(batch), deadline_s=_ATTEMPT_S, of=leader)
         except RopewalkError as error:
@@ -220,7 +230,7 @@ class RemotePartition:
                 answers.set_result(result)
 
     def _new_id(self) -> bytes:
-        return self._id_prefix + next(self._numbers).to_bytes(8)
+        return self._id_prefix + next(self._numbers).to_bytes(wire.NUMBER_BYTES)
 
     async def read(
         self, query: bytes, *, level: ReadLevel = STRONG, deadline_s: float = DEADLINE_DEFAULT_S
@@ -400,8 +410,14 @@ class RemotePartition:
                 if leader:
                     # Answers from before it handed over may still be on their way.
                     await asyncio.sleep(_AGAIN_S)
-                for wait in [wait for wait, of in self._waiting.items() if of == asked and not wait.expired()]:
-                    wait.reschedule(asyncio.get_running_loop().time())
+                for wait in [wait for wait, of in self._waiting.items() if of == asked]:
+                    if isinstance(wait, tuple):
+                        wait[0].settle(wait[1], self._leader_ended())
+                    elif not wait.expired():
+                        wait.reschedule(asyncio.get_running_loop().time())
+
+    def _leader_ended(self) -> OutcomeUnknown:
+        return OutcomeUnknown(f"The leader of {self._log_name} ended before it answered.")
 
     async def _may_answer(self, asked: bytes, *, is_replaced: bool) -> bool:
         """Return whether a process may still respond to its pending requests.
@@ -425,6 +441,7 @@ class RemotePartition:
         if sent is None and self._submitting > 1 and batches is not None and batches[0] == of and _may_share(call):
             sent = await batches[1].add(encoded)
         if sent is None:
+            RPC_COUNTS.forwarding_rpcs += isinstance(question, wire.Submit)
             is_long_poll = isinstance(question, wire.ReadEvents)
             sent = await self._exchange(encoded, deadline_s=deadline_s, of=of, is_long_poll=is_long_poll)
         if isinstance(sent, RopewalkError):
@@ -443,6 +460,7 @@ class RemotePartition:
         return answer
 
     async def _send_batch(self, leader: bytes, calls: Sequence[bytes]) -> Sequence[bytes]:
+        RPC_COUNTS.forwarding_rpcs += 1
         if len(calls) == 1:
             return [await self._exchange(calls[0], deadline_s=_ATTEMPT_S, of=leader)]
         batch = wire.encode(wire.SubmitBatch(calls, [*self._acknowledged]))
@@ -451,12 +469,37 @@ class RemotePartition:
         answer = wire.RESPONSES.decode(response)
         return [response] * len(calls) if answer.raised else msgspec.msgpack.decode(answer.value, type=list[bytes])
 
+    def _call(
+        self, request: bytes, deadline_s: float, leader: bytes, on_outcome: Callable[[bytes | RopewalkError], object]
+    ) -> bool:
+        """Do as `_exchange` does, with a callback. Return False, and send nothing, without an open connection."""
+        # The transport may have a size limit.
+        if self._connected is None or len(request) > BATCH_BYTES_MAX:
+            return False
+        name = wire.own_name(self._log_name, leader)
+        if (connection := self._connected.connection_to(name)) is None or not connection.is_open:
+            return False
+
+        def end(outcome: RpcOutcome) -> None:
+            del self._waiting[wait]
+            on_outcome(outcome or _Unanswered(f"No node leads {self._log_name}."))
+
+        wait = connection, connection.call(name, request, deadline_s, end)
+        self._waiting[wait] = leader
+        return True
+
     async def _exchange(self, asked: bytes, *, deadline_s: float, of: bytes, is_long_poll: bool = False) -> bytes:
         """Send a request to the process with the id `of`, or to the leader if that is empty, and return the response.
 
         Raises OutcomeUnknown if none comes in time, or the process has ended. A process addressed by its own name may
         have lost leadership unknowingly; the next attempt then finds the new leader.
         """
+        if of and not is_long_poll:
+            future: asyncio.Future[bytes | RopewalkError] = asyncio.Future()
+            if self._call(asked, deadline_s, of, partial(resolve, future)):
+                if isinstance(outcome := await future, RopewalkError):
+                    raise outcome
+                return outcome
         name, told = wire.own_name(self._log_name, of) if of else self._log_name, None
         try:
             async with asyncio.timeout(None) as wait:
@@ -472,7 +515,7 @@ class RemotePartition:
                     del self._waiting[wait]
                     self._long_polls.discard(wait)
         except TimeoutError:
-            raise OutcomeUnknown(f"The leader of {self._log_name} ended before it answered.") from None
+            raise self._leader_ended() from None
         except Blocked:
             raise
         except Unreachable:

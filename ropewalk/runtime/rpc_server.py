@@ -28,6 +28,7 @@ from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import RpcTransport
+from ropewalk.net.rpc_connection import resolve
 from ropewalk.observability.traces import continued, headers_of
 from ropewalk.runtime import leader_protocol as wire
 from ropewalk.runtime.handles import Answers, PartitionHandle
@@ -91,7 +92,7 @@ class RpcServer:
         Close the yielded stack when another process leads. New requests are refused from then on.
         """
         name = self._partition.log_name
-        async with switchboard.answering(wire.own_name(name, self._id), self._answer_own):
+        async with switchboard.answering(wire.own_name(name, self._id), self._begin):
             async with AsyncExitStack() as term:
                 await term.enter_async_context(switchboard.answering(name, self.answer))
                 term.callback(self._note_deposed)
@@ -108,20 +109,22 @@ class RpcServer:
     def _note_deposed(self) -> None:
         self._deposed_s = asyncio.get_running_loop().time()
 
-    async def _answer_own(self, question: bytes) -> bytes:
-        """Handle a request addressed to this process by its own name. An empty one is a liveness check."""
-        return await self.answer(question) if question else b""
-
     async def answer(self, question: bytes) -> bytes:
         """Handle an encoded request, and return the encoded response."""
+        return await self._begin(question)
+
+    def _begin(self, question: bytes) -> Awaitable[bytes]:
+        """Begin to handle a request. An empty one is a liveness check. A new `SubmitEach` needs no task."""
         try:
             asked = wire.REQUESTS.decode(question)
         except msgspec.DecodeError as error:
-            return self._raised(
-                Rejected(
-                    f"This node can't read the request of another node ({error}). Update both to the same release."
-                )
-            )
+            reason = f"This node can't read the request of another node ({error}). Update both to the same release."
+            return _ready(self._raised(Rejected(reason)) if question else b"")
+        if type(asked) is wire.SubmitEach and asked.id not in self._responses and asked.id not in self._calls:
+            return self._begin_each(asked)
+        return self._answer_once(asked)
+
+    async def _answer_once(self, asked: wire.LeaderRequest) -> bytes:
         if isinstance(asked, wire.SubmitBatch):
             return await self._answer_batch(asked)
         if not isinstance(asked, (wire.Submit, wire.SubmitEach)):
@@ -136,9 +139,13 @@ class RpcServer:
             connection.stays = True
             return await asyncio.shield(told)
         if isinstance(asked, wire.SubmitEach):
-            return await self._answer_each(asked)
+            return await self._begin_each(asked)
         if (batch_id := asked.id[: -wire.INDEX_BYTES]) in self._outcomes:
             return await self._answer_retry(batch_id, int.from_bytes(asked.id[-wire.INDEX_BYTES :]))
+        if len(asked.id) == wire.RETRY_ID_BYTES:
+            overtaken = OutcomeUnknown("This batch arrived after a retry of one of its requests.")
+            self._cache(batch_id, self._raised(overtaken), asyncio.get_running_loop())
+            self._responses.move_to_end(batch_id)
         if asked.attempt and asked.leader != self._id and wire.lacks_id(asked):
             lost = "The previous leader stopped before its answer arrived. The request may have taken effect."
             return self._raised(OutcomeUnknown(lost))
@@ -175,35 +182,41 @@ class RpcServer:
                 del self._queries[query_id]
         return response
 
-    async def _answer_each(self, batch: wire.SubmitEach) -> bytes:
+    def _begin_each(self, batch: wire.SubmitEach) -> "asyncio.Future[bytes]":
         self._forget(batch.acknowledged)
-        call_ids = batch.call_ids()
-        if not (self._calls.keys().isdisjoint(call_ids) and self._responses.keys().isdisjoint(call_ids)):
-            return self._raised(OutcomeUnknown("This batch arrived after a retry of one of its requests."))
         if self._deposed_s is not None:
-            return self._not_leading()
-        response: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        connection, requests = ClientConnection(), join_forwarded(batch.requests, batch.callers)
-        with connection.behind(CALLER.get()):
-            self._outcomes[batch.id] = cast(LocalPartition, self._partition).enqueue_each_here(
-                requests, [connection] * len(requests), deadline_s=batch.deadline_s, priority=batch.priority
-            )
-            self._calls[batch.id] = response, connection
-            self._finish_each(batch.id)
-            return await asyncio.shield(response)
+            return _ready(self._not_leading())
+        connection, node = ClientConnection(), CALLER.get()
+        requests = join_forwarded(batch.requests, batch.callers) if batch.callers else batch.requests
+        futures = self._outcomes[batch.id] = cast(LocalPartition, self._partition).enqueue_each_here(
+            requests, [connection] * len(requests), deadline_s=batch.deadline_s, priority=batch.priority
+        )
+        if node is not None:
+            node.waits[connection] = ClientConnection.leave
+        # The transport gets a future of its own, which it may cancel.
+        loop = futures[-1].get_loop()
+        own: asyncio.Future[bytes] = loop.create_future()
+        self._calls[batch.id] = loop.create_future(), connection
+        futures[-1].add_done_callback(partial(self._finish_each, batch.id, own, node))
+        return own
 
-    def _finish_each(self, batch_id: bytes, _: object = None) -> None:
+    def _finish_each(
+        self, batch_id: bytes, own: "asyncio.Future[bytes]", node: ClientConnection | None, _: object
+    ) -> None:
         """Respond to a `SubmitEach` once all its requests have ended. The last one usually ends last."""
         futures = self._outcomes[batch_id]
         for future in reversed(futures):
             if not future.done():
-                future.add_done_callback(partial(self._finish_each, batch_id))
+                future.add_done_callback(partial(self._finish_each, batch_id, own, node))
                 return
+        if node is not None:
+            node.waits.pop(self._calls[batch_id][1], None)
         outcomes = [each.result() if each.exception() is None else self._response_of(each) for each in futures]
         response = self._returned(outcomes)
         if len(response) > BATCH_BYTES_MAX and len(outcomes) > 1:
             fitting = bisect(list(accumulate(map(len, map(wire.encode, outcomes)))), BATCH_BYTES_MAX)
             response = self._returned([*outcomes[:fitting], *[b""] * (len(outcomes) - fitting)])
+        resolve(own, response)
         self._finish(batch_id, response)
 
     async def _answer_retry(self, batch_id: bytes, index: int) -> bytes:
@@ -253,7 +266,7 @@ class RpcServer:
                 or call.trace
                 or call.id in self._calls
                 or call.id in self._responses
-                or call.id[: -wire.INDEX_BYTES] in self._outcomes
+                or len(call.id) == wire.RETRY_ID_BYTES
             ):
                 return None
             calls.append(call)
@@ -281,8 +294,11 @@ class RpcServer:
 
     def _finish(self, call_id: bytes, response: bytes) -> None:
         """Pass a submit request's response to those that wait for it, and cache it for retries."""
-        loop = asyncio.get_running_loop()
-        self._calls.pop(call_id)[0].set_result(response)
+        pending = self._calls.pop(call_id)[0]
+        pending.set_result(response)
+        self._cache(call_id, response, pending.get_loop())
+
+    def _cache(self, call_id: bytes, response: bytes, loop: asyncio.AbstractEventLoop) -> None:
         self._responses[call_id] = loop.time() + _KEPT_S, response
         self._sweep = self._sweep or loop.call_later(_KEPT_S, self._expire_responses)
 
@@ -323,6 +339,12 @@ class RpcServer:
     def _raised(self, error: RopewalkError) -> bytes:
         retry_after_s = error.retry_after_s if isinstance(error, NotAccepted) else 0.0
         return self._returned(None, wire.RaisedError(_name_of(error), str(error), retry_after_s))
+
+
+def _ready(response: bytes) -> "asyncio.Future[bytes]":
+    future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+    future.set_result(response)
+    return future
 
 
 def _requests_of(call: wire.Submit) -> Sequence[Request]:

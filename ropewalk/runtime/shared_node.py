@@ -41,8 +41,7 @@ from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, invalid,
 from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import background_tasks, is_set_within, open_tasks
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.net.unix_rpc import RpcConnection, UnixRpc
-from ropewalk.net.unix_sockets import connect_unix, serving_unix
+from ropewalk.net.unix_rpc import UnixRpc, connect_rpc
 from ropewalk.runtime.arguments import as_priority, as_requests, check_deadline
 from ropewalk.runtime.cluster import Cluster
 from ropewalk.runtime.code_fingerprint import code_fingerprint
@@ -333,7 +332,7 @@ class _Worker:
             if self._while_leading is not None:
                 await stack.enter_async_context(self._while_leading(local, engine))
             try:
-                await stack.enter_async_context(serving_unix(self._private / "rpc", self._rpc.serve))
+                await stack.enter_async_context(self._rpc.serving(self._private / "rpc"))
             except OSError as error:
                 LOG.warning(
                     "No other process can share %s: it can't hold a socket (%s).", self._folder, reason_of(error)
@@ -369,7 +368,7 @@ class _Worker:
 
     async def _follow(self) -> None:
         try:
-            connection = RpcConnection(await connect_unix(self._private / "rpc"))
+            connection = await connect_rpc(self._private / "rpc")
         except OSError:
             # The leader is recovering, which may take long, or closing.
             if not self.is_open.is_set() and self._now_s() >= self._gives_up_s:
@@ -377,7 +376,7 @@ class _Worker:
             return
 
         async def receive() -> None:
-            await connection.receive_responses()
+            await connection.keep_open()
             self._role_ends.set()
 
         async with background_tasks(receive()):

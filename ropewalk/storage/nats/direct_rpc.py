@@ -26,10 +26,9 @@ from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
 from ipaddress import ip_address
-from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, cast
+from typing import Final
 from urllib.parse import urlsplit
 
 import msgspec
@@ -41,6 +40,7 @@ from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.happy_eyeballs import open_connection
 from ropewalk.net.rpc import GroupKeys
+from ropewalk.net.rpc_connection import RpcConnection
 from ropewalk.net.security.tls_transport import TlsTransport
 
 LOG = logging.getLogger("ropewalk")
@@ -136,61 +136,49 @@ class Listener:
             caller.close()
 
 
-class _Framed(asyncio.Protocol):
+class _Framed(RpcConnection):
     """One end of a connection: it reads a greeting of a known length, and then frames."""
 
     def __init__(self, greeting_bytes: int) -> None:
+        super().__init__()
         self._greeting_bytes = greeting_bytes
-        self._read = bytearray()
-        self._transport: asyncio.Transport
         self._greeting: IoTimer
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the timeout for the peer's greeting."""
-        self._transport = cast(asyncio.Transport, transport)
+        super().connection_made(transport)
         self._greeting = IoTimer(_GREETING_S, self._transport.abort)
 
-    def data_received(self, data: bytes) -> None:
-        """Process the greeting and any complete frames."""
-        read = self._read
-        read += data
-        if self._greeting_bytes:
-            if len(read) < self._greeting_bytes:
-                return
-            greeting = bytes(read[: self._greeting_bytes])
-            del read[: self._greeting_bytes]
-            self._greeting_bytes = 0
+    def parse(self, data: bytearray) -> int:
+        """Handle the greeting and any complete frames, and return their length."""
+        if start := self._greeting_bytes:
+            if len(data) < start:
+                return 0
             self._greeting.cancel()
-            if not self.greeted(greeting):
+            if not self.greeted(bytes(data[:start])):
                 self._transport.abort()
-                return
-        start = 0
-        while len(read) - start >= _FRAME.size:
-            size, number, about = _FRAME.unpack_from(read, start)
+                return 0
+            self._greeting_bytes = 0
+        while len(data) - start >= _FRAME.size:
+            size, number, about = _FRAME.unpack_from(data, start)
             if size > _FRAME_BYTES_MAX:
                 self._transport.abort()
-                return
-            begin, end = start + _FRAME.size, start + _FRAME.size + size
-            if len(read) < end:
                 break
-            self.received(number, about, bytes(read[begin:end]))
+            begin, end = start + _FRAME.size, start + _FRAME.size + size
+            if len(data) < end:
+                break
+            self.received(number, about, bytes(data[begin:end]))
             start = end
-        del read[:start]
+        return start
 
     def connection_lost(self, error: Exception | None) -> None:
         """Stop waiting for the greeting."""
-        del error
+        super().connection_lost(error)
         self._greeting.cancel()
 
-    def close(self) -> None:
-        """Close the connection once its buffered data is sent."""
-        self._transport.close()
-
     def send(self, number: int, about: int, *parts: bytes) -> None:
-        """Write a frame, unless the other end has gone."""
-        if not self._transport.is_closing():
-            size = sum(map(len, parts))
-            self._transport.write(b"".join((_FRAME.pack(size, number, about), *parts)))
+        """Write a frame."""
+        self.write(_FRAME.pack(sum(map(len, parts)), number, about), *parts)
 
     def greeted(self, greeting: bytes) -> bool:
         """Check the peer's greeting. Return True if it proves knowledge of the key."""
@@ -247,30 +235,12 @@ class Line(_Framed):
         super().__init__(_PROOF_BYTES)
         self.key = key
         self._own_greeting, self._proof = _greetings(key, certificate, group_keys)[0]
-        self._loop = asyncio.get_running_loop()
-        self._numbers = count()
-        self._asked: dict[int, asyncio.Future[bytes | None]] = {}
         self.ready: asyncio.Future[None] = self._loop.create_future()
-        self.is_open = False
-        """True while the connection accepts requests."""
 
-    async def ask(self, name: str, question: bytes, *, deadline_s: float) -> bytes | None:
-        """Send a request and return the response, or None if the node does not serve the name.
-
-        Raises OutcomeUnknown on a timeout or a lost connection.
-        """
-        number, encoded = next(self._numbers), name.encode()
-        answer: asyncio.Future[bytes | None] = self._loop.create_future()
-        self._asked[number] = answer
-        timer = IoTimer(deadline_s, self._give_up, answer)
-        self.send(number, len(encoded), encoded, question)
-        try:
-            return await answer
-        finally:
-            timer.cancel()
-            del self._asked[number]
-            if not self.is_open and not self._asked:
-                self.close()
+    def write_request(self, number: int, name: str, request: bytes) -> None:
+        """Write a request's frame."""
+        encoded = name.encode()
+        self.send(number, len(encoded), encoded, request)
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Send the greeting."""
@@ -286,25 +256,17 @@ class Line(_Framed):
 
     def received(self, number: int, about: int, body: bytes) -> None:
         """Deliver a response, if its caller is still waiting."""
-        answer = self._asked.get(number)
-        if answer is not None and not answer.done():
-            answer.set_result(body if about else None)
+        self.settle(number, body if about else None)
 
     def connection_lost(self, error: Exception | None) -> None:
         """Fail all pending requests."""
         super().connection_lost(error)
-        self.is_open = False
         if not self.ready.done():
             self.ready.set_exception(error or ConnectionResetError("The node closed the connection."))
-        for answer in self._asked.values():
-            if not answer.done():
-                answer.set_exception(OutcomeUnknown("The connection to the node was lost before it answered."))
 
-    def _give_up(self, answer: "asyncio.Future[bytes | None]") -> None:
-        """Time out a request, and stop using this connection, which may be silently dead."""
+    def note_timeout(self) -> None:
+        """Stop using this connection, which may be silently dead."""
         self.is_open = False
-        if not answer.done():
-            answer.set_exception(OutcomeUnknown("The node did not answer in time."))
 
 
 class PeerConnections:
@@ -333,6 +295,10 @@ class PeerConnections:
             self._tasks = self._tasks or await LongLivedTaskGroup().__aenter__()
             self._looking[name] = self._tasks.create_task(self._look(name))
         return None
+
+    def connection_to(self, name: str) -> Line | None:
+        """Return the connection to the node that last served `name`, if one is known."""
+        return self._lines.get(name)
 
     async def close(self) -> None:
         """End all connections."""

@@ -9,6 +9,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -19,8 +20,9 @@ from ropewalk.errors import NotAccepted
 from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import GroupKeys, Handler
+from ropewalk.net.rpc_connection import RpcConnection, begin_answer
 from ropewalk.storage.nats.connection import Connection
-from ropewalk.storage.nats.direct_rpc import Address, Answered, Listener, PeerConnections, own_host
+from ropewalk.storage.nats.direct_rpc import Address, Listener, PeerConnections, own_host
 
 LOG = logging.getLogger("ropewalk")
 
@@ -50,6 +52,10 @@ class NatsRpcTransport:
             # It is refused as if there was no such connection.
             return None
         return await self._lines.ask(name, request, deadline_s=deadline_s)
+
+    def connection_to(self, name: str) -> RpcConnection | None:
+        """Return the direct connection to the node that last served `name`, if one is known."""
+        return self._lines.connection_to(name)
 
     async def close(self) -> None:
         """End the direct connections."""
@@ -107,12 +113,7 @@ class NatsRpcTransport:
             asks_where = _WHERE in (message.headers or ())
             tasks.create_task(self._tell_where(message) if asks_where else answer(message.data, message.respond))
 
-        def begin_directly(question: bytes, answered: Answered) -> None:
-            async def respond(told: bytes) -> None:
-                answered(told)
-
-            tasks.create_task(answer(question, respond))
-
+        begin_directly = partial(begin_answer, name, handler, tasks.create_task)
         subscription = None
         try:
             connection = await self._connected()

@@ -15,6 +15,7 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -25,7 +26,8 @@ from ropewalk.host.io_timeouts import IoTimeout
 from ropewalk.host.task_groups import LongLivedTaskGroup
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import Blocked, GroupKeys, Handler
-from ropewalk.storage.nats.direct_rpc import Address, Answered, Begin, Line, Listener, open_line, own_host
+from ropewalk.net.rpc_connection import RpcConnection, begin_answer
+from ropewalk.storage.nats.direct_rpc import Address, Begin, Line, Listener, open_line, own_host
 from ropewalk.storage.postgresql.connections import Connection, Connections, answered
 from ropewalk.storage.postgresql.session import LIVE
 
@@ -106,6 +108,11 @@ class PostgresqlRpcTransport:
         """Stop serving requests while this node has no session, since another may have taken over."""
         self._listener.names = {}
 
+    def connection_to(self, name: str) -> RpcConnection | None:
+        """Return the direct connection to the node that last served `name`, if one is known."""
+        address = self._last_answered.get(name)
+        return None if address is None else self._lines.get(address.key)
+
     async def close(self) -> None:
         """End all connections to other nodes."""
         for line in self._lines.values():
@@ -157,18 +164,7 @@ class PostgresqlRpcTransport:
     async def answering(self, name: str, handler: Handler) -> AsyncIterator[None]:
         """Serve requests for `name` until the block ends, then finish those in progress."""
         tasks = await LongLivedTaskGroup().__aenter__()
-
-        async def answer(question: bytes, answered: Answered) -> None:
-            try:
-                answered(await handler(question))
-            except Exception:
-                # Only its caller waits for an answer. In the group, the error would end the name's RPC server.
-                LOG.exception("Could not answer a question to %s", name)
-
-        def begin(question: bytes, answered: Answered) -> None:
-            tasks.create_task(answer(question, answered))
-
-        self._begins[name] = begin
+        begin = self._begins[name] = partial(begin_answer, name, handler, tasks.create_task)
         try:
             await self._connections.run(_ADD, (self._session, self._address, [name]))
             yield
