@@ -112,6 +112,11 @@ class Inbox:
         return bool(self._waiting)
 
     @property
+    def letters_waiting(self) -> int:
+        """The number of messages that wait for a record."""
+        return sum(map(letters_in, self._waiting))
+
+    @property
     def needs_applied_state(self) -> bool:
         """True if `take_ahead` has work, or a waiting delivery may repeat messages of a record in flight."""
         senders = {each.delivery.sender for each in self._in_flight}
