@@ -9,28 +9,21 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
-import msgspec
-
 from ropewalk.app import messages
-from ropewalk.app.calls.functions import Command, Function, Options, key_text
-from ropewalk.app.calls.rerouting import Rerouter
+from ropewalk.app.calls.dispatcher import send
+from ropewalk.app.calls.functions import Function, Options, key_text
 from ropewalk.app.calls.watchers import Subscriptions, Updates
-from ropewalk.app.errors import AppUsageError, Refuse
+from ropewalk.app.errors import AppUsageError
 from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.live.feed import subscribe
 from ropewalk.app.messages import Call
 from ropewalk.core.callers import Caller
-from ropewalk.core.earlier_ids import EarlierId, rekeyed
-from ropewalk.core.logged_callers import attributed
-from ropewalk.core.machine import Request
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
 from ropewalk.runtime.arguments import as_request_id
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.placed_partition import level_at
-from ropewalk.storage.read_levels import STRONG
+from ropewalk.runtime.handles import ServiceHandle
 
 if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
@@ -84,12 +77,13 @@ class EmbeddedBackend:
             earlier = function.earlier_id(
                 options.caller, lambda each: request_id_for(Options(options.key, caller=each))
             )
-        reply, token = await retrying(
-            lambda left_s: send(
-                self.node, function, call, options, request_id=request_id, deadline_s=left_s, earlier=earlier
-            ),
-            deadline_s=options.deadline_s,
-        )
+
+        def attempt(left_s: float) -> Awaitable[tuple[bytes, VectorClock]]:
+            if isinstance(function, QueuedFunction):
+                return _without_token(function.send(self.node, call, options, deadline_s=left_s))
+            return send(self.node, function, call, options, request_id=request_id, deadline_s=left_s, earlier=earlier)
+
+        reply, token = await retrying(attempt, deadline_s=options.deadline_s)
         return reply, str(token)
 
     def call_sync(self, function: Function[Any, Any], call: Call, options: Options) -> bytes:
@@ -142,6 +136,10 @@ class EmbeddedBackend:
             )
 
 
+async def _without_token(reply: Awaitable[bytes]) -> tuple[bytes, VectorClock]:
+    return await reply, VectorClock()
+
+
 async def _on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
     """Await `work` on another thread's event loop."""
 
@@ -164,55 +162,6 @@ def request_id_for(options: Options) -> bytes:
         return os.urandom(16)
     key = key_text(options.key)
     return as_request_id(key if options.caller is None else f"{options.caller.key_space}\0{key}")
-
-
-async def send(
-    node: ServiceHandle,
-    function: Function[Any, Any],
-    call: Call,
-    options: Options,
-    *,
-    request_id: bytes,
-    deadline_s: float,
-    earlier: EarlierId | None = None,
-) -> tuple[bytes, VectorClock]:
-    """Make one attempt of a call, follow it through a split, and return its encoded reply and its token."""
-    ends_s, level, rerouter = asyncio.get_running_loop().time() + deadline_s, options.level, None
-    while True:
-        partition = partition_for(node, function, call)
-        if isinstance(function, Command):
-            request = attributed(Request(request_id, msgspec.msgpack.encode(call)), options.caller)
-            answers = await partition.submit(
-                [rekeyed(request, earlier)], deadline_s=deadline_s, priority=options.priority
-            )
-            reply, position = answers.replies[0] or KEY_REUSED, answers.position
-        elif isinstance(function, QueuedFunction):
-            return await function.send(node, call, options, deadline_s=deadline_s), VectorClock()
-        else:
-            query = messages.encode_query(call, options.caller, deadline_s)
-            read = await partition.read(query, level=level_at(partition, level), deadline_s=deadline_s)
-            reply, position = read.answer, read.position
-        if reply != messages.REROUTE:
-            return reply, partition.token(position)
-        # A replica that lags may still be dormant, or have the earlier map.
-        level, rerouter = STRONG, rerouter or Rerouter(node, ends_s)
-        deadline_s = await rerouter.pause()
-        if not (call.partition_key or function.routing_rule.field_names):
-            # In a deploy, the leader's rule may send it elsewhere for ever. Retries match by `possible_keys`.
-            call = Call(call.name, call.arguments, function.routing_rule.key_of(call.arguments))
-
-
-def partition_for(node: ServiceHandle, function: Function[Any, Any], call: Call) -> PartitionHandle:
-    """Return the partition that runs a call, by the newest map that the node knows."""
-    partitions = node.partitions
-    return (
-        partitions[0] if len(partitions) == 1 else partitions[function.home_of(call, cast("Node", node).partitioning)]
-    )
-
-
-KEY_REUSED: Final = messages.refusal(
-    Refuse("key_reused", "This idempotency key was used before with another command. Use a new one.", 422)
-)
 
 
 async def retrying(attempt: Callable[[float], Awaitable[tuple[bytes, T]]], *, deadline_s: float) -> tuple[bytes, T]:

@@ -127,3 +127,8 @@ def value_in(reply: bytes) -> bytes:
         return reply[1:]
     check_accepted(reply)
     raise Refuse(*msgspec.json.decode(reply[1:], type=tuple[str, str, int]))
+
+
+KEY_REUSED: Final = refusal(
+    Refuse("key_reused", "This idempotency key was used before with another command. Use a new one.", 422)
+)

@@ -26,12 +26,12 @@ from ropewalk.app import messages
 from ropewalk.app.calls.functions import Backend, Command, Function, Options
 from ropewalk.app.calls.watchers import Subscriptions, Updates, Watcher
 from ropewalk.app.cross_partition.start_checks import check_in_transit
-from ropewalk.app.embedded import KEY_REUSED, no_node, request_id_for
+from ropewalk.app.embedded import no_node, request_id_for
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.jobs import AwaitResult, Job, QueuedFunction, ResultCall, start_reply
 from ropewalk.app.live.inline_feed import InlineFeed, refresh_feeds
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.messages import Call
+from ropewalk.app.messages import KEY_REUSED, Call
 from ropewalk.app.partitions.consistency import check_together
 from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.protocol import COORDINATOR

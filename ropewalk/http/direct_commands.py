@@ -1,11 +1,12 @@
 """The direct path of single commands: from the HTTP parser to the partitions and back, in batches and without ASGI.
 
-    the requests of one loop turn ──► a batch for each partition and terms ──► the leader's queue ──► responses
+    the requests of one loop turn ──► a batch for each service and terms ──► `Dispatch` ──► responses
                                    └─ anything unusual or invalid: the application handles the request
 
 An ASGI request costs a task, a dozen coroutines and several objects, which together take longer than a simple command
 itself. Here a batch shares its check of the credential, its admission, its callback and the head of its responses.
-Only a command that must be sent again, after a change of leader or in a split, gets a task.
+Only a command that must be sent again, after a change of leader or in a split, gets a task. A process that is under
+load and forwards commands gathers them for longer than a turn, so that each RPC carries more.
 
 Promise:    the response is the one that the application would send; a declined request has had no effect; one
             request's error is not another's.
@@ -13,6 +14,7 @@ Checked by: tests/http/test_direct_commands.py
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import copy_context
 from http import HTTPStatus
@@ -30,20 +32,21 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import OutcomeUnknown, RopewalkError
+from ropewalk.host.linger import Linger
 from ropewalk.http.authorization import RECEIVED, VERIFIED, WHO, WITHHELD
 from ropewalk.http.cross_site import BROWSER_HEADERS
 from ropewalk.http.public_urls import BELOW
 from ropewalk.http.request_cycle import INVALID_IN_VALUE
-from ropewalk.http.requests import ENDS, deadline_s_of, priority_of, request_id_for
+from ropewalk.http.requests import deadline_s_of, priority_of, request_id_for
 from ropewalk.net.disconnects import ClientConnection
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.span_recorder import Sampler, note_request
 from ropewalk.observability.trace_buffer import SLOW_NS
 from ropewalk.runtime.arguments import as_logged_caller
+from ropewalk.runtime.dispatch import Dispatch, Outcomes, Rerouting
 from ropewalk.runtime.guard import Guard
-from ropewalk.runtime.handles import Answers, PartitionHandle, ServiceHandle
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, PRIORITY, TOKEN
-from ropewalk.runtime.request_batches import RequestBatch
 
 UNUSUAL_HEADERS: Final = BROWSER_HEADERS | {b"transfer-encoding", b"expect", b"traceparent", b"if-match"}
 """A request with one of these headers is left to the application."""
@@ -55,6 +58,9 @@ _TERM_HEADERS: Final = (b"host", b"authorization", WHO.lower().encode(), _DEADLI
 _AWAITED_DIGITS_MAX: Final = 4
 """Many clients send the body after the headers. One of less than 10,000 bytes is waited for."""
 
+_GATHERED_MAX: Final = 256
+"""Requests that are submitted without further delay. More would save little, and put off refusals."""
+
 _OK, _SERVER_ERROR = int(HTTPStatus.OK), int(HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
@@ -62,17 +68,23 @@ class CommandHandler(msgspec.Struct, frozen=True):
     """The handler of an operation that submits one command, with its steps for the direct path.
 
     - `handle` is the ordinary handler.
-    - `prepare` returns the partition and the encoded command for a body. It has no effect, and may raise.
-    - `result` returns the JSON of a reply, given it and its request id, or raises the error to send.
-    - `reroute` is the reply of a command that has had no effect, and that `handle` must send again.
+    - `parse` returns the command for a body, or for `empty_body`. It has no effect, and may raise.
+    - `router` returns the function that now gives a command's partition number, or None if that is always 0.
+    - `result` returns the JSON of a reply, given it and its request id, or raises the error to send. It is skipped
+      for a reply that is the byte `json_prefix` and the JSON.
+    - `rerouting` serves all commands of the service.
 
     An operation whose handler is replaced or wrapped loses the direct path, so no check can be bypassed.
     """
 
     handle: Callable[[Any, HttpRequest], Awaitable[Response]]
-    prepare: Callable[[ServiceHandle, bytes], tuple[PartitionHandle, bytes]]
+    parse: Callable[[bytes], Any]
+    router: Callable[[ServiceHandle], Callable[[Any], int] | None]
+    encode: Callable[[Any], bytes]
     result: Callable[[bytes | None, bytes], bytes]
-    reroute: bytes | None = None
+    empty_body: bytes = b""
+    json_prefix: bytes | None = None
+    rerouting: Callable[[ServiceHandle], Rerouting] | None = None
 
     def __call__(self, node: Any, request: HttpRequest) -> Awaitable[Response]:
         """Handle a request that came through the application."""
@@ -120,15 +132,11 @@ class DirectRequest(msgspec.Struct):
     responder: Responder
     headers: dict[bytes, bytes]
     body: bytes = b""
-    ends_s: float | None = None
-    """The deadline in the loop's time, if the request is declined after its submission."""
 
     def scope(self) -> Scope:
         """Return a new ASGI scope for the request, whose body has arrived."""
         scope, path = self.responder.scope_for(list(self.headers.items())), self.route.path
         scope.update({RECEIVED: True}, method="POST", path=path, raw_path=path.encode(), query_string=b"")
-        if self.ends_s is not None:
-            scope[ENDS] = self.ends_s
         return scope
 
     def may_wait_for_body(self) -> bool:
@@ -151,41 +159,59 @@ class DirectCommands:
     """The direct requests of one server. `start_task` runs work in a task that the server's shutdown waits for."""
 
     def __init__(self, start_task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]) -> None:
-        self._start_task, self._loop, self._context = start_task, asyncio.get_running_loop(), copy_context()
+        self.start_task, self._loop, self._context = start_task, asyncio.get_running_loop(), copy_context()
         self._arrived: list[DirectRequest] = []
+        self._linger = Linger()
+        self._timer: asyncio.TimerHandle | None = None
+        self.unanswered = 0
+        self._forwarding_callers = 0
+        """The number of requests in progress at the last submission, or 0 if that forwarded none."""
 
     def add(self, request: DirectRequest) -> None:
-        """Submit a complete request together with the others of this turn of the event loop."""
+        """Submit a complete request together with the others of this turn, or under load of the next few."""
         if not self._arrived:
-            self._loop.call_soon(self._submit, context=self._context)
+            if self._forwarding_callers and (wait_s := self._linger.seconds(self._forwarding_callers)):
+                self._timer = self._loop.call_later(wait_s, self._submit, context=self._context)
+            else:
+                self._loop.call_soon(self._submit, context=self._context)
         self._arrived.append(request)
+        if self._timer is not None and len(self._arrived) >= _GATHERED_MAX:
+            self._timer.cancel()
+            self._timer = None
+            self._loop.call_soon(self._submit, context=self._context)
 
     def _submit(self) -> None:
-        arrived, self._arrived = self._arrived, []
+        arrived, self._arrived, self._timer = self._arrived, [], None
         if (samples := arrived[-1].route.samples) is not None and samples.is_due:
             traced = arrived.pop()
             traced.responder.decline(traced)
-        known: dict[object, _Terms] = {}
+        known: dict[object, tuple[_Batch, Sequence[PartitionHandle], Callable[[Any], int] | None]] = {}
         batches: dict[object, _Batch] = {}
         for each in arrived:
             route, headers = each.route, each.headers
-            stated = tuple(map(headers.get, _TERM_HEADERS))
+            handler, stated = route.handler, tuple(map(headers.get, _TERM_HEADERS))
             try:
-                terms = known.get((route, stated)) or known.setdefault((route, stated), _terms_of(each))
-                request_id = request_id_for(headers[_KEY], terms.caller) if _KEY in headers else NO_ID
-                partition, command = route.handler.prepare(route.node, each.body)
+                if (shared := known.get((route, stated))) is None:
+                    batch = batches.setdefault((route.node, stated), _Batch(self, _terms_of(each), defaultdict(list)))
+                    shared = known[route, stated] = batch, route.node.partitions, handler.router(route.node)
+                batch, partitions, home_of = shared
+                request_id = request_id_for(headers[_KEY], batch.terms.caller) if _KEY in headers else NO_ID
+                command = handler.parse(each.body or handler.empty_body)
+                partition, encoded = partitions[0 if home_of is None else home_of(command)], handler.encode(command)
             except BaseException:  # noqa: BLE001 - the application finds the same fault, and reports it
                 each.responder.decline(each)
                 continue
-            if (batch := batches.get((partition, stated))) is None:
-                batch = batches[partition, stated] = _Batch(partition, terms, self._start_task)
+            batch.routed[partition].append(len(batch.received))
             batch.received.append(each)
-            if terms.logged_caller is None:
-                batch.requests.append(Request(request_id, command))
+            if (caller := batch.terms.logged_caller) is None:
+                batch.requests.append(Request(request_id, encoded))
             else:
-                batch.requests.append(AttributedRequest(request_id, command, terms.logged_caller))
+                batch.requests.append(AttributedRequest(request_id, encoded, caller))
+        self._forwarding_callers = 0
         for batch in batches.values():
-            batch.submit()
+            self.unanswered += len(batch.received)
+            if batch.received and batch.submit().has_forwarded:
+                self._forwarding_callers = self.unanswered
 
 
 def _terms_of(request: DirectRequest) -> _Terms:
@@ -201,11 +227,11 @@ def _terms_of(request: DirectRequest) -> _Terms:
 
 
 class _Batch(msgspec.Struct):
-    """Requests with the same partition and terms, between their submission and their responses."""
+    """Requests with the same service and terms, between their submission and their responses."""
 
-    partition: PartitionHandle
+    owner: DirectCommands
     terms: _Terms
-    start_task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
+    routed: defaultdict[PartitionHandle, list[int]]
     received: list[DirectRequest] = []
     requests: list[Request] = []
     scope: Scope = {}
@@ -214,25 +240,30 @@ class _Batch(msgspec.Struct):
     responded: int = 0
     aborted: OutcomeUnknown | None = None
 
-    def submit(self) -> None:
-        terms, guard = self.terms, self.received[0].route.guard
-        batch = RequestBatch(self.partition, self.requests, self._respond, self.start_task)
+    def submit(self) -> Dispatch:
+        terms, route = self.terms, self.received[0].route
+        connections = [each.responder.client for each in self.received]
+        dispatch = Dispatch(
+            self.requests, connections, terms.deadline_s, terms.priority, self._respond, self.owner.start_task
+        )
+        if route.handler.rerouting is not None:
+            dispatch.rerouting = route.handler.rerouting(route.node)
 
         def abort(reason: RopewalkError) -> None:
             self.aborted = OutcomeUnknown(f"{reason} The request may have taken effect.")
-            batch.cancel()
+            dispatch.cancel()
             if WITHHELD in self.scope:
                 self.scope.pop(WITHHELD).set()
 
-        if guard is not None:
+        if (guard := route.guard) is not None:
             self.scope.update(terms.scope)
             guard.open_requests[id(self.scope)] = self.scope, abort
-        connections = [each.responder.client for each in self.received]
-        batch.submit(connections, deadline_s=terms.deadline_s, priority=terms.priority)
+        dispatch.submit(self.routed)
+        return dispatch
 
-    def _respond(self, outcomes: Sequence[tuple[int, Answers | Exception]]) -> None:
+    def _respond(self, partition: PartitionHandle, outcomes: Outcomes) -> None:
         if WITHHELD in self.scope:
-            self.start_task(self._respond_when_released(outcomes))
+            self.owner.start_task(self._respond_when_released(partition, outcomes))
             return
         responses, position, template, envelope_bytes = [], None, b"", 0
         for number, outcome in outcomes:
@@ -244,18 +275,19 @@ class _Batch(msgspec.Struct):
                     responses.append((each, *_error_response(each, outcome)))
                     continue
                 handler, reply = each.route.handler, outcome.replies[0]
-                if reply == handler.reroute and reply is not None:
-                    self._reroute(each)
-                    continue
-                result = handler.result(reply, self.requests[number].id)
+                if reply and reply[:1] == handler.json_prefix:
+                    result = reply[1:]
+                else:
+                    result = handler.result(reply, self.requests[number].id)
                 if outcome.position != position:
-                    template, envelope_bytes = _template(self.partition.token(outcome.position))
+                    template, envelope_bytes = _template(partition.token(outcome.position))
                     position = outcome.position
                 responses.append((each, _OK, template % (len(result) + envelope_bytes, result)))
             except Exception as error:  # noqa: BLE001 - `error_response` logs it
                 responses.append((each, *_error_response(each, error)))
         route, took_ns = self.received[0].route, int((monotonic() - self.start_s) * 1e9)
         self.responded += len(outcomes)
+        self.owner.unanswered -= len(outcomes)
         if route.guard is not None and self.responded == len(self.received):
             del route.guard.open_requests[id(self.scope)]
         for each, status, rest in responses:
@@ -264,14 +296,10 @@ class _Batch(msgspec.Struct):
                 failed = str(status) if status >= _SERVER_ERROR else ""
                 note_request(f"POST {each.route.path}", start_ns=time_ns() - took_ns, failed=failed)
 
-    def _reroute(self, request: DirectRequest) -> None:
-        request.ends_s = asyncio.get_running_loop().time() + self.terms.deadline_s - (monotonic() - self.start_s)
-        request.responder.decline(request)
-
-    async def _respond_when_released(self, outcomes: Sequence[tuple[int, Answers | Exception]]) -> None:
+    async def _respond_when_released(self, partition: PartitionHandle, outcomes: Outcomes) -> None:
         while WITHHELD in self.scope:
             await self.scope[WITHHELD].wait()
-        self._respond(outcomes)
+        self._respond(partition, outcomes)
 
 
 def _template(token: VectorClock) -> tuple[bytes, int]:

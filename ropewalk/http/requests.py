@@ -183,6 +183,8 @@ def request_id_of(request: Request, *, names_owner: bool = False) -> bytes:
 def request_id_for(value: bytes, caller: Caller | None) -> bytes:
     """Return the request id for the value of an Idempotency-Key header, as `request_id_of` does."""
     plain = _PLAIN_KEY.fullmatch(value)
+    if plain and caller is None:
+        return checksum(plain[2])
     return _request_id(plain[2] if plain else _key(str(value, "latin-1")).encode(), caller)
 
 

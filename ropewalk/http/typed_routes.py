@@ -14,6 +14,7 @@ Checked by: tests/http/test_edge.py, test_idempotency_keys.py
 
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from operator import attrgetter
 from types import GenericAlias, UnionType
 from typing import Any, Final, Union, cast, get_args, get_origin
 
@@ -100,14 +101,10 @@ def _command_handler(operation: Operation, endpoint: Endpoint[Any, Any], types: 
     read = body_decoder(endpoint.body)
     decoder: msgspec.msgpack.Decoder[object] = msgspec.msgpack.Decoder(cast(type, types.reply))
 
-    def prepare(node: ServiceHandle, body: bytes) -> tuple[PartitionHandle, bytes]:
-        command = read(body)
-        return node.partitions[node.partition_about(command)], encode_message(command)
-
     def result(reply: bytes | None, request_id: bytes) -> bytes:
         return msgspec.json.encode(_decoded(decoder, checked_reply(reply, request_id)))
 
-    return CommandHandler(operation.handler, prepare, result)
+    return CommandHandler(operation.handler, read, attrgetter("partition_about"), encode_message, result)
 
 
 def _permissions(service: Service, types: Types) -> Mapping[type, Permission]:

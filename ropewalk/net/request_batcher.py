@@ -1,4 +1,4 @@
-"""Combines the requests made in one turn of the event loop into one RPC.
+"""Combines the requests made in one turn of the event loop, or under load within a short time, into one RPC.
 
 Promise:    each caller gets the response to its own request, or the error of the whole RPC. No request waits for an
             earlier RPC. A caller that is cancelled does not affect the others.
@@ -25,10 +25,10 @@ _Batch = dict["asyncio.Future[bytes]", bytes]
 
 
 class RequestBatcher:
-    """Collects requests for one recipient, and sends them with `send`."""
+    """Collects requests for one recipient, and sends them with `send` after `linger_s()` seconds."""
 
-    def __init__(self, send: SendBatch) -> None:
-        self._send = send
+    def __init__(self, send: SendBatch, linger_s: Callable[[], float] = lambda: 0.0) -> None:
+        self._send, self._linger_s = send, linger_s
         self._open: _Batch = {}
         self._open_bytes = 0
         self._sending: set[asyncio.Future[None]] = set()
@@ -49,6 +49,8 @@ class RequestBatcher:
         return response
 
     async def _flush(self, batch: _Batch) -> None:
+        if wait_s := self._linger_s():
+            await asyncio.sleep(wait_s)
         if batch is self._open:
             self._open = {}
         waiting = [future for future in batch if not future.done()]

@@ -70,7 +70,7 @@ class SubmitEach(LeaderRequest, frozen=True):
     """The first attempts of independent requests with the same terms, sent only to a leader that `takes_each`.
 
     The result has each request's `Answers`, or else its encoded response, as for `SubmitBatch`. A request is retried
-    alone, as a `Submit` with the id from `call_ids`.
+    alone, as a `Submit` with the id from `call_id`.
     """
 
     requests: Sequence[Request]
@@ -80,9 +80,9 @@ class SubmitEach(LeaderRequest, frozen=True):
     id: bytes
     acknowledged: Sequence[bytes]
 
-    def call_ids(self) -> list[bytes]:
-        """Return the id of each request's retries: the batch's id, and the request's index."""
-        return [self.id + index.to_bytes(INDEX_BYTES) for index in range(len(self.requests))]
+    def call_id(self, index: int) -> bytes:
+        """Return the id of one request's retries."""
+        return self.id + index.to_bytes(INDEX_BYTES)
 
 
 class Read(LeaderRequest, frozen=True):

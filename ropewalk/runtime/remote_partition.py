@@ -12,11 +12,12 @@ Checked by: tests/runtime/test_remote_partition.py
 import asyncio
 import os
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
+from operator import attrgetter
 from typing import Any, Final, NoReturn, TypeVar, cast
 
 import msgspec
@@ -31,7 +32,7 @@ from ropewalk.core.machine import Request
 from ropewalk.core.mailbox import Delivery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
-from ropewalk.host.tasks import fail_future
+from ropewalk.host.linger import Linger
 from ropewalk.net.disconnects import CALLER
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, RequestBatcher
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
@@ -77,6 +78,11 @@ _POSITIONS: Final = msgspec.msgpack.Decoder(list[Position | None] | None)
 _OUTCOMES: Final = msgspec.msgpack.Decoder(list[Answers | bytes])
 
 
+_COMMAND: Final = attrgetter("command")
+
+Retry = Callable[[float], Awaitable[Answers]]
+"""The rest of a `submit` whose first attempt has not succeeded. It gets the seconds that are left."""
+
 _Wait = asyncio.Timeout | tuple[RpcConnection, int]
 """The means to end a pending request early: its timeout, or its connection and number."""
 
@@ -96,7 +102,7 @@ class _Call:
     was_heard: bool = True
     """False if the last attempt that found no leader did not reach any process."""
     sent: bytes | RopewalkError | None = None
-    """The outcome of the first attempt, if `enqueue_each` has made it."""
+    """The outcome of the first attempt, if `send_each` has made it."""
 
 
 class RemotePartition:
@@ -155,79 +161,64 @@ class RemotePartition:
         finally:
             self._submitting -= 1
 
-    def enqueue_each(
+    def send_each(
         self,
         requests: Sequence[Request],
-        *,
+        numbers: Sequence[int],
         deadline_s: float,
         priority: Priority,
-        start_task: "Callable[[Coroutine[Any, Any, None]], asyncio.Task[Any]]",
-    ) -> "list[asyncio.Future[Answers]] | None":
-        """Begin a `submit` of each validated request, all in one RPC, or return None if only `submit` can do it.
+        on_outcomes: Callable[[Sequence[int], Sequence[Answers | Retry]], None],
+        start_task: "Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]",
+    ) -> bool:
+        """Make the first attempt of each validated request in one RPC, or return False if only `submit` can.
 
-        A request whose first attempt does not succeed goes on as any other call does, in a task of its own.
+        `on_outcomes` later gets the requests' `numbers` and outcomes. Only an RPC without a connection needs a task.
         """
         leader, is_traced = self._leader, trace.get_current_span() is not trace.INVALID_SPAN
         if self._takes_each != leader or deadline_s < _ATTEMPT_S + _HOP_S or is_traced:
-            return None
-        loop = asyncio.get_running_loop()
-        ends_s = loop.time() + deadline_s
-        futures: list[asyncio.Future[Answers]] = [asyncio.Future(loop=loop) for _ in requests]
-
-        async def send(part: range) -> None:
-            if not (numbers := [number for number in part if not futures[number].done()]):
-                return
-            CALLER.set(None)
-            plain, callers = split_forwarded([requests[number] for number in numbers])
-            batch = wire.SubmitEach(plain, callers, deadline_s, priority, self._new_id(), [*self._acknowledged])
-            self._acknowledged.clear()
-            outcomes, call_ids, retries = await self._send_each(leader, batch), None, []
-            for index, (number, outcome) in enumerate(zip(numbers, outcomes, strict=True)):
-                if (answers := futures[number]).done():
-                    continue
-                if isinstance(outcome, Answers):
-                    answers.set_result(outcome)
-                    continue
-                call_ids = call_ids or batch.call_ids()
-                question = _submission([requests[number]], deadline_s, priority, b"", call_ids[index], leader)
-                retries.append(start_task(self._continue_alone(question, outcome, answers, ends_s=ends_s)))
-                # A call that is aborted, as for a revoked caller, must not be sent again.
-                answers.add_done_callback(partial(_cancel, retries[-1:]))
-            if retries:
-                await asyncio.wait(retries)
-
-        for part in _parts([len(each.command) for each in requests], range(len(requests))):
-            start_task(send(part)).add_done_callback(partial(_cancel, futures[part.start : part.stop]))
-        return futures
-
-    async def _send_each(self, leader: bytes, batch: wire.SubmitEach) -> Sequence[Answers | bytes | RopewalkError]:
-        """Return the outcome of each first attempt: its replies, an encoded response, or the RPC's error."""
+            return False
+        is_large = len(requests) > BATCH_REQUESTS_MAX or sum(map(len, map(_COMMAND, requests))) > BATCH_BYTES_MAX
+        if is_large and (half := len(requests) // 2):
+            for part in slice(half), slice(half, None):
+                self.send_each(requests[part], numbers[part], deadline_s, priority, on_outcomes, start_task)
+            return True
+        plain, callers = (requests, ()) if {*map(type, requests)} == {Request} else split_forwarded(requests)
+        batch = wire.SubmitEach(plain, callers, deadline_s, priority, self._new_id(), [*self._acknowledged])
+        self._acknowledged.clear()
         RPC_COUNTS.forwarding_rpcs += 1
-        RPC_COUNTS.forwarded_commands += len(batch.requests)
-        try:
-            response = await self._exchange(wire.encode(batch), deadline_s=_ATTEMPT_S, of=leader)
-        except RopewalkError as error:
-            return [error] * len(batch.requests)
-        answer = wire.RESPONSES.decode(response)
-        if answer.raised is not None:
-            return [response] * len(batch.requests)
-        outcomes: list[Answers | bytes] = _OUTCOMES.decode(answer.value)
-        if bytes not in map(type, outcomes):
-            self._acknowledged.append(batch.id)
-        return outcomes
+        RPC_COUNTS.forwarded_commands += len(requests)
 
-    async def _continue_alone(
-        self, question: wire.Submit, sent: bytes | RopewalkError, answers: "asyncio.Future[Answers]", *, ends_s: float
+        def receive(response: bytes | RopewalkError) -> None:
+            outcomes: list[Any] = [response] * len(requests)
+            if isinstance(response, bytes) and (answer := wire.RESPONSES.decode(response)).raised is None:
+                outcomes = _OUTCOMES.decode(answer.value)
+                if bytes not in map(type, outcomes):
+                    self._acknowledged.append(batch.id)
+            for index, sent in enumerate(outcomes):
+                if type(sent) is not Answers:
+                    question = _submission([requests[index]], deadline_s, priority, b"", batch.call_id(index), leader)
+                    outcomes[index] = partial(self._retry, question, sent)
+            on_outcomes(numbers, outcomes)
+
+        if not self._call(encoded := wire.encode(batch), _ATTEMPT_S, leader, receive):
+            start_task(self._exchange_for_others(encoded, leader, receive))
+        return True
+
+    async def _exchange_for_others(
+        self, request: bytes, leader: bytes, receive: Callable[[bytes | RopewalkError], None]
     ) -> None:
-        if answers.done():
-            return
+        CALLER.set(None)
+        response: bytes | RopewalkError
         try:
-            result = await self._ask(question, Answers, wait_s=ends_s - answers.get_loop().time(), sent=sent)
+            response = await self._exchange(request, deadline_s=_ATTEMPT_S, of=leader)
         except RopewalkError as error:
-            fail_future(answers, error)
-        else:
-            if not answers.done():
-                answers.set_result(result)
+            response = error
+        except Exception as error:  # noqa: BLE001 - each retry meets it again, and reports it
+            response = OutcomeUnknown(f"Internal error ({type(error).__name__})")
+        receive(response)
+
+    def _retry(self, question: wire.Submit, sent: bytes | RopewalkError, left_s: float) -> Awaitable[Answers]:
+        return self._ask(question, Answers, wait_s=left_s, sent=sent)
 
     def _new_id(self) -> bytes:
         return self._id_prefix + next(self._numbers).to_bytes(wire.NUMBER_BYTES)
@@ -454,7 +445,8 @@ class RemotePartition:
         """Decode a response, and note whether its sender takes batches."""
         answer = wire.RESPONSES.decode(response)
         if answer.takes_batches and (self._batches is None or self._batches[0] != answer.leader):
-            self._batches = answer.leader, RequestBatcher(partial(self._send_batch, answer.leader))
+            send, linger = partial(self._send_batch, answer.leader), Linger()
+            self._batches = answer.leader, RequestBatcher(send, lambda: linger.seconds(self._submitting))
         if answer.takes_each:
             self._takes_each = answer.leader
         return answer
@@ -632,20 +624,6 @@ def _submission(
     requests, callers = split_forwarded(requests)
     fields = requests, deadline_s, priority, span, call_id, leader
     return wire.SubmitAs(*fields, callers=callers) if callers else wire.Submit(*fields)
-
-
-def _parts(sizes: Sequence[int], part: range) -> list[range]:
-    """Halve a range of requests until each part fits one RPC."""
-    if len(part) == 1 or (len(part) <= BATCH_REQUESTS_MAX and sum(sizes[part.start : part.stop]) <= BATCH_BYTES_MAX):
-        return [part]
-    return _parts(sizes, part[: len(part) // 2]) + _parts(sizes, part[len(part) // 2 :])
-
-
-def _cancel(futures: "Sequence[asyncio.Future[Any]]", _: object) -> None:
-    for future in futures:
-        # To cancel a finished future would hide an error that nobody has retrieved.
-        if not future.done():
-            future.cancel()
 
 
 def _may_share(call: _Call) -> bool:

@@ -21,15 +21,17 @@ from ropewalk.net.rpc import Handler
 from ropewalk.observability.traces import TRACER
 from ropewalk.runtime import leader_protocol as wire
 from ropewalk.runtime import rpc_server
+from ropewalk.runtime.dispatch import Dispatch
 from ropewalk.runtime.handles import Answers, PartitionHandle
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.runtime.remote_partition import RemotePartition
 from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.storage.read_levels import STRONG, AtLeast, Stale
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from tests.runtime.test_handles import COUNTERS, Add, added
 from tests.spans import collected
-from tests.waiting import Wait
+from tests.waiting import Wait, until
 
 
 def run(body: Callable[[PartitionHandle, PartitionHandle], Awaitable[None]]) -> None:
@@ -528,8 +530,19 @@ def test_responses_that_do_not_fit_their_batch_are_fetched_one_by_one(monkeypatc
     run_batched(body)
 
 
-def enqueue_each(caller: RemotePartition, requests: list[Request]) -> Any:
-    return caller.enqueue_each(requests, deadline_s=60, priority=DEFAULT_PRIORITY, start_task=asyncio.create_task)
+def dispatched(caller: RemotePartition, requests: list[Request]) -> tuple[Dispatch, dict[int, Any]]:
+    outcomes, connections = {}, [None] * len(requests)
+    dispatch = Dispatch(
+        requests, connections, 60, DEFAULT_PRIORITY, lambda _, ended: outcomes.update(ended), asyncio.create_task
+    )
+    dispatch.submit({PlacedPartition(None, caller, int): range(len(requests))})
+    return dispatch, outcomes
+
+
+async def submit_each(caller: RemotePartition, requests: list[Request]) -> list[Any]:
+    _, outcomes = dispatched(caller, requests)
+    await until(lambda: len(outcomes) == len(requests))
+    return [outcomes[number] for number in range(len(requests))]
 
 
 @pytest.mark.parametrize("loses", ["", "request", "response", "patience"])
@@ -539,12 +552,10 @@ def test_requests_in_one_message_each_get_their_own_outcome_once(
 ) -> None:
     async def body(own: PartitionHandle, caller: RemotePartition, transport: Recording) -> None:
         bad = Request(NO_ID, encode_value({"type": "Nonsense"}))
-        withdrawn, *futures = enqueue_each(caller, [*added(100), bad, *[*added(1)] * 5])
-        withdrawn.cancel()
-        refused, *answers = await asyncio.gather(*futures, return_exceptions=True)
+        refused, *answers = await submit_each(caller, [bad, *[*added(1)] * 5])
         assert isinstance(refused, Rejected)
         assert sorted(cast(Answers, each).replies[0] for each in answers) == [*map(encode_value, range(1, 6))]
-        await asyncio.gather(*enqueue_each(caller, [*added(1)]))
+        await submit_each(caller, [*added(1)])
         assert transport.batches == [6, 1]
         if transport.delayed is not None:
             await transport.ask(*transport.delayed, deadline_s=60)
@@ -557,7 +568,7 @@ def test_requests_in_one_message_each_get_their_own_outcome_once(
 @pytest.mark.parametrize(("is_old", "batches"), [(False, [300, 300]), (True, [])])
 def test_a_leader_gets_only_messages_of_a_kind_and_size_that_it_takes(is_old: bool, batches: list[int]) -> None:
     async def body(_: PartitionHandle, caller: RemotePartition, transport: Recording) -> None:
-        await asyncio.gather(*enqueue_each(caller, [*added(1)] * 600) or (), return_exceptions=True)
+        await submit_each(caller, [*added(1)] * 600)
         assert transport.batches[:2] == batches
 
     run_batched(body, is_old=is_old)

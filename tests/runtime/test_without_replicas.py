@@ -16,7 +16,6 @@ from ropewalk.coordination.sagas.client import tasks as pending_tasks
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.events.views import open_view
 from ropewalk.host.tasks import open_tasks
-from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.observability.metrics import JOB_QUEUES
 from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.inspections import Inspection
@@ -32,6 +31,7 @@ from tests.runtime import test_scatter_gather as shop
 from tests.runtime.empty_nodes import emptied_engine, empty_node
 from tests.runtime.test_handles import COUNTERS, added
 from tests.runtime.test_placement import virtual
+from tests.runtime.test_remote_partition import dispatched
 from tests.runtime.test_replicas import passed
 from tests.waiting import Wait
 
@@ -127,11 +127,9 @@ async def test_an_enqueued_write_that_is_aborted_while_there_is_no_leader_never_
     service = replace(COUNTERS, partitions=1)
     async with open_node(service, engine, clock_ns=clock_ns):
         await remote.submit(added(1))
-    [answers] = remote.enqueue_each(
-        added(100), deadline_s=60.0, priority=DEFAULT_PRIORITY, start_task=asyncio.create_task
-    )
+    dispatch, _ = dispatched(remote, [*added(100)])
     await passed(1)
-    answers.cancel()
+    dispatch.cancel()
     async with open_node(service, engine, clock_ns=clock_ns) as node:
         await passed(5)
         assert (await node.get("visits")).value == 1

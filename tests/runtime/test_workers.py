@@ -7,8 +7,6 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
-from ropewalk.host.tasks import open_tasks
-from ropewalk.net.resilience.admission import DEFAULT_PRIORITY
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.unix_rpc import open_unix_mesh
 from ropewalk.runtime.node import open_nodes
@@ -17,6 +15,7 @@ from ropewalk.runtime.worker import Worker
 from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_handles import COUNTERS, Add
+from tests.runtime.test_remote_partition import submit_each
 from tests.runtime.test_replicas import passed
 from tests.waiting import Wait
 
@@ -117,18 +116,14 @@ def test_a_write_that_is_forwarded_in_a_batch_takes_effect_once_although_its_lea
         async with (
             open_nodes([COUNTERS], shared.engine(), clock_ns=clock_ns) as first,
             open_nodes([COUNTERS], shared.engine(), clock_ns=clock_ns) as second,
-            open_tasks() as tasks,
         ):
             node = first[COUNTERS.name]
             number, requests = node.partition_of("key"), node.requests_of(Add("key", 1))
             remote = RemotePartition(node.partitions[number].log_name, shared.switchboard)
-            options = {"deadline_s": 30.0, "priority": DEFAULT_PRIORITY, "start_task": tasks.create_task}
-            assert remote.enqueue_each(requests, **options) is None
-            await remote.submit(requests)
-            await asyncio.gather(*remote.enqueue_each([*requests] * 3, **options))
-            assert not tasks.running
+            await submit_each(remote, [*requests])
+            await submit_each(remote, [*requests] * 3)
             await second[COUNTERS.name].partitions[number].take_lead()
-            await asyncio.gather(*remote.enqueue_each([*requests] * 3, **options))
+            await submit_each(remote, [*requests] * 3)
             assert (await node.get("key")).value == 7
 
     run_virtual(run())

@@ -10,12 +10,12 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.app.calls.rerouting import Rerouter
-from ropewalk.app.embedded import KEY_REUSED, retrying
+from ropewalk.app.embedded import retrying
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.mirror_reports import REPORT_MIRROR, MirrorReceipt, MirrorReport
 from ropewalk.app.execution.repairs import ERASE_DELETED, REPAIR, Repair
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.messages import REROUTE, Call, value_in
+from ropewalk.app.messages import KEY_REUSED, REROUTE, Call, value_in
 from ropewalk.app.repairs.journal import read_records
 from ropewalk.app.store.keys import first_value
 from ropewalk.core.callers import Caller

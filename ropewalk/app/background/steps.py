@@ -24,11 +24,10 @@ import msgspec
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, recorded, upgraded, with_stamp_request
-from ropewalk.app.embedded import KEY_REUSED
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
+from ropewalk.app.messages import KEY_REUSED, value_in
 from ropewalk.app.messages import Call as AppCall
-from ropewalk.app.messages import value_in
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, Codec, reason_of, to_json

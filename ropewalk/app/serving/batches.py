@@ -26,10 +26,11 @@ from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
 from ropewalk.app import messages
+from ropewalk.app.calls.dispatcher import reroute
 from ropewalk.app.calls.functions import Function
-from ropewalk.app.calls.rerouting import Rerouter, ask_map_version
-from ropewalk.app.embedded import KEY_REUSED
+from ropewalk.app.calls.rerouting import ask_map_version
 from ropewalk.app.errors import Refuse
+from ropewalk.app.messages import KEY_REUSED
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.field_schemas import row_schema, with_formats
 from ropewalk.app.rows.stored import is_stored_row
@@ -256,17 +257,14 @@ class _Batch:
 
     async def run(self) -> None:
         entries, partitions, left_s = self._entries, self._node.partitions, deadline_s_of(self._http)
-        rerouter = Rerouter(self._node, asyncio.get_running_loop().time() + left_s)
+        ends_s = asyncio.get_running_loop().time() + left_s
         if entries and len(partitions) == 1:
             # It may split at any time. But to an earlier release, the batch key makes a retry another command.
             self._has_batch_key = await ask_map_version(partitions[0], deadline_s=left_s, on_leader=True) is not None
         try:
-            while True:
-                await self._run_once(entries)
-                if not (entries := [each for each in entries if each.place not in self.results]):
-                    return
-                await rerouter.pause()
+            if await self._run_remaining() is None:
                 self._has_batch_key = True
+                await reroute(self._node, ends_s, lambda _: self._run_remaining())
         except (NotAccepted, Rejected) as error:
             if self._has_written:
                 raise OutcomeUnknown(
@@ -274,8 +272,9 @@ class _Batch:
                 ) from error
             raise
 
-    async def _run_once(self, entries: Sequence[_Entry]) -> None:
-        """Send commands to their homes. Those that must be rerouted get no result."""
+    async def _run_remaining(self) -> VectorClock | None:
+        """Send the commands without a result to their homes. Return the token, or None if some must be rerouted."""
+        entries = [each for each in self._entries if each.place not in self.results]
         running = [
             self._run_at(self._node.partitions[number], own)
             for number, own in (await self._by_home(entries)).items()
@@ -284,6 +283,7 @@ class _Batch:
         errors = [each for each in await asyncio.gather(*running, return_exceptions=True) if each is not None]
         if errors:
             raise next((each for each in errors if not isinstance(each, NotAccepted | Rejected)), errors[0])
+        return self.token if self.results.keys() >= {each.place for each in entries} else None
 
     async def _by_home(self, entries: Sequence[_Entry]) -> dict[int, list[_Entry]]:
         """Group commands by home. One that took effect by its own rule, as in 0.3.0, goes there for its reply."""

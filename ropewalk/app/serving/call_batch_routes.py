@@ -22,11 +22,10 @@ from opentelemetry import trace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.app.calls.functions import Command, Function, Options
-from ropewalk.app.calls.rerouting import Rerouter
-from ropewalk.app.embedded import KEY_REUSED, partition_for, send
+from ropewalk.app.calls.dispatcher import partition_for, read_again, read_once, rerouting_of
+from ropewalk.app.calls.functions import Function, Options
 from ropewalk.app.errors import Refuse
-from ropewalk.app.messages import CALLS, REROUTE, Call, encode_query, value_in
+from ropewalk.app.messages import KEY_REUSED, Call, value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.serving.routes import path_of, problem_of
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
@@ -50,9 +49,9 @@ from ropewalk.http.requests import (
     request_id_for,
 )
 from ropewalk.net.disconnects import CALLER
-from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.observability.traces import traces_all
-from ropewalk.runtime.handles import Answers, PartitionHandle
+from ropewalk.runtime.dispatch import Dispatch, Outcomes
+from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import (
     DEADLINE_PARAMETER,
@@ -62,9 +61,7 @@ from ropewalk.runtime.operations import (
     PRIORITY_PARAMETER,
     Operation,
 )
-from ropewalk.runtime.placed_partition import level_at, replica_of
-from ropewalk.runtime.request_batches import RequestBatch
-from ropewalk.storage.read_levels import ReadLevel
+from ropewalk.runtime.placed_partition import replica_of
 
 COMMANDS_PATH: Final = "/commands/-/batch"
 QUERIES_PATH: Final = "/queries/-/batch"
@@ -168,31 +165,31 @@ class _CallBatch:
         self._caller, self._deadline_s = verified_caller(http), deadline_s_of(http)
         self._outcomes: dict[int, CallOutcome] = {}
         self._has_any, self._has_all = asyncio.Event(), asyncio.Event()
-        self._rerouted: list[asyncio.Task[None]] = []
+        self._dispatches: list[Dispatch] = []
+        self._has_rerouted = False
         self._reads: list[asyncio.Task[None]] = []
         self._answer_bytes = 0
-        self._has_ended = False
 
     async def run(self, *, changes: bool) -> list[CallOutcome]:
         start, accepted = self._submit_commands if changes else self._start_queries, self._accepted()
         # Spans cost several times as much as a call, so a sampled batch has those of its first call only.
         traced = 1 if trace.get_current_span().is_recording() and not traces_all() else len(accepted)
-        running: list[RequestBatch | asyncio.Task[None]] = [*start(accepted[:traced])]
+        start(accepted[:traced])
         if others := accepted[traced:]:
             with trace.use_span(trace.INVALID_SPAN):
-                running += start(others)
+                start(others)
         try:
             self._note_progress()
             await self._has_any.wait()
             wait_s = min(_STRAGGLER_S, deadline_s_of(self._http) / 2)
             is_complete = self._has_all.is_set() or await is_set_within(self._has_all, wait_s)
-            if not is_complete and self._rerouted:
+            if not is_complete and (self._has_rerouted or any(each.has_rerouted for each in self._dispatches)):
                 is_complete = await is_set_within(self._has_all, deadline_s_of(self._http) / 2)
         finally:
-            self._has_ended = True
-            running += self._rerouted
-            for each in running:
-                each.cancel()
+            while self._dispatches:
+                self._dispatches.pop().cancel()
+            for read in self._reads:
+                read.cancel()
         places = range(len(self._calls))
         for place in () if is_complete else places - self._outcomes.keys():
             self._fail(place, OutcomeUnknown("The call took longer than the others of its batch."))
@@ -218,41 +215,35 @@ class _CallBatch:
             self._outcomes[place] = CallOutcome()
         return accepted
 
-    def _submit_commands(self, accepted: _Accepted) -> list[RequestBatch]:
+    def _submit_commands(self, accepted: _Accepted) -> None:
         caller, priority = self._caller and logged(self._caller), priority_of(self._http)
-        routed: dict[PartitionHandle, dict[int, Request]] = defaultdict(dict)
+        routed: dict[PartitionHandle, list[int]] = defaultdict(list)
+        requests: list[Request] = []
+        commands = {}
         for place, call, request_id in accepted:
             request = attributed(Request(request_id, msgspec.msgpack.encode(call)), caller)
             if caller is not None and caller.only:
                 request = rekeyed(request, self._earlier_id(place))
-            routed[partition_for(self._node, self._routes[call.name][0], call)][place] = request
-        batches = [
-            RequestBatch(partition, [*own.values()], partial(self._settle, partition, [*own.items()]), _start_task)
-            for partition, own in routed.items()
-        ]
-        for batch in batches:
-            batch.submit([CALLER.get()] * len(batch.requests), deadline_s=self._deadline_s, priority=priority)
-        return batches
+            command = commands[call.name] = self._routes[call.name][0]
+            routed[partition_for(self._node, command, call)].append(len(requests))
+            requests.append(request)
+        connections, settle = [CALLER.get()] * len(requests), partial(self._settle, accepted)
+        rerouting = rerouting_of(commands, self._node)
+        dispatch = Dispatch(requests, connections, self._deadline_s, priority, settle, _start_task, rerouting)
+        self._dispatches.append(dispatch)
+        dispatch.submit(routed)
 
     def _earlier_id(self, place: int) -> EarlierId | None:
         if not (given := self._calls[place]).key:
             return None
         return self._routes[given.name][0].earlier_id(self._caller, partial(request_id_for, given.key.encode()))
 
-    def _settle(
-        self,
-        partition: PartitionHandle,
-        requests: Sequence[tuple[int, Request]],
-        outcomes: Sequence[tuple[int, Answers | Exception]],
-    ) -> None:
+    def _settle(self, accepted: _Accepted, partition: PartitionHandle, outcomes: Outcomes) -> None:
         position, token = None, ""
         for number, outcome in outcomes:
-            place, request = requests[number]
+            place = accepted[number][0]
             if isinstance(outcome, Exception):
                 self._fail(place, outcome)
-                continue
-            if outcome.replies[0] == REROUTE:
-                self._reroute(place, CALLS.decode(request.command), request.id, priority_of(self._http))
                 continue
             try:
                 if outcome.position != position:
@@ -265,21 +256,17 @@ class _CallBatch:
                 self._fail(place, error)
         self._note_progress()
 
-    def _start_queries(self, accepted: _Accepted) -> list["asyncio.Task[None]"]:
-        level = level_of(self._http)
-        reads = [_start_task(self._read(place, call, level)) for place, call, _ in accepted]
-        self._reads += reads
-        return reads
+    def _start_queries(self, accepted: _Accepted) -> None:
+        options = Options(level=level_of(self._http), caller=self._caller)
+        self._reads += [_start_task(self._read(place, call, options)) for place, call, _ in accepted]
 
-    async def _read(self, place: int, call: Call, level: ReadLevel) -> None:
+    async def _read(self, place: int, call: Call, options: Options) -> None:
         try:
-            partition = partition_for(self._node, self._routes[call.name][0], call)
-            query = encode_query(call, self._caller, self._deadline_s)
-            read = await partition.read(query, level=level_at(partition, level), deadline_s=self._deadline_s)
-            if read.answer == REROUTE:
-                self._reroute(place, call, NO_ID, DEFAULT_PRIORITY)
-                return
-            self._keep_answer(place, value_in(read.answer), str(partition.token(read.position)))
+            node, query = self._node, self._routes[call.name][0]
+            if (read := await read_once(node, query, call, options, options.level, self._deadline_s)) is None:
+                self._has_rerouted = True
+                read = await read_again(node, query, call, options, self._http.scope[ENDS])
+            self._keep_answer(place, value_in(read[0]), str(read[1]))
         except Exception as error:  # noqa: BLE001 - it is this call's outcome
             self._fail(place, error)
         self._note_progress()
@@ -300,29 +287,6 @@ class _CallBatch:
     def _hold(self, result: bytes, *, has_effect: bool) -> None:
         # Twice, for its copy in the response.
         hold_bytes(self._http.scope, 2 * len(result), has_effect=has_effect)
-
-    def _reroute(self, place: int, call: Call, request_id: bytes, priority: Priority) -> None:
-        if not self._has_ended:
-            options = Options(priority=priority, caller=self._caller)
-            self._rerouted.append(_start_task(self._send_again(place, call, request_id, options)))
-
-    async def _send_again(self, place: int, call: Call, request_id: bytes, options: Options) -> None:
-        try:
-            function, left_s = self._routes[call.name][0], await Rerouter(self._node, self._http.scope[ENDS]).pause()
-            reply, token = await send(
-                self._node,
-                function,
-                call,
-                options,
-                request_id=request_id,
-                deadline_s=left_s,
-                earlier=self._earlier_id(place),
-            )
-            self._hold(reply, has_effect=isinstance(function, Command))
-            self._outcomes[place] = CallOutcome(msgspec.Raw(value_in(reply)), str(token))
-        except Exception as error:  # noqa: BLE001 - it is this call's outcome
-            self._fail(place, error)
-        self._note_progress()
 
     def _fail(self, place: int, error: Exception) -> None:
         operation, scope = self._routes[self._calls[place].name][1], self._http.scope

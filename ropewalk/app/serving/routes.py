@@ -10,7 +10,7 @@ Checked by: tests/app/test_routes.py
 """
 
 import inspect
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
 from http import HTTPStatus
@@ -20,13 +20,14 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ropewalk.app.calls.dispatcher import rerouting_of, router_for, send
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.watchers import Updates
-from ropewalk.app.embedded import KEY_REUSED, EmbeddedBackend, partition_for, send
+from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.live.event_stream import EVENT_STREAM, stream_response, until_revoked, wants_stream
-from ropewalk.app.messages import REROUTE, value_in
+from ropewalk.app.messages import KEY_REUSED, RESULT, value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.serving.schemas import (
     argument_schema,
@@ -44,7 +45,8 @@ from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import REFUSAL, Problem, problem_response
 from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
-from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.dispatch import Rerouting
+from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import (
     COMMAND_PARAMETERS,
@@ -63,7 +65,8 @@ _TOKEN: Final = TOKEN.lower().encode()
 def operations_of(code: Registry) -> list[Operation]:
     """Return the operations of each query, and of each command that callers may send."""
     commands = [command for command in code.commands.values() if not command.is_internal]
-    return [*map(_operation, [*commands, *code.queries.values()]), *map(_get_operation, code.queries.values())]
+    posts = [_operation(each, partial(rerouting_of, code.commands)) for each in commands]
+    return [*posts, *map(_operation, code.queries.values()), *map(_get_operation, code.queries.values())]
 
 
 def path_of(function: Function[Any, Any]) -> str:
@@ -123,7 +126,9 @@ def summary_of(function: Function[Any, Any]) -> str:
     return (inspect.getdoc(function.function) or function.name).partition("\n")[0]
 
 
-def _operation(function: Function[Any, Any]) -> Operation:
+def _operation(
+    function: Function[Any, Any], rerouting: Callable[[ServiceHandle], Rerouting] | None = None
+) -> Operation:
     is_command = isinstance(function, Command)
 
     async def handle(node: ServiceHandle, http: Request) -> Response:
@@ -145,21 +150,27 @@ def _operation(function: Function[Any, Any]) -> Operation:
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
-    def prepare(node: ServiceHandle, body: bytes) -> tuple[PartitionHandle, bytes]:
-        call = function.call_from(body or b"{}")
-        return partition_for(node, function, call), msgspec.msgpack.encode(call)
-
     def result(reply: bytes | None, _: bytes) -> bytes:
         try:
             return value_in(reply or KEY_REUSED)
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
+    direct = CommandHandler(
+        handle,
+        function.call_from,
+        partial(router_for, function),
+        msgspec.msgpack.encode,
+        result,
+        empty_body=b"{}",
+        json_prefix=RESULT,
+        rerouting=rerouting,
+    )
     return Operation(
         method="POST",
         path=path_of(function),
         summary=summary_of(function),
-        handler=CommandHandler(handle, prepare, result, REROUTE) if is_command else handle,
+        handler=direct if is_command else handle,
         body={JSON: JsonSchema(partial(request_schema, function))},
         answer={JSON: JsonSchema(partial(response_schema, function))},
         problem=JsonSchema(partial(problem_schema, function)),

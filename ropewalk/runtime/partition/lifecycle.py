@@ -10,7 +10,7 @@ Checked by: tests/runtime/partition/test_leader.py, tests/runtime/test_replicas.
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import (
     AbstractAsyncContextManager,
     AsyncExitStack,
@@ -21,18 +21,17 @@ from typing import Any, Final, Protocol, cast
 
 from ropewalk.core.chain import Position
 from ropewalk.core.limits import LEADER_BUSY_MAX_S, TERM_ATTEMPTS_MAX
-from ropewalk.core.machine import IncompatibleCode, Machine, Request
+from ropewalk.core.machine import IncompatibleCode, Machine
 from ropewalk.core.partition import Partition
 from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError, described, sentence
 from ropewalk.host.io_timeouts import IoTimeout
 from ropewalk.host.tasks import Tasks, fail_future, is_set_within, open_tasks, shielded
 from ropewalk.host.wake_event import WakeEvent
-from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.rpc import Blocked
 from ropewalk.net.transport import Transport
 from ropewalk.observability.metrics import PartitionMetrics
-from ropewalk.runtime.handles import Answers, PartitionHandle
+from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.monotonic_clock import SteadyClock
 from ropewalk.runtime.partition import election
 from ropewalk.runtime.partition import leader as leaders
@@ -89,17 +88,6 @@ class RemoteLeader(PartitionHandle, PingedLeader, Protocol):
     """
 
     missed: Callable[[], None]
-
-    def enqueue_each(
-        self,
-        requests: Sequence[Request],
-        *,
-        deadline_s: float,
-        priority: Priority,
-        start_task: "Callable[[Coroutine[Any, Any, None]], asyncio.Task[Any]]",
-    ) -> "list[asyncio.Future[Answers]] | None":
-        """Begin a `submit` of each request, all in one RPC, or return None if only `submit` can do it."""
-        ...
 
     async def forget_before(self, time_ns: int) -> Position:
         """Have the leader write a `Purge` note, and return its record's position."""

@@ -138,19 +138,19 @@ class LocalPartition(PartitionLifecycle):
         *,
         deadline_s: float,
         priority: Priority,
-        start_task: "Callable[[Coroutine[Any, Any, None]], asyncio.Task[Any]]",
     ) -> "list[asyncio.Future[Answers]] | None":
-        """Begin a `submit` of each validated request without a task for each, or return None if only `submit` can.
+        """Queue each validated request as a call of its own, or return None if this process does not take them.
 
         After NotLeading, the caller must `submit` a request if this partition then `forwards`.
         """
-        if self._lacks is not None:
+        if self._lacks is not None or (self._elsewhere is not None and self._election.follows):
             return None
-        if self._elsewhere is None or not self._election.follows:
-            return self._leader.enqueue_each(requests, connections, deadline_s=deadline_s, priority=priority)
-        if self.replica.has_sites:
-            return None
-        return self._elsewhere.enqueue_each(requests, deadline_s=deadline_s, priority=priority, start_task=start_task)
+        return self._leader.enqueue_each(requests, connections, deadline_s=deadline_s, priority=priority)
+
+    @property
+    def plain_leader(self) -> RemoteLeader | None:
+        """The `remote_leader`, if `submit` would do nothing but forward to it."""
+        return None if self._lacks is not None or self.replica.has_sites else self.remote_leader
 
     @property
     def forwards(self) -> bool:

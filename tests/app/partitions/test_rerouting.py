@@ -394,7 +394,7 @@ async def test_live_queries_follow_a_split_in_an_app_test(partitions):
 
 
 @pytest.mark.anyio
-async def test_the_direct_path_passes_a_rerouted_command_to_the_application():
+async def test_the_direct_path_reroutes_a_command():
     async with (b := bank()).app.open("memory:", check=False) as node:
         await b.register.call()
         await split(node, partitions=2)
@@ -405,5 +405,5 @@ async def test_the_direct_path_passes_a_rerouted_command_to_the_application():
         ):
             replies = [(await http.post("/commands/visit", json={"id": id_})).json()["reply"] for id_ in IDS]
             batch = await http.post("/queries/-/batch", json=[{"name": "visits", "arguments": {"id": 0}}])
-        assert (replies, edge.calls) == ([1] * len(IDS), 2)
+        assert (replies, edge.calls) == ([1] * len(IDS), 1)
         assert msgspec.json.decode(batch.content, type=CallOutcomes).partition_map == node.partitioning
