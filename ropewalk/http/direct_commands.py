@@ -58,8 +58,14 @@ _TERM_HEADERS: Final = (b"host", b"authorization", WHO.lower().encode(), _DEADLI
 _AWAITED_DIGITS_MAX: Final = 4
 """Many clients send the body after the headers. One of less than 10,000 bytes is waited for."""
 
-_GATHERED_MAX: Final = 256
-"""Requests that are submitted without further delay. More would save little, and put off refusals."""
+_RPC_REQUESTS: Final = 16
+"""Gathering ends at this many requests for each remote leader. An RPC then costs a small part of its commands."""
+
+_GATHERED_SHARE: Final = 0.5
+"""Gathering also ends at this share of the callers, so that the others keep the leaders busy."""
+
+_LINGERS: Final = 3
+"""The longest wait, in multiples of a record's. The requests are divided among several leaders."""
 
 _OK, _SERVER_ERROR = int(HTTPStatus.OK), int(HTTPStatus.INTERNAL_SERVER_ERROR)
 
@@ -164,18 +170,19 @@ class DirectCommands:
         self._linger = Linger()
         self._timer: asyncio.TimerHandle | None = None
         self.unanswered = 0
-        self._forwarding_callers = 0
-        """The number of requests in progress at the last submission, or 0 if that forwarded none."""
+        self._callers = self._remote_leaders = 0
+        """The recent peaks of the requests in progress, and of the remote leaders that one submission reached."""
+        self._enough = 0.0
 
     def add(self, request: DirectRequest) -> None:
         """Submit a complete request together with the others of this turn, or under load of the next few."""
         if not self._arrived:
-            if self._forwarding_callers and (wait_s := self._linger.seconds(self._forwarding_callers)):
-                self._timer = self._loop.call_later(wait_s, self._submit, context=self._context)
+            if self._remote_leaders and self.unanswered and (wait_s := self._linger.seconds(self._callers)):
+                self._timer = self._loop.call_later(wait_s * _LINGERS, self._submit, context=self._context)
             else:
                 self._loop.call_soon(self._submit, context=self._context)
         self._arrived.append(request)
-        if self._timer is not None and len(self._arrived) >= _GATHERED_MAX:
+        if self._timer is not None and len(self._arrived) >= self._enough:
             self._timer.cancel()
             self._timer = None
             self._loop.call_soon(self._submit, context=self._context)
@@ -207,11 +214,14 @@ class DirectCommands:
                 batch.requests.append(Request(request_id, encoded))
             else:
                 batch.requests.append(AttributedRequest(request_id, encoded, caller))
-        self._forwarding_callers = 0
+        remote_leaders = 0
         for batch in batches.values():
-            self.unanswered += len(batch.received)
-            if batch.received and batch.submit().has_forwarded:
-                self._forwarding_callers = self.unanswered
+            if batch.received:
+                self.unanswered += len(batch.received)
+                remote_leaders += batch.submit().remote_leaders
+        self._callers = max(self.unanswered, self._callers * 3 // 4)
+        self._remote_leaders = max(remote_leaders, self._remote_leaders * 7 // 8)
+        self._enough = min(self._callers * _GATHERED_SHARE, self._remote_leaders * _RPC_REQUESTS)
 
 
 def _terms_of(request: DirectRequest) -> _Terms:
@@ -266,13 +276,16 @@ class _Batch(msgspec.Struct):
             self.owner.start_task(self._respond_when_released(partition, outcomes))
             return
         responses, position, template, envelope_bytes = [], None, b"", 0
+        errors: dict[object, tuple[int, bytes]] = {}
         for number, outcome in outcomes:
             each = self.received[number]
             try:
                 if self.aborted is not None:
                     outcome = self.aborted
                 if isinstance(outcome, Exception):
-                    responses.append((each, *_error_response(each, outcome)))
+                    if (alike := (id(outcome), each.route, each.headers.get(b"accept"))) not in errors:
+                        errors[alike] = _error_response(each, outcome)
+                    responses.append((each, *errors[alike]))
                     continue
                 handler, reply = each.route.handler, outcome.replies[0]
                 if reply and reply[:1] == handler.json_prefix:

@@ -52,7 +52,7 @@ class Dispatch(msgspec.Struct):
     on_outcomes: Callable[[PartitionHandle, Outcomes], None]
     start_task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
     rerouting: Rerouting | None = None
-    has_forwarded: bool = False
+    remote_leaders: int = 0
     has_rerouted: bool = False
     _futures: "list[asyncio.Future[Any]]" = []
     _forwarded: dict[int, PartitionHandle] = {}
@@ -96,7 +96,7 @@ class Dispatch(msgspec.Struct):
         if not remote.send_each(requests, numbers, self.deadline_s, self.priority, on_outcomes, self.start_task):
             return False
         self._forwarded.update(dict.fromkeys(numbers, partition))
-        self.has_forwarded = True
+        self.remote_leaders += 1
         return True
 
     def _collect(
@@ -126,15 +126,17 @@ class Dispatch(msgspec.Struct):
         if outcomes:
             self.on_outcomes(partition, outcomes)
 
-    def _receive(self, partition: PartitionHandle, numbers: Sequence[int], sent: Sequence[Answers | Retry]) -> None:
+    def _receive(
+        self, partition: PartitionHandle, numbers: Sequence[int], sent: Sequence[Answers | Exception | Retry]
+    ) -> None:
         if self._is_cancelled:
             return
         outcomes, moved = [], self.rerouting and [self.rerouting.reply]
         for number, outcome in zip(numbers, sent, strict=True):
             del self._forwarded[number]
-            if not isinstance(outcome, Answers):
+            if callable(outcome):
                 self._continue(partition, number, outcome)
-            elif outcome.replies == moved:
+            elif isinstance(outcome, Answers) and outcome.replies == moved:
                 self._continue(partition, number, None)
             else:
                 outcomes.append((number, outcome))

@@ -166,6 +166,7 @@ class RaisedError(msgspec.Struct, frozen=True):
     error: str
     message: str
     retry_after_s: float = 0.0
+    is_overload: bool = False
 
 
 REQUESTS: Final = msgspec.msgpack.Decoder(

@@ -5,7 +5,7 @@
 Concurrent writes share an RPC for their first attempt. Each keeps its own id, so any retry is sent alone.
 
 Promise:    this returns or raises what the leader's handle does; a lost response is OutcomeUnknown; a refusal counts
-            only if it came from the current leader.
+            only if it came from the current leader, or is for overload.
 Checked by: tests/runtime/test_remote_partition.py
 """
 
@@ -167,7 +167,7 @@ class RemotePartition:
         numbers: Sequence[int],
         deadline_s: float,
         priority: Priority,
-        on_outcomes: Callable[[Sequence[int], Sequence[Answers | Retry]], None],
+        on_outcomes: Callable[[Sequence[int], Sequence[Answers | NotAccepted | Retry]], None],
         start_task: "Callable[[Coroutine[Any, Any, Any]], asyncio.Task[Any]]",
     ) -> bool:
         """Make the first attempt of each validated request in one RPC, or return False if only `submit` can.
@@ -192,10 +192,14 @@ class RemotePartition:
             outcomes: list[Any] = [response] * len(requests)
             if isinstance(response, bytes) and (answer := wire.RESPONSES.decode(response)).raised is None:
                 outcomes = _OUTCOMES.decode(answer.value)
+                if bytes in map(type, outcomes):
+                    outcomes = _with_refusals(outcomes)
                 if bytes not in map(type, outcomes):
                     self._acknowledged.append(batch.id)
+                    on_outcomes(numbers, outcomes)
+                    return
             for index, sent in enumerate(outcomes):
-                if type(sent) is not Answers:
+                if sent is response or type(sent) is bytes:
                     question = _submission([requests[index]], deadline_s, priority, b"", batch.call_id(index), leader)
                     outcomes[index] = partial(self._retry, question, sent)
             on_outcomes(numbers, outcomes)
@@ -624,6 +628,16 @@ def _submission(
     requests, callers = split_forwarded(requests)
     fields = requests, deadline_s, priority, span, call_id, leader
     return wire.SubmitAs(*fields, callers=callers) if callers else wire.Submit(*fields)
+
+
+def _with_refusals(outcomes: list[Any]) -> list[Any]:
+    """Decode the refusals for overload, which are final: to look for another leader would only add load."""
+    refusals = {
+        response: NotAccepted(raised.message, retry_after_s=raised.retry_after_s)
+        for response in {each for each in outcomes if type(each) is bytes and each}
+        if (raised := wire.RESPONSES.decode(response).raised) and raised.is_overload
+    }
+    return [refusals.get(each, each) if type(each) is bytes else each for each in outcomes]
 
 
 def _may_share(call: _Call) -> bool:

@@ -32,6 +32,7 @@ from ropewalk.net.rpc_connection import resolve
 from ropewalk.observability.traces import continued, headers_of
 from ropewalk.runtime import leader_protocol as wire
 from ropewalk.runtime.handles import Answers, PartitionHandle
+from ropewalk.runtime.partition.calls import Overloaded
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
@@ -114,7 +115,7 @@ class RpcServer:
         return await self._begin(question)
 
     def _begin(self, question: bytes) -> Awaitable[bytes]:
-        """Begin to handle a request. An empty one is a liveness check. A new `SubmitEach` needs no task."""
+        """Begin to handle a request. An empty one is a liveness check. `SubmitEach` and `Deliver` need no task."""
         try:
             asked = wire.REQUESTS.decode(question)
         except msgspec.DecodeError as error:
@@ -122,6 +123,14 @@ class RpcServer:
             return _ready(self._raised(Rejected(reason)) if question else b"")
         if type(asked) is wire.SubmitEach and asked.id not in self._responses and asked.id not in self._calls:
             return self._begin_each(asked)
+        if type(asked) is wire.Deliver and self._deposed_s is None and isinstance(self._partition, LocalPartition):
+            try:
+                accepted = self._partition.enqueue_delivery(asked.delivery)
+            except RopewalkError:
+                return self._answer(asked)
+            response: asyncio.Future[bytes] = accepted.get_loop().create_future()
+            accepted.add_done_callback(lambda _: resolve(response, self._response_of(accepted)))
+            return response
         return self._answer_once(asked)
 
     async def _answer_once(self, asked: wire.LeaderRequest) -> bytes:
@@ -288,7 +297,7 @@ class RpcServer:
     def _finish_enqueued(self, call_id: bytes, answers: "asyncio.Future[Answers]") -> None:
         self._finish(call_id, self._response_of(answers))
 
-    def _response_of(self, answers: "asyncio.Future[Answers]") -> bytes:
+    def _response_of(self, answers: "asyncio.Future[Answers] | asyncio.Future[int]") -> bytes:
         error = answers.exception()
         return self._returned(answers.result()) if error is None else self._failed(error)
 
@@ -338,7 +347,8 @@ class RpcServer:
 
     def _raised(self, error: RopewalkError) -> bytes:
         retry_after_s = error.retry_after_s if isinstance(error, NotAccepted) else 0.0
-        return self._returned(None, wire.RaisedError(_name_of(error), str(error), retry_after_s))
+        raised = wire.RaisedError(_name_of(error), str(error), retry_after_s, isinstance(error, Overloaded))
+        return self._returned(None, raised)
 
 
 def _ready(response: bytes) -> "asyncio.Future[bytes]":

@@ -18,11 +18,12 @@ from ropewalk.http.direct_commands import DirectCommands, DirectRequest
 from ropewalk.http.problems import Problem
 from ropewalk.http.requests import request_id_for, request_id_of, with_body
 from ropewalk.http.server import serving_application
+from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.runtime import Placement
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.storage.shared_memory import SharedMemory
-from ropewalk.testing.virtual_time import run_virtual
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.access.secured import problem, secured
 from tests.http.test_connections import GET, Answer, Client, connected
@@ -319,3 +320,57 @@ async def test_a_shutdown_answers_the_direct_command_that_waits() -> None:
             await server.aclose()
             answer = await client.answer()
         assert (answer.status, answer.headers["connection"]) == (200, "close")
+
+
+@asynccontextmanager
+async def forwarding(**options):
+    """Yield a leader's replica, a function that gives its follower a command, and the responses."""
+    shared, options = SharedMemory(), {"clock_ns": virtual_loop().now_ns, **options}
+    async with (
+        open_node(keyed(), shared.engine(), **options) as one,
+        open_node(keyed(), shared.engine(), **options) as other,
+    ):
+        await other.call(Add("b", 1))
+        [route], commands, responses = Counted(other).direct_routes, DirectCommands(asyncio.create_task), Responses()
+        yield (
+            one.replicas[0],
+            lambda: commands.add(DirectRequest(route, responses, {}, msgspec.json.encode(ONE))),
+            responses,
+        )
+
+
+@pytest.mark.parametrize(("load", "rpcs"), [(0, range(61, 62)), (20, range(4, 20))])
+def test_commands_gather_before_forwarding_only_under_load_and_never_for_a_lone_caller(load, rpcs) -> None:
+    async def main() -> None:
+        async with forwarding() as (leader, send, responses):
+            paused = leader.pause(for_s=600)
+            await paused.began()
+            virtual_loop().simulated_load, before = load, RPC_COUNTS.forwarding_rpcs
+            for _ in range(61):
+                send()
+                await passed(0.001)
+            await passed(0.1)
+            assert (leader.waiting, RPC_COUNTS.forwarding_rpcs - before in rpcs) == (61, True)
+            await paused.end()
+            for total in range(61, 70):
+                await until(lambda total=total: len(responses) == total)
+                before = RPC_COUNTS.forwarding_rpcs
+                send()
+                await asyncio.sleep(0)
+                assert RPC_COUNTS.forwarding_rpcs == before + 1
+            await passed(1)
+            assert [msgspec.json.decode(each.body)["reply"] for each in responses] == [*range(1, 71)]
+
+    run_virtual(main())
+
+
+def test_a_forwarded_command_that_is_shed_gets_no_task_of_its_own(monkeypatch) -> None:
+    async def main() -> None:
+        async with forwarding(bounds=Bounds(queue_requests_max=100)) as (_, send, responses):
+            monkeypatch.delattr("ropewalk.runtime.dispatch.Dispatch._continue")
+            for _ in range(200):
+                send()
+            await passed(0.1)
+            assert (len(responses), {each.status_code for each in responses}) == (200, {200, 503})
+
+    run_virtual(main())

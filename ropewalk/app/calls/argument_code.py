@@ -16,7 +16,8 @@ from ropewalk.app.rows.codecs import INVALID, Codec
 from ropewalk.app.rows.forms import check_limits
 from ropewalk.app.rows.generated_code import define
 
-ArgumentParser = Callable[[bytes], tuple[bytes, dict[str, Any]] | None]
+ArgumentParser = Callable[..., tuple[bytes, dict[str, Any]] | None]
+"""A function of the JSON, and optionally of whether it is canonical already, as that of a forwarded call is."""
 
 _SHORT_DECIMAL: Final = re.compile(rb'"?-?[\d.]{1,16}"?')
 """A Decimal that a float keeps exactly, and that is within the limits."""
@@ -24,7 +25,7 @@ _SHORT_DECIMAL: Final = re.compile(rb'"?-?[\d.]{1,16}"?')
 _LONG_NUMBER: Final = re.compile(rb"[\d.]{17}")
 
 _PARSER: Final = """
-def parse(json):
+def parse(json, is_canonical=False):
     if len(json) > 2 * NESTING_MAX and json.count(b"[") + json.count(b"{{") > NESTING_MAX:
         return None
     try:
@@ -32,7 +33,7 @@ def parse(json):
         {}
     except INVALID:
         return None
-    return compact(encode(given), indent=-1), values
+    return json if is_canonical else compact(encode(given), indent=-1), values
 """
 
 

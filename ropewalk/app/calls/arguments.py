@@ -79,7 +79,7 @@ class Arguments:
         """A faster `accept`, which returns None if validators, tables' rows or mistakes are involved."""
         if self.is_plain and not (self._has_classes and self.rows.tables):
             return parser_of(self._codecs, self._required)
-        return lambda _: None
+        return lambda *_: None
 
     @cached_property
     def layout(self) -> Layout:
@@ -108,7 +108,7 @@ class Arguments:
 
     def decode(self, json: bytes) -> dict[str, Any]:
         """Return the values of an object that `accept` or `encode` has made."""
-        if parsed := self.parse_usual(json):
+        if parsed := self.parse_usual(json, True):
             return parsed[1]
         given, values = self._members(current := self._current(json)), {}
         if ORDER in given:

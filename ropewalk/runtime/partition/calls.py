@@ -41,6 +41,10 @@ _LEAST_IS_FORGOTTEN: Final = 1.01
 """The factor by which the shortest known apply time grows per record, in case the machine slows."""
 
 
+class Overloaded(NotAccepted):
+    """Admission control refused a call, because the partition could not answer it in time."""
+
+
 class ReadOnlyPartition(NotAccepted):
     """The partition serves only reads, because this program lacks code that its log was written with."""
 
@@ -360,7 +364,7 @@ class CallQueue:
             requests = self._requests + count - self._gone_requests
             calls = len(self._waiting) + len(self._in_flight) + 1 - len(self._gone)
         if not self.admission.admits(priority, requests=requests, calls=calls, now_s=self._now_s()):
-            raise NotAccepted(
+            raise Overloaded(
                 f"The partition is overloaded: {self._requests} requests are waiting, and it can answer "
                 f"{self.admission.part_of(priority)} {priority.name.lower()} ones in time.",
                 retry_after_s=self._drained_after_s,
