@@ -19,7 +19,7 @@ from time import thread_time
 from typing import Final
 
 LINGER_MAX_S: Final = 0.02
-"""The longest wait. Several in a row stay well below the latency at which a partition sheds load."""
+"""The longest wait. A process with its own core reaches it with over 300 calls in progress."""
 
 _LINGER_MIN_S: Final = 0.001
 """The resolution of the event loop's timers."""
@@ -47,9 +47,18 @@ class Linger:
         """Return how long a batch may wait, given the calls that are queued or were sent and are not yet answered."""
         if in_progress <= 1:
             return 0.0
-        load: float | None = getattr(self._loop, "simulated_load", None)
-        wait_s = (in_progress - 1) * _PER_CALL_S * (_THREAD.load(self._loop.time()) if load is None else load)
+        wait_s = (in_progress - 1) * _PER_CALL_S * self.load()
         return min(wait_s, LINGER_MAX_S) if wait_s >= _LINGER_MIN_S else 0.0
+
+    def load(self) -> float:
+        """Return the recent load of the loop's thread, on the scale of `load_of`."""
+        simulated: float | None = getattr(self._loop, "simulated_load", None)
+        return _THREAD.load(self._loop.time()) if simulated is None else simulated
+
+
+def current_load() -> float:
+    """Return the recent load of the running loop's thread."""
+    return Linger().load()
 
 
 def load_of(*, elapsed_s: float, running_s: float, queued_s: float) -> float:

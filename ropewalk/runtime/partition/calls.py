@@ -149,6 +149,8 @@ class CallQueue:
         self.admission = Admission(ceiling=bounds.queue_requests_max, target_s=bounds.answer_target_s)
         self.arrived = arrived or asyncio.Event()
         self.deadlines_passed = 0
+        self.lingered_s = 0.0
+        """How long the leader chose to wait before the next record to finish. That time is no sign of overload."""
 
     @property
     def requests(self) -> int:
@@ -159,6 +161,13 @@ class CallQueue:
     def waiting(self) -> int:
         """Return the number of queued calls that are not yet in a record."""
         return len(self._waiting)
+
+    @property
+    def fills_record(self) -> bool:
+        """True if the unanswered requests fill a record, or so much of the queue that more might be refused."""
+        bounds = self._bounds
+        requests_max = min(bounds.batch_requests_max, self._paced_requests, self.admission.limit / 2)
+        return self._requests >= requests_max or self._bytes >= bounds.batch_bytes_max
 
     @property
     def state(self) -> State:
@@ -306,9 +315,9 @@ class CallQueue:
         if requests:
             now_s = self._now_s()
             self._seconds_per_request = took_s / requests
-            self.admission.answered(
-                took_s=now_s - calls[0].offered_s, append_s=append_s, requests=self._requests, now_s=now_s
-            )
+            waited_s = now_s - calls[0].offered_s - self.lingered_s
+            self.admission.answered(took_s=waited_s, append_s=append_s, requests=self._requests, now_s=now_s)
+        self.lingered_s = 0.0
         self._release(calls)
         for call in calls:
             del self._in_flight[call]

@@ -36,6 +36,7 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.core.result_digests import shown
 from ropewalk.core.trace_context import Traced
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
+from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import Tasks, fail_future, shielded
 from ropewalk.host.wake_event import WakeEvent
 from ropewalk.net.disconnects import CALLER, ClientConnection
@@ -49,6 +50,7 @@ from ropewalk.runtime.handles import Answers
 from ropewalk.runtime.monotonic_clock import SteadyClock
 from ropewalk.runtime.partition.calls import Bounds, Call, CallQueue, settle_all, traces_of
 from ropewalk.runtime.partition.evaluator import Evaluator
+from ropewalk.runtime.partition.group_commit import GroupCommit
 from ropewalk.runtime.partition.inbox import Arrival, Inbox, letters_in
 from ropewalk.runtime.partition.leader_watch import LEADER_SLEEP_S
 from ropewalk.runtime.partition.outbox_sender import OutboxSender
@@ -91,7 +93,8 @@ _HURRY_PAUSE_MAX_S: Final = 1.0
 _GATHER_TURNS: Final = 12
 """Turns of the event loop in which calls and messages can arrive before a record of a busy, partitioned app.
 
-Partitions in one process then work in step, and write half as many records.
+Partitions in one process then work in step, and write half as many records. These turns take less time than a timer
+can measure; longer waits are `GroupCommit`'s.
 """
 
 
@@ -183,6 +186,8 @@ class Leader:
         self._held: list[_Applied] = []
         self._retention_due_s, self._forgets_early = 0.0, False
         self._evaluator = Evaluator(self._partition, self._calls, time_ns=self._time_ns)
+        self._group_commit = GroupCommit(arrived, waiting=self._count_waiting, is_urgent=self._is_urgent)
+        self._linger = Linger()
         self._must_evaluate = self._partition.evaluating is not None
         """True until an `Evaluating` machine has written its first record, which lets it migrate its state."""
         self._owes_record = False
@@ -401,6 +406,10 @@ class Leader:
                 self._apply_written()
                 for _ in range(_GATHER_TURNS):
                     await asyncio.sleep(0)
+            if delay_s := self._group_commit.delay_s():
+                self._apply_written()
+                self._replica.release()
+                self._calls.lingered_s = await self._group_commit.gather(delay_s)
             if self._has_mail and (ahead := self._mail.take_ahead()):
                 self._apply_written()
                 await self._catch_up()
@@ -435,6 +444,20 @@ class Leader:
             elif self._pause is None and self._rewinding is None:
                 await self._wait_for_work()
             self._end_turn()
+
+    def _count_waiting(self) -> int:
+        """Count the calls and messages for the next record. Calls that wait for locks can't fill it."""
+        letters = self._mail.letters_waiting if self._has_mail else 0
+        return self._calls.waiting + len(self._evaluator.ahead) + letters
+
+    def _is_urgent(self) -> bool:
+        """Return True if the loop must not linger before the next record."""
+        return (
+            bool(self._stopping or self._pause or self._rewinding or self._confirming or self.barrier.holds)
+            or self._pipeline.is_slow
+            or not self._may_tell.is_set()
+            or (self._written is None and self._calls.fills_record)
+        )
 
     def _end_turn(self) -> None:
         """Release the readers whose position is applied, and begin a snapshot if one is due."""
@@ -598,6 +621,7 @@ class Leader:
             self._refuse(deposed)
             raise deposed
         self._pipeline.records.popleft()
+        self._group_commit.note_record(len(oldest.calls) + (letters_in(oldest.arrivals) if oldest.arrivals else 0))
         self._looked_at_s = oldest.began_s
         for reader in oldest.readers:
             if not reader.done():
@@ -717,7 +741,11 @@ class Leader:
         replies = self._replica.apply(written.stored)
         took_s = self._loop.time() - start_s
         applied = len(replies) + (letters_in(written.arrivals) if written.arrivals else 0)
-        self._calls.pace(applied=applied, took_s=took_s + written.evaluated_s, append_s=written.log_s)
+        # Time spent waiting for a shared core must not shrink records: smaller ones would need more of the core.
+        slowdown = max(1.0, self._linger.load())
+        self._calls.pace(
+            applied=applied, took_s=(took_s + written.evaluated_s) / slowdown, append_s=written.log_s / slowdown
+        )
         step = Step("apply", start_ns, self._span_ns())
         self._held.append(_Applied(written, replies, step, self._partition.errors))
         if fired := self._partition.traces.fired:

@@ -1,0 +1,80 @@
+"""A busy leader writes larger records, and nobody waits for callers that don't exist."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from ropewalk.host.linger import LINGER_MAX_S, Linger
+from ropewalk.runtime.partition.group_commit import GroupCommit
+from ropewalk.runtime.partition.local import lead
+from ropewalk.storage.memory import MemoryLog
+from ropewalk.testing.simulation.concurrent_calls import run_concurrently
+from ropewalk.testing.verdict import Passed
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.partitions import contended
+from tests.runtime.counter import Add, counter, request
+from tests.runtime.partition.test_leader import IDENTITY, memory, seconds_pass, value
+
+APPEND_S = 0.001
+ROUNDS = 10
+
+
+class Disk(MemoryLog):
+    async def append(self, payload):
+        await seconds_pass(APPEND_S)
+        return await super().append(payload)
+
+
+def serve(*crowds, load, think_s=0.0):
+    """Run each number of looping callers in turn. Return the last crowd's number of records, and its latencies."""
+    positions, latencies_s, random = set(), [], Random(1)
+
+    async def caller(leader):
+        for _ in range(ROUNDS):
+            began_s = virtual_loop().time()
+            positions.add((await leader.submit([request(Add("a", 1))])).position)
+            latencies_s.append(virtual_loop().time() - began_s)
+            if think_s:
+                await seconds_pass(random.uniform(0, think_s))
+
+    async def main():
+        virtual_loop().simulated_load = load
+        async with lead(counter(), await memory(Disk()), IDENTITY, now_ns=virtual_loop().now_ns) as leader:
+            for callers in crowds:
+                positions.clear()
+                latencies_s.clear()
+                await asyncio.gather(*[caller(leader) for _ in range(callers)])
+            assert await value(leader, "a") == sum(crowds) * ROUNDS
+
+    run_virtual(main())
+    return len(positions), latencies_s
+
+
+def test_scattered_calls_share_records_under_load_and_wait_for_a_bounded_time():
+    idle_records, idle_s = serve(64, load=0, think_s=0.02)
+    busy_records, busy_s = serve(64, load=4, think_s=0.02)
+    assert busy_records < idle_records / 3
+    assert max(idle_s) < 2.1 * APPEND_S < max(busy_s) < LINGER_MAX_S + 2.1 * APPEND_S
+
+
+@pytest.mark.parametrize("callers", [1, 2, 64])
+def test_callers_in_a_tight_loop_never_wait(callers):
+    assert serve(callers, load=20) == serve(callers, load=0)
+
+
+@pytest.mark.parametrize("callers", [1, 3])
+def test_callers_that_a_crowd_leaves_behind_wait_at_most_once(callers):
+    _, latencies_s = serve(64, callers, load=20)
+    assert max(latencies_s[callers:]) == pytest.approx(APPEND_S)
+
+
+@pytest.mark.slow
+def test_commands_stay_serializable_under_faults_while_leaders_linger(monkeypatch):
+    delays_s, gather = [], GroupCommit.gather
+    monkeypatch.setattr(Linger, "load", lambda _: 20.0)
+    monkeypatch.setattr(GroupCommit, "gather", lambda self, wait_s: delays_s.append(wait_s) or gather(self, wait_s))
+    for seed in range(3):
+        verdict = run_concurrently(contended.app, seed, partitions=2 + seed)
+        assert isinstance(verdict, Passed), verdict.claim
+    assert delays_s
