@@ -6,6 +6,8 @@ Checked by: tests/http/test_health.py
 import errno
 import os
 import shutil
+import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -35,6 +37,10 @@ def disk_warnings(node: str, folder: Path, *, free_share_min: float = _FREE_SHAR
 
 def open_descriptors() -> int:
     """Return the number of file descriptors that this process uses, or 0 if the system doesn't tell."""
+    # Since Linux 6.2 the folder's size is that number. Listing thousands of connections takes milliseconds.
+    with suppress(OSError):
+        if sys.platform == "linux" and (count := os.stat("/proc/self/fd").st_size):
+            return count
     try:
         return len(os.listdir("/dev/fd"))
     except OSError as error:

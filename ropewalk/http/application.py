@@ -33,6 +33,7 @@ from starlette.types import Receive, Scope, Send
 
 from ropewalk.core.callers import ANONYMOUS
 from ropewalk.errors import Failed, InvalidResult, OutcomeUnknown, Rejected, RopewalkError, described
+from ropewalk.host.linger import current_load
 from ropewalk.http.authorization import (
     KEY_IN_QUERY,
     OWN_CREDENTIAL,
@@ -119,7 +120,7 @@ class Application:
         self._logged_origins: set[object] = set()
         self._is_tracing = traces_all()
         nodes = (lambda: handle.cluster.size) if isinstance(handle, Node) else lambda: 1
-        self._samples = Sampler(nodes=nodes) if is_tracing() and not self._is_tracing else None
+        self._samples = Sampler(nodes=nodes, load=current_load) if is_tracing() and not self._is_tracing else None
         self._of_callers = samples_of_callers()
         self._exact: dict[str, _Methods] = {}
         self._patterns: dict[str, tuple[re.Pattern[str], _Methods]] = {}

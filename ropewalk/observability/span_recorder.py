@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 LOG: Final = logging.getLogger("ropewalk")
 
 _EVERY_S: Final = 0.1
-"""Average interval between sampled requests."""
+"""Average interval between sampled requests. It doubles on a full core: each costs as much as ten other commands."""
 
 _FULL_RATE_NODES: Final = 3
 """A larger cluster samples as many requests in all as one of this size."""
@@ -55,15 +55,22 @@ _ATTRIBUTES: Final = 16
 class Sampler:
     """A rate limiter for tracing: up to `burst` requests at once, and then one every `every_s` seconds.
 
-    `nodes` returns the cluster's size. More than three nodes share the rate of three.
+    `nodes` returns the cluster's size. More than three nodes share the rate of three. `load` returns the
+    process's load (`ropewalk.host.linger`), which lowers the rate.
     """
 
     def __init__(
-        self, every_s: float = _EVERY_S, burst: int = _BURST, *, nodes: Callable[[], int] = lambda: 1
+        self,
+        every_s: float = _EVERY_S,
+        burst: int = _BURST,
+        *,
+        nodes: Callable[[], int] = lambda: 1,
+        load: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self._every_s = every_s
         self._burst = burst
         self._nodes = nodes
+        self._load = load
         self._next_s = 0.0
 
     @property
@@ -78,6 +85,8 @@ class Sampler:
             return False
         every_s = self._every_s * max(1.0, self._nodes() / _FULL_RATE_NODES)
         self._next_s = max(self._next_s, now_s - self._burst * every_s) + every_s
+        if self._next_s > now_s:
+            self._next_s += every_s * self._load()
         return True
 
 

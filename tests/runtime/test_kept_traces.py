@@ -54,13 +54,13 @@ def test_neither_one_trace_nor_all_together_fill_the_memory() -> None:
     assert sum(sizes) <= SPANS_KEPT
 
 
-@pytest.mark.parametrize(("nodes", "expected"), [(1, 100), (3, 100), (9, 33)])
+@pytest.mark.parametrize(("nodes", "load", "expected"), [(1, 0, 100), (3, 0, 100), (9, 0, 33), (1, 1, 50)])
 def test_the_first_requests_are_traced_and_then_ten_a_second_on_a_node_and_thirty_in_a_cluster(
-    monkeypatch: pytest.MonkeyPatch, nodes: int, expected: int
+    monkeypatch: pytest.MonkeyPatch, nodes: int, load: float, expected: int
 ) -> None:
     now_s = 1_000.0
     monkeypatch.setattr(span_recorder, "monotonic", lambda: now_s)
-    samples = Sampler(nodes=lambda: nodes)
+    samples = Sampler(nodes=lambda: nodes, load=lambda: load)
     assert sum(samples.takes() for _ in range(1_000)) in (20, 21)
     taken = 0
     for _ in range(1_000):
