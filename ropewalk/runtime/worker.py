@@ -1,8 +1,8 @@
 """A worker: one of the processes of a node that was started with `--workers`.
 
     node        bank/0  bank/1  bank/2  bank/3  bank-sagas/0
-    worker 0      ●               ●                 ●
-    worker 1              ●               ●
+    worker 0      ●               ●
+    worker 1              ●               ●         ●
 
 Each partition of the node belongs to one worker, and the others forward their calls. No stored data names a worker,
 so their number can change between starts. `ropewalk.cli.workers` starts them.
@@ -63,15 +63,24 @@ class Worker:
         self.logs = logs
         """Each service's number of logs when the node started, with those of online splits."""
         self._offsets: dict[str, int] = {}
-        total = 0
-        companions = [each for service in services for each in service.together()]
-        for service in [*services, *companions]:
-            if service.name not in self._offsets:
-                self._offsets[service.name], total = total, total + service.partitions
+        self._companion_sizes: dict[str, int] = {}
+        total = self._lowest = 0
+        for service in services:
+            self._offsets[service.name], total = total, total + service.partitions
+        for each in (each for service in services for each in service.together()):
+            if each.name not in self._offsets:
+                self._offsets[each.name] = self._lowest = self._lowest - each.partitions
+                self._companion_sizes[each.name] = each.partitions
 
     def owns(self, service: str, partition: int) -> bool:
-        """Return True if a partition belongs to this worker. They are dealt in turn; system services get the last."""
-        return (self._offsets.get(service, -1) + partition) % self.count == self.number
+        """Return True if a partition belongs to this worker. System services get the last.
+
+        Services' partitions are dealt from the first worker up, and companions' from the last down. So a split of
+        an app or of its job queues reaches the idle workers first.
+        """
+        added = partition - self._companion_sizes.get(service, partition + 1)
+        place = self._offsets.get(service, -1) + partition if added < 0 else self._lowest - 1 - added
+        return place % self.count == self.number
 
     def member_name(self, node: str) -> str:
         """Return this worker's name as a cluster member. The first has the node's, which has no underscore."""

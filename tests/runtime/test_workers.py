@@ -7,6 +7,7 @@ from contextlib import AsyncExitStack
 import pytest
 from msgspec.structs import replace
 
+from benchmarks import players
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.unix_rpc import open_unix_mesh
 from ropewalk.runtime.node import open_nodes
@@ -42,6 +43,28 @@ def test_each_partition_has_one_worker_and_their_shares_differ_by_at_most_one(co
     shares = Counter(number for [number] in owners)
     assert max(shares.values()) - min(shares[number] for number in range(count)) <= 1
     assert sum(worker.owns("ropewalk-console", 0) for worker in workers) == 1
+
+
+def test_splits_of_an_app_and_of_its_queues_go_to_idle_workers():
+    workers = _workers(8, [players.app.service()])
+    sizes = {"players": 4, "players-jobs": 3, "players-workflows": 1}
+    logs = [(name, number) for name, size in sizes.items() for number in range(size)]
+    assert [sum(worker.owns(*log) for log in logs) for worker in workers] == [1] * 8
+
+
+@pytest.mark.slow
+def test_nodes_share_an_apps_partitions_and_lead_its_queue_and_journal_apart():
+    async def main():
+        shared, service = SharedMemory(), players.app.service(partitions=2)
+        async with AsyncExitStack() as stack:
+            for _ in range(2):
+                opened = open_nodes([service], shared.engine(), check=False, clock_ns=virtual_loop().now_ns)
+                nodes = await stack.enter_async_context(opened)
+            await passed(20)
+            for member in await nodes["players"].cluster.members():
+                assert sorted(log.startswith("players/") for log in member.leading) == [False, True]
+
+    run_virtual(main())
 
 
 def test_a_mesh_finds_a_name_wherever_it_is_served_now(tmp_path):

@@ -8,6 +8,7 @@ Checked by: tests/runtime/test_cluster.py
 import asyncio
 import logging
 import math
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from itertools import count
@@ -78,11 +79,16 @@ class Balancer:
             for each in others
         }
         given: list[str] = []
+        mix = _LeaderMix([here, *others])
         for _ in range(max(1, len(own) - average)):
-            fewest, to = min([(leads[name], name) for name in able if able[name]], default=(len(own), ""))
+            fewest = min([leads[name] for name in able if able[name]], default=len(own))
             if fewest > len(own) - len(given) - 2:
                 break
-            given.append(able[to][-1])
+            moves = [(name, log) for name in sorted(able) if leads[name] == fewest for log in reversed(able[name])]
+            to, chosen = min(moves, key=lambda move: mix.similar(*move) - mix.similar(here.name, move[1]))
+            given.append(chosen)
+            mix.add(here.name, chosen, -1)
+            mix.add(to, chosen, 1)
             leads[to] += 1
             able = {name: [log for log in logs if log != given[-1]] for name, logs in able.items()}
         await self.give(given, others, suits)
@@ -146,8 +152,9 @@ class Balancer:
     ) -> None:
         """Hand each partition to the suitable node that leads the fewest, in its home region if possible."""
         leads = {member.name: len(member.leading) for member in others}
-        region = self._membership.describe().region
-        distant = {member.name for member in others if member.region != region}
+        here = self._membership.describe()
+        distant = {member.name for member in others if member.region != here.region}
+        mix = _LeaderMix([here, *others])
         room = asyncio.Semaphore(MOVED_AT_ONCE)
 
         async def give(log: str, able: Sequence[str]) -> None:
@@ -167,11 +174,13 @@ class Balancer:
         async with asyncio.TaskGroup() as tasks:
             for log in logs:
                 ranked = [each for each in others if suits(log, each)]
-                ranked.sort(key=lambda each: (not self._is_home(log, each), leads[each.name], each.name))
+                ranked.sort(key=lambda each: (mix.similar(each.name, log), each.name))
+                ranked.sort(key=lambda each: (not self._is_home(log, each), leads[each.name]))
                 able = [member.name for member in ranked if self._can_give(log, member, to_newer=False)]
                 able = able or [member.name for member in ranked if self._can_give(log, member, to_newer=True)]
                 if able:
                     leads[able[0]] += 1
+                    mix.add(able[0], log, 1)
                     tasks.create_task(give(log, able))
 
     @contextmanager
@@ -194,6 +203,25 @@ class Balancer:
         return own is not None and any(
             to_newer or not (each.program.is_newer_than(own.program) or each.is_surplus) for each in there
         )
+
+
+class _LeaderMix:
+    """How many partitions of each service the members lead. Of equally good handovers, it selects the evenest.
+
+    Services with a single partition, such as a job queue and a journal, count as one, which keeps them apart.
+    """
+
+    def __init__(self, members: Sequence[Member]) -> None:
+        logs = {each.log for member in members for each in member.partitions}
+        sizes = Counter(log.partition("/")[0] for log in logs)
+        self._groups = {log: service for log in logs if sizes[service := log.partition("/")[0]] > 1}
+        self._counts = Counter((member.name, self._groups.get(log)) for member in members for log in member.leading)
+
+    def similar(self, member: str, log: str) -> int:
+        return self._counts[member, self._groups.get(log)]
+
+    def add(self, member: str, log: str, count: int) -> None:
+        self._counts[member, self._groups.get(log)] += count
 
 
 # Log placement, which keeps a log's leading server and its partition's leader on separate machines. For a partition
