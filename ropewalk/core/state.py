@@ -35,6 +35,7 @@ _REFUSED: Any = _refuse
 
 
 _RECENT_KEYS_MAX: Final = 4_096
+_RECENT_BYTES_MAX: Final = 4 * 1_048_576
 
 _CACHED_BYTES_MAX: Final = 2_048
 """The encoded size up to which a value on disk is also cached, so that the cache holds a few megabytes."""
@@ -324,12 +325,19 @@ class InTable(Mapping[str, V]):
 
 
 class CachedTable(InTable[V]):
-    """Values on disk, with the recently used ones also decoded in memory. No value may be changed in place."""
+    """Values on disk, with the recently used ones also decoded in memory. No value may be changed in place.
+
+    The cache has two generations of up to `generation_keys` each, so the newest values survive an eviction.
+    """
+
+    generation_keys = _RECENT_KEYS_MAX
 
     def __init__(self, table: StoredTable, values: "msgspec.msgpack.Decoder[V]") -> None:
         super().__init__(table, values)
         self._stored = table
         self._recent: dict[str, V | None] = {}
+        self._older: dict[str, V | None] = {}
+        self._recent_bytes = 0
         self._pinned: dict[str, InMemory[V]] = {}
 
     def pinned(self, prefix: str) -> Mapping[str, V]:
@@ -350,34 +358,40 @@ class CachedTable(InTable[V]):
         """Return the value of a key, or `default`."""
         if key in self._recent:
             value = self._recent[key]
+        elif key in self._older:
+            value = self._older[key]
         else:
             encoded = self._stored.store.get(_encoded(key)) or b""
             value = self._values.decode(encoded) if encoded else None
-            if len(self._recent) >= _RECENT_KEYS_MAX:
-                self._recent.clear()
             if len(encoded) <= _CACHED_BYTES_MAX:
                 self._recent[key] = value
+                self._count_cached(len(encoded))
         return default if value is None else value
 
     def put_all(self, writes: Iterable[tuple[str, bytes, V | None]]) -> list[bytes]:
         """Write distinct keys' encodings and values, or None to remove. Return encoded keys and values in turn."""
         written: list[bytes] = []
-        recent, stored = self._recent, self._stored
+        recent, older, stored, size = self._recent, self._older, self._stored, 0
         for key, encoded, value in writes:
             name = key.encode()
-            old = recent[key] if key in recent else stored.store.get(name)
+            old = recent[key] if key in recent else older.pop(key) if key in older else stored.store.get(name)
             stored.count += (value is not None) - (old is not None)
             written += (name, encoded)
             if len(encoded) > _CACHED_BYTES_MAX:
                 recent.pop(key, None)
             else:
                 recent[key] = value
+                size += len(encoded)
             if self._pinned:
                 self._update_pinned(key, value)
             stored.store.put(name, encoded)
-        if len(recent) > _RECENT_KEYS_MAX:
-            recent.clear()
+        self._count_cached(size)
         return written
+
+    def _count_cached(self, added_bytes: int) -> None:
+        self._recent_bytes += added_bytes
+        if len(self._recent) > self.generation_keys or self._recent_bytes > _RECENT_BYTES_MAX:
+            self._older, self._recent, self._recent_bytes = self._recent, {}, 0
 
     def _update_pinned(self, key: str, value: V | None) -> None:
         for prefix, values in self._pinned.items():
@@ -393,6 +407,7 @@ class CachedTable(InTable[V]):
     def forget_all(self) -> None:
         """Remove all values."""
         self._recent.clear()
+        self._older.clear()
         self._pinned.clear()
         super().forget_all()
 

@@ -66,7 +66,7 @@ def test_a_cached_table_has_what_its_store_has_whatever_the_cache_holds() -> Non
     table, random = CachedTable(stored, msgspec.msgpack.Decoder(str)), Random(1)
     for _ in range(20_000):
         key = str(random.randrange(random.choice([10, 10_000])))
-        value = random.choice([None, "small", "large" * 300])
+        value = random.choice([None, "small", "large" * 300, "uncached" * 300])
         if random.random() < 0.5:
             assert table.get(key) == expected.get(key)
         table.put_all([(key, b"" if value is None else msgspec.msgpack.encode(value), value)])

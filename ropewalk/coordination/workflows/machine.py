@@ -106,7 +106,7 @@ from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Send
 from ropewalk.core.keyed import Applied
 from ropewalk.core.machine import Batch, Outcome, Saved
-from ropewalk.core.state import keys_after
+from ropewalk.core.state import CachedTable, keys_after
 from ropewalk.errors import Rejected, invariant
 
 Writes = Mapping[str, Value | None]
@@ -128,6 +128,9 @@ _SCHEDULED_ID: Final = re.compile(r".+@\d{4}-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 _ADOPTED_KEYS_MAX: Final = 2_000
 _COMMANDS_A_SNAPSHOT: Final = 4_000
 """Replaying so many commands takes up to a fifth of a second."""
+
+_CACHED_KEYS: Final = 16_384
+"""A short run uses about ten keys, and several workers have some thousand runs in progress."""
 
 _JOB_ENDS: Final = {JobState.DONE: What.DONE, JobState.REJECTED: What.REFUSED}
 _DELEGATING: Final = (What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED)
@@ -359,6 +362,11 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
 
     _caches_values = True
     _unsaved = 0
+
+    def __init__(self, name: str, **options: Any) -> None:
+        super().__init__(name, **options)
+        if isinstance(self._state, CachedTable):
+            self._state.generation_keys = _CACHED_KEYS
 
     def apply(self, batch: Batch) -> Outcome:
         """Apply a record, and count its commands."""
