@@ -24,7 +24,7 @@ from benchmarks.processes import children_of, processor_s
 from benchmarks.serving import ROOT, Served
 
 _RECORDS = "ropewalk_append_seconds_count"
-_RPCS = "ropewalk_forwarded_requests_count"
+_RPCS = "ropewalk_rpc_requests_total"
 _ROUND_MAX_S = 120
 _POLL_S = 0.2
 
@@ -32,7 +32,7 @@ _rounds = itertools.count(1)
 
 
 class Cost(NamedTuple):
-    """One round's figures, for each command. Records are those of all logs, and `nats_us` is of all NATS servers."""
+    """One round's figures, for each command. Records, RPCs and NATS servers of all kinds count."""
 
     seconds: float
     total_us: float

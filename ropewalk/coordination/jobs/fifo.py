@@ -32,12 +32,20 @@ class Fifo(msgspec.Struct, array_like=True, gc=False):
     def first(self, store: OrderedStore) -> bytes:
         """Return the oldest entry of a list that is not empty."""
         value = store.get(self.prefix + self.head.to_bytes(8))
-        invariant(value is not None, "a list's head has an entry")
+        if value is None:
+            invariant(False, "a list's head has an entry")
         return value or b""
+
+    def requeue_only_entry(self, store: OrderedStore, *, times: int) -> None:
+        """Move a list's only entry to the slot that it has after being removed and appended so many times."""
+        value = self.first(store)
+        self.remove(store, self.head)
+        self.head = self.tail = self.tail + times - 1
+        self.push(store, value)
 
     def remove(self, store: OrderedStore, slot: int) -> None:
         """Delete the entry in a slot."""
-        store.delete(self.prefix + slot.to_bytes(8))
+        store.put(self.prefix + slot.to_bytes(8), b"")
         self.count -= 1
         if slot != self.head:
             return

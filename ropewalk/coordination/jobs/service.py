@@ -16,15 +16,17 @@ from msgspec.structs import replace
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import AWAIT_JOBS, POLL, SUFFIX, read, submit, with_moved_job
 from ropewalk.coordination.jobs.inventory import retained_jobs
+from ropewalk.coordination.jobs.leader_throttle import throttle_leader
 from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.routes import ROUTER
 from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
 from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
 from ropewalk.coordination.jobs.worker import JobKind, running_jobs
-from ropewalk.core.codec import encode_message
+from ropewalk.core.codec import checksum, encode_message
 from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
+from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
@@ -58,6 +60,9 @@ QUEUE_FEEDERS: Final = ExtensionKey[Sequence[Callable[[Node], Coroutine[object, 
 
 _SIZES: Final = StoreSizes(recent_blocks=16, compacted_per_byte=2)
 """A backlog is read from disk in the order of its keys. Compacting it must not take much from the rate of jobs."""
+
+_BUSY_LOAD: Final = 0.75
+"""The `Linger.load` from which a leader leaves jobs to others: about 60% of a core."""
 
 _LOOK_S: Final = 1.0
 """How often the scheduler looks again while a due time waits for an earlier run, or for the log's clock."""
@@ -170,9 +175,18 @@ def _depths(answer: bytes, now_ns: int) -> list[QueueDepth]:
 
 async def _work(node: Node, _: Node) -> None:
     """Run the service's jobs on this node, until it stops."""
+
+    def is_busy_leader() -> bool:
+        replicas = (replica for each in node.companions.values() for replica in each.local_replicas)
+        return Linger().load() >= _BUSY_LOAD and any(replica.leads for replica in replicas)
+
     if kinds := [each for each in JOB_KINDS.of(node.service) or () if each.needs_node or RUNS_JOBS.of(node.service)]:
-        async with running_jobs(node, kinds, name=node.cluster.name):
-            await asyncio.Event().wait()
+        async with running_jobs(node, kinds, name=node.cluster.name) as worker:
+            # Processor time would make a simulation differ from run to run.
+            if hasattr(asyncio.get_running_loop(), "simulated_load"):
+                await asyncio.Event().wait()
+            queues = checksum(msgspec.json.encode(sorted(each.settings.name for each in kinds))).hex()
+            await throttle_leader(worker, node.cluster, f"jobs/{node.name}/{queues}", is_busy_leader=is_busy_leader)
 
 
 async def _lead(node: Node, own: Node) -> None:

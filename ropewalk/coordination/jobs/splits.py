@@ -100,6 +100,8 @@ class SplitTransitions(Transitions):
         visible = cast(OrderedStore, self._moving) if split.copying or split.sweeping else store
         super().__init__(visible, catalog, held, time_ns=time_ns, version=3)
         self._sees_all_leases = not (split.moved or place.partition)
+        # A copy sends each changed key, also of turns that have passed, and a replay must send the same.
+        self._leases_in_bulk = not split.copying
         self._is_page_due = False
 
     def apply(self, command: messages.Command) -> Reply:

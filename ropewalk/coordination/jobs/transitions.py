@@ -47,6 +47,7 @@ from ropewalk.coordination.jobs.state import (
     CANCELLATIONS,
     FAILED,
     IDS,
+    JOB_ROWS,
     JOBS,
     LANE_ROWS,
     LANES,
@@ -85,6 +86,7 @@ _TIME_MAX_NS: Final = 2**63 - 1
 _JITTER_PERCENT: Final = 25
 _DEFERRAL_MAX_NS: Final = 60 * _S
 
+_END_EVENTS: Final = {state: f"job_{state}" for state in JobState}
 _UNKNOWN: Final = Refused("unknown_job", "No job with this id is remembered.")
 _LOST: Final = "The worker did not renew its lease. It may have been killed, frozen or cut off."
 
@@ -128,6 +130,7 @@ class Transitions:
     def __init__(self, store: OrderedStore, catalog: Catalog, held: Held, *, time_ns: int, version: int = 1) -> None:
         self._is_version_2 = version >= 2
         self._sees_all_leases = True
+        self._leases_in_bulk = True
         self._suspects: dict[str, Job | None] = {}
         self._blamed: dict[str, str] = {}
         self._store, self._catalog, self._held = store, catalog, held
@@ -312,9 +315,11 @@ class Transitions:
         is_repeat = known is not None and poll.number == known.last_poll
         refused = [(each.id, each.attempt) for each in poll.results if not self._record(poll.worker, each)]
         holding, jobs = set(poll.holding), []
-        for id_ in list(self._held.get(poll.worker, ())) if poll.worker else ():
+        if ids := list(self._held.get(poll.worker, ())) if poll.worker else []:
+            self._renew(leases[ids[0]], until_ns)
+        for id_ in ids:
             lease = leases[id_]
-            self._renew(lease, until_ns)
+            lease.until_ns = until_ns
             if (id_, lease.attempt) not in holding:
                 job = self._job(lease.number)
                 # The reply to the first copy of a repeated poll may have arrived, and its jobs may run.
@@ -353,6 +358,10 @@ class Transitions:
                 return
             queues = [queue for queue, _ in turns]
             queue, lane = max(turns, key=lambda turn: (max(turn[1].waiting), -turn[0].served))
+            if len(turns) == queue.turns.count == 1 and self._leases_in_bulk:
+                size = self._lease_in_bulk(queue, lane, poll, jobs, size, until_ns, taken)
+                if size >= limits.POLL_BYTES:
+                    return
             job = self._job(int.from_bytes(lane.waiting[max(lane.waiting)].first(self._store)))
             if self._is_version_2 and job.attempts and poll.worker and _is_suspect(job):
                 if self._lanes_passed == limits.LANES_VISITED_MAX:
@@ -363,6 +372,45 @@ class Transitions:
                 self._suspects[poll.worker] = job
             jobs.append(self._lease(job, queue, lane, poll.worker, until_ns, taken))
             size += len(job.arguments)
+
+    def _lease_in_bulk(
+        self,
+        queue: Queue,
+        lane: Lane,
+        poll: Poll,
+        jobs: list[LeasedJob],
+        size: int,
+        until_ns: int,
+        taken: set[tuple[str, int]],
+    ) -> int:
+        """Lease first attempts from the only lane with a turn, and return the new size of all arguments.
+
+        The result is that of `_lease` for each. The job that reaches a limit or empties a list is left to that.
+        """
+        store, catalog, leases = self._store, self._catalog, self._catalog.leases
+        waiting, settings = lane.waiting[max(lane.waiting)], cast(QueueSettings, queue.settings)
+        room = min(waiting.count, poll.limit - len(jobs), limits.RUNNING_MAX - len(leases))
+        if settings.at_once:
+            room = min(room, settings.at_once - lane.running)
+        ids, worker, now_ns = dict[str, None](), poll.worker, self._now_ns
+        for _ in range(0 if settings.rate else room - 1):
+            job = JOB_ROWS.decode(store.get(JOBS + waiting.first(store)) or b"")
+            if job.last_attempt or size >= limits.POLL_BYTES or (job.id, 1) in taken:
+                break
+            waiting.remove(store, job.slot)
+            queue.arrivals.remove(store, job.arrival)
+            lease = leases[job.id] = Lease(job.number, 1, worker, now_ns, until_ns)
+            ids[job.id] = None
+            jobs.append(LeasedJob(job.id, job.queue, job.arguments, 1, job.number))
+            size += len(job.arguments)
+        if count := len(ids):
+            self._held.setdefault(worker, {}).update(ids)
+            self._renew(lease, until_ns)
+            lane.running += count
+            queue.running += count
+            queue.served = catalog.leases_given = catalog.leases_given + count
+            queue.turns.requeue_only_entry(store, times=count)
+        return size
 
     def _defer(self, job: Job, worker: str) -> bool:
         """Delay a suspect and return True, if the worker has another one that is not cleared yet."""
@@ -483,9 +531,9 @@ class Transitions:
 
     def _end_attempt(self, job: Job, outcome: AttemptOutcome, *, result: bytes = b"", error: str = "") -> None:
         uses_try = outcome is not AttemptOutcome.LOST or self._is_blamed(job)
-        lease, settings = self._release(job), self._settings(job.queue)
+        lease = self._release(job)
         job.last_attempt = lease.attempt
-        job.attempts = _with_room(job.attempts)
+        job.attempts = job.attempts and _with_room(job.attempts)
         job.attempts += (Attempt(lease.attempt, lease.worker, lease.began_ns, self._now_ns, outcome, error),)
         job.result = result
         if outcome is AttemptOutcome.DONE:
@@ -499,6 +547,7 @@ class Transitions:
         elif outcome is AttemptOutcome.RELEASED:
             self._schedule(job, 0)
         else:
+            settings = self._settings(job.queue)
             job.failures += uses_try
             is_fatal = self._is_version_2 and len(_losses(job)) >= limits.LOSSES_MAX
             if uses_try and settings.tries and (job.failures >= settings.tries or is_fatal):
@@ -511,7 +560,7 @@ class Transitions:
 
     def _end(self, job: Job, state: JobState) -> None:
         job.state, job.ended_ns = state, self._now_ns
-        self.events.append(Event(f"job_{state}", f"{messages.ENDED}{job.id}"))
+        self.events.append(Event(_END_EVENTS[state], f"{messages.ENDED}{job.id}"))
         self.ended.append(job.number)
         if job.reply_to:
             error = job.note if state is JobState.CANCELLED else job.attempts[-1].error
@@ -649,7 +698,8 @@ class Transitions:
         self._note_timer(key)
 
     def _note_timer(self, key: bytes) -> None:
-        self._catalog.next_timer = min(self._catalog.next_timer or key, key)
+        if not b"" < self._catalog.next_timer <= key:
+            self._catalog.next_timer = key
 
     def _wake(self, lane: Lane, time_ns: int) -> None:
         lane.wakes_ns = time_ns
@@ -679,7 +729,7 @@ class Transitions:
     # Rows.
 
     def _job(self, number: int) -> Job:
-        return cast(Job, job_numbered(self._store, number))
+        return JOB_ROWS.decode(self._store.get(JOBS + number.to_bytes(8)) or b"")
 
     def _save(self, job: Job) -> None:
         self._store.put(JOBS + job.number.to_bytes(8), _ENCODE(job))
@@ -695,7 +745,7 @@ class Transitions:
         return self._queue(name).settings or QueueSettings(name)
 
     def _lane(self, job: Job) -> Lane:
-        return self._lane_at(lane_key(job.queue, job.per), job.queue)
+        return self._lanes.get(key := lane_key(job.queue, job.per)) or self._lane_at(key, job.queue)
 
     def _lane_at(self, key: bytes, queue: str) -> Lane:
         """Return a lane, which `finish` stores."""

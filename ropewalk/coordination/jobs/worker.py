@@ -34,6 +34,7 @@ from ropewalk.coordination.jobs.limits import (
 )
 from ropewalk.coordination.jobs.messages import AttemptOutcome, AttemptResult, LeasedJob, Poll, Polled, QueueSettings
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, described
+from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.http.client import WAIT_S, Reachable, ServiceClient, connect
@@ -133,6 +134,22 @@ class Worker:
         self._expiry: asyncio.TimerHandle | None = None
         self._is_draining = False
         self._polls = 0
+        self._linger = Linger()
+        self._started_max: int | None = None
+        self.started = 0
+        """The number of attempts that this worker has started. Each sets `has_started`."""
+        self.has_started = asyncio.Event()
+
+    @property
+    def is_half_free(self) -> bool:
+        """True if this worker would take jobs for at least half of its slots now."""
+        return 2 * self._free >= self._concurrency
+
+    def set_quota(self, starts: int | None) -> None:
+        """Lease only so many more jobs until the next call, or with None any number."""
+        if self._started_max is not None and self.started >= self._started_max:
+            self._has_news.set()
+        self._started_max = None if starts is None else self.started + starts
 
     async def poll_for_ever(self) -> None:
         """Exchange results and leases with the queue, until cancelled. Raises Rejected if the service refuses it."""
@@ -140,6 +157,11 @@ class Worker:
             f"Worker {self.name}: ", pause_s=_AGAIN_S, on=(NotAccepted, OutcomeUnknown), warns_once=True
         )
         while True:
+            # Under load, more results and new jobs then share the poll. One that is half full goes at once.
+            if 0 < 2 * len(self._results) < self._concurrency and (
+                wait_s := self._linger.seconds(len(self._results) + len(self._running))
+            ):
+                await asyncio.sleep(wait_s)
             self._has_news.clear()
             await retries.run(self._poll)
             # Short jobs end in their first step. Then the next poll follows at once, and no long poll is needed.
@@ -195,7 +217,8 @@ class Worker:
         listed_bytes = sum(len(id_.encode()) + _HELD_OVERHEAD_BYTES for id_, _ in self._running)
         listable = (_HOLDING_BYTES - listed_bytes) // (JOB_ID_CHARS_MAX + _HELD_OVERHEAD_BYTES)
         load = sum([self._kinds[job.queue].weight for job, _ in self._running.values()])
-        return max(0, min(int(self._concurrency - load), listable))
+        quota = listable if self._started_max is None else self._started_max - self.started
+        return max(0, min(int(self._concurrency - load), listable, quota))
 
     async def _poll(self, *, is_leaving: bool = False) -> None:
         results, sent_s = _first(self._results), self._loop.time()
@@ -221,9 +244,11 @@ class Worker:
         # Jobs that are not started here are sent again, or released, by the next poll.
         if self._loop.time() >= until_s:
             self._has_news.set()
-        elif not self._is_draining:
+        elif polled.jobs and not self._is_draining:
+            self.started += len(polled.jobs)
+            self.has_started.set()
+            self._is_idle.clear()
             for job in polled.jobs:
-                self._is_idle.clear()
                 task = self._loop.create_task(self._run(job))
                 self._running[job.id, job.attempt] = job, task
                 task.add_done_callback(partial(self._note_end, job))

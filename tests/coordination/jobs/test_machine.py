@@ -1,6 +1,7 @@
 """The job queue's rules, with a clock that the test moves."""
 
 from collections import Counter
+from random import Random
 
 import msgspec
 import pytest
@@ -11,6 +12,7 @@ from ropewalk.coordination.jobs import messages as m
 from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import AttemptOutcome as Outcome
 from ropewalk.coordination.jobs.messages import JobState, QueueSettings
+from ropewalk.coordination.jobs.transitions import Transitions
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import NO_ID, Batch, Received, Request
 from ropewalk.core.ordered_store import OrderedStore
@@ -86,6 +88,26 @@ def test_higher_priorities_come_first_also_across_queues_and_equal_queues_take_t
     queue.add("x", "y", queue="sms", settings=QueueSettings("sms"))
     queue.add("z", queue="sms", priority=1)
     assert queue.take(queues=("mail", "sms")) == ["urgent", "z", "a", "x", "b", "y"]
+
+
+@pytest.mark.parametrize("rules", [{}, {"at_once": 7}, {"rate": 9, "rate_period_ns": S}])
+def test_leasing_in_bulk_gives_the_replies_and_state_of_leasing_one_by_one(rules, monkeypatch) -> None:
+    def history() -> list[object]:
+        queue, random, seen = Queue(**rules), Random(1), []
+        for _ in range(40):
+            ids = [str(random.randrange(300)) for _ in range(random.randrange(1, 14))]
+            per, priority = random.choice(["a", *[""] * 9]), random.randrange(2)
+            queue.do(*(m.Enqueue(id_, "mail", bytes(int(id_) % 40), per, priority) for id_ in ids))
+            queue.do(m.RemoveJobs([str(random.randrange(300)) for _ in range(30)]))
+            results = [m.AttemptResult(*each, random.choice([*Outcome])) for each in queue.held.get("w", [])[2:]]
+            seen += [queue.poll(limit=random.randrange(25), results=results), queue.machine.digest()]
+            queue.wait(0.4)
+        return [*seen, queue.events]
+
+    monkeypatch.setattr("ropewalk.coordination.jobs.limits.POLL_BYTES", 200)
+    in_bulk = history()
+    monkeypatch.setattr(Transitions, "_lease_in_bulk", lambda _, queue, lane, poll, jobs, size, *__: size)
+    assert history() == in_bulk
 
 
 def test_at_once_holds_over_all_workers() -> None:
