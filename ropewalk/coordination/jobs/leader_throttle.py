@@ -26,6 +26,9 @@ INTERVAL_S: Final = 0.2
 THROTTLED_STARTS: Final = 4
 """The jobs that a throttled worker may start in each interval."""
 
+_STARTS_MAX: Final = 256
+"""The quota doubles up to this before it ends. Without one, a single interval could take the whole backlog."""
+
 _MARGIN: Final = 1.1
 """By this factor a leader must be busier than the others' average."""
 
@@ -57,27 +60,30 @@ async def throttle_leader(
 
     cluster.note(topic, lambda _: msgspec.msgpack.encode(usage()))
     before: _Usages = {}
-    is_throttled = False
+    quota: int | None = None
     while True:
-        if not is_throttled:
-            await worker.has_started.wait()
+        await worker.has_started.wait()
         worker.has_started.clear()
         now: dict[str, WorkerUsage] = {}
-        if is_busy_leader():
+        if (is_busy := is_busy_leader()) or quota is not None:
             now[worker.name] = usage()
             with suppress(RopewalkError):
                 reports = [msgspec.msgpack.decode(each, type=WorkerUsage) for each in await cluster.notes(topic, b"")]
                 now |= {each.name: each for each in reports}
-        is_throttled, before = _should_yield(worker.name, before, now), now
-        worker.set_quota(THROTTLED_STARTS if is_throttled else None)
+        quota, before = _next_quota(quota, worker.name, before, now, is_busy=is_busy), now
+        worker.set_quota(quota)
         await asyncio.sleep(INTERVAL_S)
 
 
-def _should_yield(own: str, before: _Usages, now: _Usages) -> bool:
+def _next_quota(quota: int | None, own: str, before: _Usages, now: _Usages, *, is_busy: bool) -> int | None:
     used_s = {
         name: each.processor_s - before[name].processor_s
         for name, each in now.items()
         if name in before and (name == own or each.has_room or each.started - before[name].started > THROTTLED_STARTS)
     }
     own_s = used_s.pop(own, 0.0)
-    return bool(used_s) and own_s > _MARGIN * fmean(used_s.values())
+    if not used_s:
+        return None
+    if is_busy and own_s > _MARGIN * fmean(used_s.values()):
+        return THROTTLED_STARTS
+    return 2 * quota if quota is not None and quota < _STARTS_MAX else None
