@@ -120,6 +120,7 @@ Since 3, a start may replace a cancelled run. Since 4, messages wait for their r
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
+_FOR_SUCCESSORS: Final = (StartWithOptions, Answer, Operate)
 _S: Final = 10**9
 _SUPERSEDED: Final = Refused("superseded", "Another worker runs this workflow now.")
 _LATE: Final = ("answered", "ended", "not_running")
@@ -169,6 +170,9 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     if entry.version < 4:
         return _apply_to_run(state, entry, _as_in_version_3(command))
     match command:
+        case Note() | JobEnded():
+            # Most commands are of these kinds, and each pattern that fails takes time.
+            pass
         case Start() | StartChild():
             return _start_and_claim(state, entry, command)
         case Answer(keyed_id=unclaimed.OUTDATED):
@@ -238,7 +242,7 @@ def _apply_to_run(
     settings = dispatch.settings_in(entry.settings)
     if command is not entry.command:
         entry = msgspec.structs.replace(entry, command=command)
-    if entry.version >= 3 and isinstance(command, StartWithOptions | Answer | Operate):
+    if entry.version >= 3 and isinstance(command, _FOR_SUCCESSORS):
         run = _run(state, command.id)
         if run and run.is_cancelled and (next_ := _for_successor(command, dispatch.queued(run), entry.time_ns)):
             noted: Applied[Value] = Applied(summary_of(command.id, run), {command.id: next_})

@@ -9,6 +9,7 @@ Checked by: tests/coordination/workflows/test_machine.py
 
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
+from functools import cache
 from typing import Final
 
 import msgspec
@@ -218,6 +219,7 @@ def home_of(key: str) -> str | None:
     return key.split(_SEPARATOR, 1)[0] or None
 
 
+@cache
 def index_prefix(state: State, *, is_by_time: bool) -> str:
     """Return the prefix of an index's keys. A run's id follows, or its `newest_cursor`."""
     return f"{_INDEX}{'t' if is_by_time else 'i'}{state}/"
@@ -230,24 +232,23 @@ def newest_cursor(id_: str, began_ns: int) -> str:
 
 def index_keys(id_: str, run: Run) -> tuple[str, str]:
     """Return a run's keys in the indexes by id and by time."""
+    state = run.state
     return (
-        index_prefix(run.state, is_by_time=False) + id_,
-        index_prefix(run.state, is_by_time=True) + newest_cursor(id_, run.began_ns),
+        index_prefix(state, is_by_time=False) + id_,
+        index_prefix(state, is_by_time=True) + newest_cursor(id_, run.began_ns),
     )
 
 
 def journal_from(state: Mapping[str, Value], key: str) -> Iterator[tuple[str, Entry]]:
     """Yield a journal's keys and entries, from the entry at `key` back to the oldest."""
     while key:
-        match state[key]:
-            case Entry() as entry:
-                yield key, entry
-                key = entry.before
-            case Past(entries):
-                yield from [(key, entry) for entry in _ENTRIES.decode(entries)]
-                return
-            case _:
-                return
+        value = state[key]
+        if isinstance(value, Past):
+            yield from [(key, entry) for entry in _ENTRIES.decode(value.entries)]
+        if not isinstance(value, Entry):
+            return
+        yield key, value
+        key = value.before
 
 
 def plain(value: bytes) -> object:
