@@ -6,6 +6,7 @@ Checked by: tests/advice/test_rules.py, test_owners.py
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final, Literal, NamedTuple
 
 import msgspec
@@ -43,6 +44,7 @@ from ropewalk.advice.rules import (
 from ropewalk.advice.sensitivity import boundaries, changed, distance, relaxation
 from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, NODES_MAX, usual_cores, utilisation
 from ropewalk.advice.workload import NUMBERS, Workload
+from ropewalk.runtime.scale_out import measured_costs
 
 Placement = Literal["centralised", "distributed"]
 
@@ -235,6 +237,7 @@ def advise(workload: Workload, profile: Profile) -> Advice:
         ],
         not_yet=[
             *([NOT_YET[design.kind]] if design.kind in NOT_YET else []),
+            *_split_losses(case),
             *_limits(case),
             *([NOT_MANAGED] if hosting.advice == "managed" else []),
         ],
@@ -242,6 +245,17 @@ def advise(workload: Workload, profile: Profile) -> Advice:
         larger=_larger(case),
         model_assumptions=ASSUMPTIONS,
     )
+
+
+def _split_losses(case: Case) -> Iterator[str]:
+    """Yield a warning if a few partitions would take fewer writes than one."""
+    if share := case.load().spanning_share:
+        capacity = partial(measured_costs().capacity, spanning_share=share)
+        if losing := [count for count in range(2, LARGE_CORES) if capacity(partitions=count, processes=count) < 1]:
+            yield (
+                f"{share:.0%} of the writes use two keys, so a split into fewer than {losing[-1] + 1} partitions "
+                "would lower capacity, even with a core for each."
+            )
 
 
 def placement_of(case: Case) -> Placement:

@@ -22,6 +22,7 @@ from ropewalk.advice.sizing import (
     fits,
     partition_demand,
     partition_writes_per_s,
+    queued_writes_per_s,
     request_ms,
     smallest_size,
 )
@@ -211,9 +212,18 @@ class Case(NamedTuple):
                 merged_per_s=workload.writes_per_s - writes,
                 is_site=True,
                 code_ms=self.code_ms,
+                job_share=workload.job_share,
+                workflow_share=workload.workflow_share,
             )
         return Load(
-            writes, reads, workload.data_gb / self.deployments, reads_need_leader=is_all_strong, code_ms=self.code_ms
+            writes,
+            reads,
+            workload.data_gb / self.deployments,
+            reads_need_leader=is_all_strong,
+            code_ms=self.code_ms,
+            spanning_share=workload.spanning_share,
+            job_share=workload.job_share,
+            workflow_share=workload.workflow_share,
         )
 
     @property
@@ -588,6 +598,16 @@ CONTRADICTIONS: Final = (
         MEASURED,
         lambda case: case.write_ms,
         lambda case: case.workload.latency_ms,
+    ),
+    Rule(
+        "X9",
+        lambda case: case.load().writes_per_s > queued_writes_per_s(case.load(), case.profile),
+        "Enqueue commands instead, let one job handle many writes, or give several queues a partition each.",
+        "Jobs and workflows pass through one partition, which sustains {limit} of these writes a second, not "
+        "{value}. More machines don't help one queue.",
+        MEASURED,
+        lambda case: case.load().writes_per_s,
+        lambda case: queued_writes_per_s(case.load(), case.profile),
     ),
 )
 """Rules that detect conflicting requirements. Each rule's `advice` lists the ways to resolve it."""

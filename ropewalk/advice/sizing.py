@@ -5,7 +5,8 @@ is applied on each of its partition's replicas, so it costs the same on nine nod
 A size fits if the average process and the busiest one have room, with one node of a cluster down.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
-are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them.
+are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them. The
+costs of several processes, of spanning writes, and of jobs and workflows are the ratios of `runtime.scale_out`.
 
 Checked by: tests/advice/test_sizing.py
 """
@@ -17,6 +18,7 @@ from typing import Final, NamedTuple
 from ropewalk.advice.profile import TYPICAL, Profile
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.core.placement import REPLICAS
+from ropewalk.runtime.scale_out import CommandScaling, measured_costs
 
 REQUEST_MS: Final = 0.06
 """Processor time for one HTTP request: that of the benchmark row `counters`, less its command."""
@@ -57,8 +59,9 @@ DATA_GB_MAX: Final = 60_000
 ASSUMPTIONS: Final = (
     f"An HTTP request takes {REQUEST_MS} ms of processor time, a forwarded call {FORWARD_MS} ms more, and NATS "
     f"{LOG_MS} ms for a write. A slower measured machine raises these in proportion.",
-    "Each call is one request to one partition. A write's own code takes code_ms, and a read fetches one row. "
-    "Batches cost far less.",
+    "On several processes a write costs as much more as the benchmarks measured on eight workers. So do the stated "
+    "shares of writes that span partitions, enqueue an empty job, or start a workflow of two steps.",
+    "Each call is one request. A write's own code takes code_ms, and a read fetches one row. Batches cost far less.",
     f"Capacity grows with workers up to {LARGE_CORES} cores, and with nodes up to {NODES_MAX}. This is extrapolated "
     "from two cores.",
     f"Cores are at most {PLANNED_USE:.0%} busy at the peak, with one node of a cluster down.",
@@ -80,6 +83,9 @@ class Load(NamedTuple):
     reads_need_leader: bool = False
     is_site: bool = False
     code_ms: float = 0
+    spanning_share: float = 0
+    job_share: float = 0
+    workflow_share: float = 0
 
 
 class Size(NamedTuple):
@@ -147,7 +153,13 @@ def utilisation(load: Load, size: Size, profile: Profile) -> float:
         repeated_ms = load.code_ms if load.is_site else min(load.code_ms, STORE_MS * slowdown)
         replicated_ms += (size.copies - 1) * (apply_ms + repeated_ms) + LOG_MS * slowdown
     readers = 1 if load.reads_need_leader else min(size.copies, max(size.nodes - 1, 1))
-    write_ms = (REQUEST_MS + FORWARD_MS * (1 - 1 / processes)) * slowdown + replicated_ms
+    background_ms = _small_ms(profile) * sum(share * max(0, kind.cost - 1) for share, kind in _background(load))
+    # Forwarding and smaller batches raise the cost of the platform's work, but not that of slow code.
+    platform_ms = _small_ms(profile) - max(0, app_code_ms(profile) - load.code_ms) + background_ms
+    overhead_ms = 0 if load.is_site else platform_ms * measured_costs().kinds["one_row"].overhead
+    write_ms = REQUEST_MS * slowdown + replicated_ms + background_ms
+    write_ms += max(FORWARD_MS * slowdown, overhead_ms) * (1 - 1 / processes)
+    write_ms += _spanning_ms(load, profile) * (1 - 1 / size.partitions)
     read_ms = (REQUEST_MS + FORWARD_MS * (1 - readers / processes)) * slowdown + apply_ms / 2
     busy_ms = load.writes_per_s * write_ms + load.reads_per_s * read_ms + load.merged_per_s * replicated_ms
     return busy_ms / 1e3 / processes
@@ -157,10 +169,17 @@ def partition_demand(load: Load, profile: Profile, copies: int) -> tuple[float, 
     """Return how many partitions the writes would fill, and how many the reads."""
     readers = 1 if load.reads_need_leader else max(copies - 1, 1)
     read_ms = FORWARD_MS / 2 * _slowdown(profile) + profile.command_ms[1] / 2
-    return (
-        (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies, load.code_ms),
-        load.reads_per_s / readers * read_ms / 1e3 / LEADER_USE,
-    )
+    writes = (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies, load.code_ms)
+    reads = load.reads_per_s / readers * read_ms / 1e3 / LEADER_USE
+    if writes + reads > 1:
+        writes += load.writes_per_s * _spanning_ms(load, profile) / 1e3 / LEADER_USE
+    return writes, reads
+
+
+def queued_writes_per_s(load: Load, profile: Profile) -> float:
+    """Return the writes a second at which their jobs and workflows fill the leader of the queue or the journal."""
+    cost = sum(share * kind.cost / max(1, *kind.bounds.values()) for share, kind in _background(load))
+    return BUSIEST_USE * 1e3 / _small_ms(profile) / cost if cost else math.inf
 
 
 def partition_writes_per_s(profile: Profile, copies: int, code_ms: float = 0) -> float:
@@ -182,6 +201,22 @@ def app_code_ms(profile: Profile) -> float:
 def usual_cores(profile: Profile) -> int:
     """Return the number of cores above which a machine counts as a larger one."""
     return max(profile.machine.cores if profile.machine else 0, USUAL_CORES)
+
+
+def _small_ms(profile: Profile) -> float:
+    """Return the processor time of an app's small command on one worker: the unit of the measured ratios."""
+    return request_ms(profile) + profile.command_ms[1] + app_code_ms(profile)
+
+
+def _spanning_ms(load: Load, profile: Profile) -> float:
+    """Return the time that spanning partitions adds to the average write."""
+    one, two = measured_costs().kinds["one_row"], measured_costs().kinds["two_rows"]
+    return load.spanning_share * _small_ms(profile) * max(0, two.cost * two.overhead - one.overhead)
+
+
+def _background(load: Load) -> list[tuple[float, CommandScaling]]:
+    kinds = measured_costs().kinds
+    return [(load.job_share, kinds["job"]), (load.workflow_share, kinds["workflow"])]
 
 
 def _processes(size: Size) -> int:

@@ -63,6 +63,9 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     """The round trip between regions, or 0 for that of the profile."""
     code_ms: float = 0
     """The processor time of a write's own code, or 0 for that of a small command."""
+    spanning_share: float = 0
+    job_share: float = 0
+    workflow_share: float = 0
     assumed: tuple[str, ...] = ()
 
 
@@ -149,6 +152,9 @@ NUMBERS: Final = {
             unit="milliseconds",
         ),
         Number("code_ms", "How many milliseconds does the code of a write run?", 0.001, 10_000, unit="milliseconds"),
+        Number("spanning_share", "What share of the writes uses two unrelated keys?", 0, 1, unit="share"),
+        Number("job_share", "What share of the writes enqueues a job?", 0, 1, unit="share"),
+        Number("workflow_share", "What share of the writes starts a workflow?", 0, 1, unit="share"),
     )
 }
 """The numeric questions by key, in the order in which they are asked."""

@@ -60,6 +60,7 @@ DECIDES: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {
     "X6": (STRONG, {"write_regions": 2}),
     "X7": (MERGED, {"write_regions": 2, "survive_region_loss": True, "loss_s": 0}),
     "X8": (STRONG, {"latency_ms": 1}),
+    "X9": (STRONG, {"writes_per_s": 50_000, "job_share": 1}),
     "P9": (STRONG, {"survive_region_loss": True}),
     "F6": (STRONG, {"survive_region_loss": True}),
     "P8": (STRONG, {"writes_per_s": 9_000}),

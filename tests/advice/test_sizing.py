@@ -17,6 +17,7 @@ from ropewalk.advice.workload_file import workload_of
 from ropewalk.cli.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
 from tests.advice.workloads import answers, workload
+from tests.runtime.test_scale_out import COSTS
 
 PAY = {"name": "pay", "checks": True}
 COUNT = {"name": "count", "merges": True}
@@ -30,8 +31,8 @@ cases = st.builds(
 
 LADDER: list[tuple[dict[str, Any], dict[str, Any]]] = [
     (COUNT, {"writes_per_s": 40, "server_used": 0.9, "growth": 5}),
-    (COUNT, {"writes_per_s": 8_000}),
-    (COUNT, {"writes_per_s": 25_000}),
+    (COUNT, {"writes_per_s": 6_000}),
+    (COUNT, {"writes_per_s": 20_000}),
     (PAY, {"writes_per_s": 1_000, "write_pause_s": 0}),
     (PAY, {"writes_per_s": 20_000}),
     (PAY, {"writes_per_s": 200_000}),
@@ -42,7 +43,10 @@ LADDER: list[tuple[dict[str, Any], dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("stage", "example"), list(zip(STAGES, LADDER, strict=True)))
-def test_each_design_is_advised_with_options_that_serve_has(stage: str, example: Any) -> None:
+def test_each_design_is_advised_with_options_that_serve_has(
+    stage: str, example: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: COSTS)
     design = design_of(Case(workload(example[0], **example[1]), TYPICAL))
     assert design.stage == stage
     options = {word for word in shlex.split(design.command) if word.startswith("--")}
@@ -131,6 +135,18 @@ def test_slow_code_needs_more_partitions_and_limits_one_key() -> None:
     advice = advise(workload(PAY, writes_per_s=900, reads_per_s=0, hottest_key=0.5, code_ms="5 ms"), TYPICAL)
     assert (advice.design.partitions, [each.rule for each in advice.contradictions]) == (10, ["X2"])
     assert max(each.writes_per_s for each in advice.predicted) < 200
+
+
+def test_spanning_writes_need_more_cores_and_one_queue_limits_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in "sizing", "advisor":
+        monkeypatch.setattr(f"ropewalk.advice.{module}.measured_costs", lambda: COSTS)
+    plain, spanning, few_jobs, jobs = (
+        advise(workload(PAY, writes_per_s=6_000, **stated), TYPICAL)
+        for stated in ({}, {"spanning_share": "100%"}, {"job_share": 0.5}, {"job_share": 1})
+    )
+    assert plain.design.workers < jobs.design.workers < spanning.design.workers
+    assert any("fewer than 6 partitions would lower capacity" in each for each in spanning.not_yet)
+    assert (few_jobs.contradictions, [each.rule for each in jobs.contradictions]) == ([], ["X9"])
 
 
 def test_a_slower_machine_needs_more_workers() -> None:

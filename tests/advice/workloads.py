@@ -31,6 +31,7 @@ def answers() -> st.SearchStrategy[dict[str, Any]]:
         "server_used": st.floats(0, 1),
         "growth": st.floats(0.1, 5),
         "hottest_key": st.floats(0, 1),
+        **dict.fromkeys(("spanning_share", "job_share", "workflow_share"), st.floats(0, 1)),
         "database_people": st.integers(0, 5),
         "peak_over_mean": st.floats(1, 20),
         "needs": st.lists(st.sampled_from(NEEDS), unique=True),

@@ -13,6 +13,12 @@ from ropewalk.app.console.split_advice import ProcessLoad, load_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.host.system import now_ns
 from tests.access.test_console import HTML, consoled
+from tests.runtime.test_scale_out import COSTS
+
+
+@pytest.fixture(autouse=True)
+def fixed_costs(monkeypatch):
+    monkeypatch.setattr("ropewalk.app.console.split_advice.measured_costs", lambda: COSTS)
 
 
 class Tenant(msgspec.Struct):
@@ -66,10 +72,10 @@ def test_a_meter_finds_a_periodic_key_among_many_and_forgets_it():
         assert (meter.report().runs, meter.report().keys) == (0, [])
 
 
-def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, spanning=0, leads=(0,)):
+def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, spanning=0, leads=(0,), others=1):
     replicas = [ReplicaLoad(each, 10, 1_000, spanning, [KeyRuns(key, hot)]) for each in leads]
     follower = ProcessLoad("b", "b", other_cpu, is_drained, (), [ReplicaLoad(0, 10, 0, 0, [])])
-    processes = [ProcessLoad("a", "a", cpu, False, leads, replicas), follower]
+    processes = [ProcessLoad("a", "a", cpu, False, leads, replicas), *[follower] * others]
     return load_of(processes, app="site", count=len(leads), url="http://a", text_of=lambda each: each.key).advice
 
 
@@ -85,6 +91,8 @@ def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, span
         ({"hot": 950}, "hot_key", []),
         ({"hot": 950, "key": ""}, "no_key", []),
         ({"spanning": 700}, "spanning", []),
+        ({"spanning": 100}, "split", ["--partitions", "2"]),
+        ({"spanning": 700, "others": 7}, "split", ["--partitions", "8"]),
         ({"other_cpu": 0.8}, "no_spare_process", []),
         ({"is_drained": True}, "no_spare_process", []),
     ],
@@ -92,6 +100,10 @@ def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, span
 def test_a_split_is_advised_only_where_it_helps(load, verdict, arguments):
     given = advice(**load)
     assert (given.verdict, shlex.split(given.command)[4:]) == (verdict, arguments)
+
+
+def test_the_advice_says_by_how_much_a_split_would_lower_capacity():
+    assert advice(spanning=500).reason.startswith("A split would lower capacity, to about 75%")
 
 
 @pytest.mark.slow

@@ -27,6 +27,7 @@ from ropewalk.http import problems
 from ropewalk.http.application import document_of
 from ropewalk.observability.metrics import REGISTRY
 from ropewalk.replication.sites.service import at_site
+from ropewalk.runtime.scale_out import COSTS_FILE
 from ropewalk.systems.clinical.service import clinical
 from ropewalk.systems.commerce.service import commerce
 from ropewalk.systems.logistics.service import logistics
@@ -45,6 +46,7 @@ from tools.reference.markdown import number, one_line, table
 from tools.reference.measured import RESULTS, headlines, measured_page
 from tools.reference.public_api import PACKAGE, exporting_modules
 from tools.reference.rest import CONVENTIONS, Schema, rest_page, with_listed_types
+from tools.reference.scale_out import bounds_table, costs_in
 
 GENERATED: Final = "<!-- Written by `make reference`. -->\n"
 TABLE: Final = re.compile(r"(<!-- measured -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -112,13 +114,21 @@ def filled_readme(readme: str, results: Path) -> str:
 
 
 def main(folder: Path) -> None:
-    """Write every page into `folder`, and the figures into the README above it."""
+    """Write every page into `folder`, and the figures into the README, the page on capacity and the package."""
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in pages().items():
         (folder / name).write_text(text)
     root = folder.resolve().parents[1]
     readme = root / "README.md"
     readme.write_text(filled_readme(readme.read_text(), RESULTS))
+    write_costs(root / "docs" / "concepts" / "capacity.md")
+
+
+def write_costs(page: Path) -> None:
+    """Write the measured ratios of scaling into the package, and their table into a page."""
+    costs = costs_in(RESULTS)
+    COSTS_FILE.write_bytes(msgspec.json.format(msgspec.json.encode(costs)) + b"\n")
+    page.write_text(TABLE.sub(lambda found: found[1] + bounds_table(costs) + found[2], page.read_text()))
 
 
 # The pages.

@@ -21,7 +21,15 @@ NAME: Final = "Your workload"
 
 _ALWAYS: Final = ("write_pause_s", "writes_per_s", "write_regions")
 
-_NEVER: Final = ("cache_hit", "peak_over_mean", "region_ms", "code_ms")
+_NEVER: Final = (
+    "cache_hit",
+    "peak_over_mean",
+    "region_ms",
+    "code_ms",
+    "spanning_share",
+    "job_share",
+    "workflow_share",
+)
 """Keys that only a file or --set gives, which keeps the questions to fourteen."""
 
 _FLAGS: Final = {

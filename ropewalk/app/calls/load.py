@@ -27,6 +27,9 @@ from ropewalk.observability.metrics import APP_LOAD
 
 KEYS_REPORTED: Final = 10
 
+SIGNIFICANT_RUNS: Final = 100
+"""Fewer runs in a minute say too little about their keys."""
+
 _KEYS_KEPT: Final = 64
 _WINDOW_S: Final = 30
 """A report covers the present window and the one before it."""

@@ -8,12 +8,14 @@ Checked by: tests/console/test_load.py
 
 import shlex
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, Literal
 
 import msgspec
 
-from ropewalk.app.calls.load import KEYS_REPORTED, KeyRuns, ReplicaLoad, busiest
+from ropewalk.app.calls.load import KEYS_REPORTED, SIGNIFICANT_RUNS, KeyRuns, ReplicaLoad, busiest
 from ropewalk.core.limits import PARTITIONS_MAX
+from ropewalk.runtime.scale_out import measured_costs
 
 _BUSY: Final = 0.7
 """The share of a core from which calls begin to queue."""
@@ -21,8 +23,8 @@ _BUSY: Final = 0.7
 _SPARE: Final = 0.4
 """The share of a core up to which a process has room for half of a busy one's load."""
 
-_SPANNING: Final = 0.5
-"""A call that spans partitions costs three times as much. From this share on, that uses up a second process."""
+_GAIN_MIN: Final = 1.1
+"""The least estimated gain in capacity that is worth a split."""
 
 _HOT: Final = 0.3
 _ALONE: Final = 0.8
@@ -30,9 +32,6 @@ _ALONE: Final = 0.8
 
 _LISTED: Final = 0.02
 """A key with a smaller share of its partition may just have been sampled by chance."""
-
-_RUNS_MIN: Final = 100
-"""Fewer runs in a minute say too little about their keys."""
 
 Verdict = Literal["not_busy", "hot_key", "no_key", "spanning", "no_spare_process", "move", "split_key", "split"]
 
@@ -105,7 +104,9 @@ def load_of(
         spanning, top_share = sum(each.spanning for each in own) / runs, top[0].runs / runs if top else 0.0
         partitions.append(PartitionLoad(number, leader.name, leader.cpu, rate, rate / total, spanning, top_share))
     keys.sort(key=lambda each: -each.runs_per_s)
-    loaded = [each for each in partitions if sum(replica.runs for replica in replicas[each.partition]) >= _RUNS_MIN]
+    loaded = [
+        each for each in partitions if sum(replica.runs for replica in replicas[each.partition]) >= SIGNIFICANT_RUNS
+    ]
     advice = _advice(loaded, keys, processes, app=app, count=len(partitions), url=shlex.quote(url))
     return AppLoad(partitions, keys[:KEYS_REPORTED], advice)
 
@@ -137,7 +138,12 @@ def _advice(
             return SplitAdvice("no_key", f"{no} {top.share:.0%} of its calls have no argument to route by.")
         reason = f"One key has {top.share:.0%} of its calls, and a key can't be divided. Use a finer first key field."
         return SplitAdvice("hot_key", f"{no} {reason}")
-    if hot.spanning_share >= _SPANNING:
+    leaders = sum(bool(each.leads) for each in processes)
+    wanted, gain = _smallest_split(count, leaders, max(1, len(spare)), hot.spanning_share)
+    local_gain = _smallest_split(count, leaders, max(1, len(spare)), 0)[1]
+    if hot.spanning_share and (gain < 1 or gain < _GAIN_MIN <= local_gain):
+        if gain < 1:
+            no = f"A split would lower capacity, to about {gain:.0%} for small commands. {busy}"
         reason = f"{hot.spanning_share:.0%} of its calls use rows of other keys, which costs more across partitions."
         return SplitAdvice("spanning", f"{no} {reason} Begin the keys of related rows with the same value.")
     if not spare or count >= PARTITIONS_MAX:
@@ -150,4 +156,16 @@ def _advice(
         option = "--key=" if key.startswith("-") else "--key "
         return SplitAdvice("split_key", f"{yes} {reason}", f"{split} {option}{shlex.quote(key)}")
     reason = f"Its calls are spread over many keys, and {spare[0].name} has time."
-    return SplitAdvice("split", f"{yes} {reason}", f"{split} --partitions {min(2 * count, PARTITIONS_MAX)}")
+    reason += f" Small commands would get at most {gain:.1f} times the capacity."
+    return SplitAdvice("split", f"{yes} {reason}", f"{split} --partitions {wanted}")
+
+
+def _smallest_split(count: int, leaders: int, spare: int, spanning_share: float) -> tuple[int, float]:
+    """Double the partitions until that pays or uses all spare processes. Return their number, and the gain."""
+    capacity = partial(measured_costs().capacity, spanning_share=spanning_share)
+    before = capacity(partitions=count, processes=leaders)
+    while True:
+        count = min(2 * count, PARTITIONS_MAX)
+        gain = capacity(partitions=count, processes=leaders + spare) / before
+        if gain >= _GAIN_MIN or count >= min(leaders + spare, PARTITIONS_MAX):
+            return count, gain

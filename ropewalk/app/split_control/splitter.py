@@ -11,6 +11,7 @@ from typing import Final, Literal, cast
 
 import msgspec
 
+from ropewalk.app.calls.load import SIGNIFICANT_RUNS
 from ropewalk.app.errors import Refuse
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import Call, value_in
@@ -30,6 +31,7 @@ from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.online_split import SplitPlan, SplitRequest, SplitStatus
 from ropewalk.runtime.partition.local import LocalPartition
+from ropewalk.runtime.scale_out import measured_costs
 from ropewalk.runtime.split_preflight import check_headroom, check_releases
 from ropewalk.storage.read_levels import STRONG
 
@@ -44,6 +46,9 @@ _DELIVERY_S: Final = 5.0
 
 _POLL_S: Final = 0.1
 
+_LOSS_REPORTED: Final = 0.05
+"""A smaller loss of capacity is within the error of its estimate."""
+
 
 class _Report(msgspec.Struct, frozen=True):
     """A leader's state. `undelivered` has the number of the first waiting message for each other service's log.
@@ -56,6 +61,7 @@ class _Report(msgspec.Struct, frozen=True):
     obstacles: Sequence[str]
     undelivered: Mapping[str, int] = {}
     is_cancelled: bool | None = None
+    spanning_share: float = 0.0
 
 
 class AppSplitter:
@@ -86,6 +92,9 @@ class AppSplitter:
         disk_bytes = await check_headroom(node, members, await child_bytes(node, before, after, key))
         down = {each.name for each in node.cluster.silent} - {each.name for each in members}
         warnings += [f"{name} is down, so its disk was not checked." for name in sorted(down)]
+        if key is None:
+            processes = sum(not each.drained for each in members)
+            warnings += _capacity_warnings(before.partitions, after.partitions, processes, report.spanning_share)
         if not request.dry_run:
             call = begin_call(partitions=after.partitions, key=key)
             try:
@@ -219,6 +228,20 @@ class AppSplitter:
             raise NotAccepted(f"The partition {log} does not answer. See `ropewalk status`.") from error
 
 
+def _capacity_warnings(before: int, after: int, processes: int, spanning_share: float) -> list[str]:
+    old, new = (
+        measured_costs().capacity(partitions=each, processes=processes, spanning_share=spanning_share)
+        for each in (before, after)
+    )
+    if not spanning_share or new / old > 1 - _LOSS_REPORTED:
+        return []
+    return [
+        f"On {processes} process{'es' * (processes != 1)}, this split would lower capacity, to about {new / old:.0%} "
+        f"for small commands: {spanning_share:.0%} of recent calls use rows of several keys. Until its switch, "
+        "`ropewalk split --cancel` stops it."
+    ]
+
+
 async def _report(replica: LocalPartition, _: None) -> _Report:
     await replica.read_snapshot(lambda _, __: None, level=STRONG)
     machine = cast(AppMachine, replica.partition.machine)
@@ -231,12 +254,14 @@ async def _report(replica: LocalPartition, _: None) -> _Report:
     if participant.pending in (SplitStage.COPY, SplitStage.PAUSE) and progress.fraction == 1:
         obstacles += _pending_work(machine)
     others = [each for each in mailbox.receivers() if each.partition("/")[0] != machine.name]
+    load = machine.meter.report()
     return _Report(
         map_of(machine.topology.partitioning),
         progress,
         obstacles,
         {each: mailbox.settled(each) + 1 for each in others},
         is_cancelled=participant.order is not None and participant.order.stage is SplitStage.CANCEL,
+        spanning_share=load.spanning / load.runs if load.runs >= SIGNIFICANT_RUNS else 0.0,
     )
 
 

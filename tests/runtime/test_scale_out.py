@@ -1,0 +1,75 @@
+"""Measured costs reach the estimates, the advice and the manual."""
+
+import msgspec
+import pytest
+
+from benchmarks import players
+from benchmarks.environment import look_around
+from benchmarks.measures import Result
+from benchmarks.process_costs import Cost
+from benchmarks.report import Report, merged
+from benchmarks.rows.scale_out import _KINDS, _bound
+from ropewalk import open_engine, open_node
+from ropewalk.app.calls.functions import Options
+from ropewalk.app.embedded import EmbeddedBackend
+from ropewalk.runtime.online_split import SPLITTER, SplitRequest
+from ropewalk.runtime.scale_out import CommandScaling, ScaleOutCosts, measured_costs
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tools.reference.measured import RESULTS
+from tools.reference.scale_out import bounds_table, costs_in
+
+COSTS = ScaleOutCosts(
+    {
+        "one_row": CommandScaling(1, {2: 1.5, 8: 4.5}),
+        "two_rows": CommandScaling(1, {2: 0.5, 8: 1.4}),
+        "job": CommandScaling(2, {8: 3}),
+        "workflow": CommandScaling(8, {8: 4}),
+    },
+    spanning_cost=3,
+)
+"""Fixed ratios, so that tests don't change with each measurement."""
+
+
+@pytest.mark.parametrize(
+    ("partitions", "processes", "share", "capacity"),
+    [(1, 8, 1, 1), (4, 4, 0, 2.5), (16, 16, 0, 9), (2, 8, 0.5, 0.75), (4, 1, 0, 1), (4, 1, 1, 0.4)],
+)
+def test_capacity_follows_the_leaders_and_the_commands_that_span_partitions(partitions, processes, share, capacity):
+    assert COSTS.capacity(partitions=partitions, processes=processes, spanning_share=share) == pytest.approx(capacity)
+
+
+def test_the_ratios_and_their_table_are_fresh():
+    assert costs_in(RESULTS) == measured_costs(), "run `make reference`"
+    assert bounds_table(measured_costs()) in (RESULTS.parents[1] / "docs/concepts/capacity.md").read_text()
+
+
+def test_saved_results_become_the_ratios(tmp_path):
+    def rounds(one_us):
+        return {"1 worker": [Cost(1, one_us, one_us, 0, 1, 0, 0)], "8 workers": [Cost(1, 300, 50, 0, 1, 1, 0)]}
+
+    measures = [_bound(rounds(100 * cost), "8 workers", kind) for cost, kind in enumerate(_KINDS, 1)]
+    report = Report(look_around(tmp_path)).with_row("scale-out", Result(measures))
+    (saved := tmp_path / "results.json").write_bytes(merged(RESULTS.read_bytes(), report))
+    assert [(each.cost, each.bound(8)) for each in costs_in(saved).kinds.values()] == [
+        (cost, pytest.approx(2 * cost)) for cost in (1, 2, 3, 4)
+    ]
+
+
+@pytest.mark.slow
+def test_a_split_warns_if_it_would_lower_capacity():
+    async def main():
+        service = players.app.service()
+        async with open_node(service, open_engine("memory:"), check=False, clock_ns=virtual_loop().now_ns) as node:
+
+            async def warnings_after(command, **arguments):
+                call = command.call_from(msgspec.json.encode(arguments))
+                for _ in range(110):
+                    await EmbeddedBackend(node).call(command, call, Options())
+                return (await SPLITTER.of(service)(node).begin(SplitRequest(4, dry_run=True), None)).warnings
+
+            for name in "ab":
+                assert await warnings_after(players.register, name=name) == []
+            [warning] = await warnings_after(players.two_rows, name="a", rival="b")
+            assert "lower capacity" in warning
+
+    run_virtual(main())
