@@ -105,8 +105,8 @@ def run_nodes(setting: Setting) -> Result:
             for each in started:
                 each.register(each.servers[0])
             one = {_ONE: _workers(setting, stack, 1)}
-            for command in _KINDS:
-                rounds = _in_turn(setting, one | clusters, command, share=1 / 6)
+            for command in "one_row", "two_rows":
+                rounds = _in_turn(setting, one | clusters, command, share=1 / 3)
                 measures += [_bound(rounds, name, command) for name in clusters]
         return Result(measures)
 

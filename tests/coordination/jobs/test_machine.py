@@ -106,7 +106,7 @@ def test_leasing_in_bulk_gives_the_replies_and_state_of_leasing_one_by_one(rules
 
     monkeypatch.setattr("ropewalk.coordination.jobs.limits.POLL_BYTES", 200)
     in_bulk = history()
-    monkeypatch.setattr(Transitions, "_lease_in_bulk", lambda _, queue, lane, poll, jobs, size, *__: size)
+    monkeypatch.setattr(Transitions, "_lease_in_bulk", lambda _, _queue, _lane, _poll, _jobs, size, *__: size)
     assert history() == in_bulk
 
 
