@@ -78,7 +78,7 @@ class CommandHandler(msgspec.Struct, frozen=True):
     - `router` returns the function that now gives a command's partition number, or None if that is always 0.
     - `result` returns the JSON of a reply, given it and its request id, or raises the error to send. It is skipped
       for a reply that is the byte `json_prefix` and the JSON.
-    - `rerouting` serves all commands of the service.
+    - `rerouting`, and whether `parse` also `vets` as the machine would, are the same for all commands of a service.
 
     An operation whose handler is replaced or wrapped loses the direct path, so no check can be bypassed.
     """
@@ -91,6 +91,7 @@ class CommandHandler(msgspec.Struct, frozen=True):
     empty_body: bytes = b""
     json_prefix: bytes | None = None
     rerouting: Callable[[ServiceHandle], Rerouting] | None = None
+    vets: bool = False
 
     def __call__(self, node: Any, request: HttpRequest) -> Awaitable[Response]:
         """Handle a request that came through the application."""
@@ -256,6 +257,7 @@ class _Batch(msgspec.Struct):
         dispatch = Dispatch(
             self.requests, connections, terms.deadline_s, terms.priority, self._respond, self.owner.start_task
         )
+        dispatch.is_vetted = route.handler.vets
         if route.handler.rerouting is not None:
             dispatch.rerouting = route.handler.rerouting(route.node)
 

@@ -52,6 +52,8 @@ class Dispatch(msgspec.Struct):
     on_outcomes: Callable[[PartitionHandle, Outcomes], None]
     start_task: Callable[[Coroutine[Any, Any, Any]], "asyncio.Task[Any]"]
     rerouting: Rerouting | None = None
+    is_vetted: bool = False
+    """True if this process's machine accepts them all. A remote leader may have other code, and checks again."""
     remote_leaders: int = 0
     has_rerouted: bool = False
     _futures: "list[asyncio.Future[Any]]" = []
@@ -78,10 +80,13 @@ class Dispatch(msgspec.Struct):
 
     def _submit_together(self, partition: PartitionHandle, numbers: Sequence[int]) -> bool:
         """Queue or forward requests, or return False if each needs its own `submit`."""
-        requests, remote = [*map(self.requests.__getitem__, numbers)], None
+        requests = [*map(self.requests.__getitem__, numbers)]
+        remote: object = None
         if (replica := replica_of(partition)) is not None:
             connections = [*map(self.connections.__getitem__, numbers)]
-            futures = replica.enqueue_each(requests, connections, deadline_s=self.deadline_s, priority=self.priority)
+            futures = replica.enqueue_each(
+                requests, connections, deadline_s=self.deadline_s, priority=self.priority, is_vetted=self.is_vetted
+            )
             if futures is not None:
                 self._futures += futures
                 self._collect(partition, zip(numbers, futures, strict=True))

@@ -229,7 +229,9 @@ class _CallBatch:
             requests.append(request)
         connections, settle = [CALLER.get()] * len(requests), partial(self._settle, accepted)
         rerouting = rerouting_of(commands, self._node)
-        dispatch = Dispatch(requests, connections, self._deadline_s, priority, settle, _start_task, rerouting)
+        dispatch = Dispatch(
+            requests, connections, self._deadline_s, priority, settle, _start_task, rerouting, is_vetted=True
+        )
         self._dispatches.append(dispatch)
         dispatch.submit(routed)
 

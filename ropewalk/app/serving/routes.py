@@ -165,6 +165,7 @@ def _operation(
         empty_body=b"{}",
         json_prefix=RESULT,
         rerouting=rerouting,
+        vets=True,
     )
     return Operation(
         method="POST",

@@ -194,7 +194,7 @@ class CallQueue:
         self,
         requests: Sequence[Request],
         connections: Sequence[ClientConnection | None],
-        vet: Callable[[bytes], None],
+        vet: Callable[[bytes], None] | None,
         *,
         deadline_s: float,
         priority: Priority,
@@ -217,7 +217,8 @@ class CallQueue:
         now_s, span, left = self._now_s(), trace.get_current_span(), self._left
         for request, connection, answers, size in zip(requests, connections, futures, sizes, strict=True):
             try:
-                vet(request.command)
+                if vet is not None:
+                    vet(request.command)
             except Exception as error:  # noqa: BLE001 - it is this request's outcome
                 answers.set_exception(error)
                 continue

@@ -245,6 +245,7 @@ class Leader:
         *,
         deadline_s: float,
         priority: Priority,
+        is_vetted: bool = False,
     ) -> "list[asyncio.Future[Answers]]":
         """Queue each request as a call of its own. The future of one that is refused has failed already."""
         with suppress(RopewalkError):
@@ -253,7 +254,7 @@ class Leader:
                 self._mail.check_room()
             if self._partition.feed.readers.slowed_until_ns:
                 self._check_readers()
-            vet = self._partition.machine.vet
+            vet = None if is_vetted else self._partition.machine.vet
             if futures := self._calls.admit_each(
                 self._resolved(requests), connections, vet, deadline_s=deadline_s, priority=priority
             ):

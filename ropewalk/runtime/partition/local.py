@@ -138,6 +138,7 @@ class LocalPartition(PartitionLifecycle):
         *,
         deadline_s: float,
         priority: Priority,
+        is_vetted: bool = False,
     ) -> "list[asyncio.Future[Answers]] | None":
         """Queue each validated request as a call of its own, or return None if this process does not take them.
 
@@ -145,7 +146,9 @@ class LocalPartition(PartitionLifecycle):
         """
         if self._lacks is not None or (self._elsewhere is not None and self._election.follows):
             return None
-        return self._leader.enqueue_each(requests, connections, deadline_s=deadline_s, priority=priority)
+        return self._leader.enqueue_each(
+            requests, connections, deadline_s=deadline_s, priority=priority, is_vetted=is_vetted
+        )
 
     @property
     def plain_leader(self) -> RemoteLeader | None:
