@@ -80,6 +80,7 @@ class Inbox:
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[Sequence[Arrival]] = deque()
         """Groups that share a record."""
+        self.letters_waiting = 0
         self._in_flight: dict[Arrival, None] = {}
 
     def enqueue(self, delivery: Delivery, *, log_name: str) -> "asyncio.Future[int]":
@@ -88,12 +89,14 @@ class Inbox:
         Raises Rejected if it is for another log, since its numbers mean nothing here.
         """
         self._waiting.append([arrival := self._arrival_of(delivery, log_name)])
+        self.letters_waiting += len(delivery.letters)
         self._arrived.set()
         return arrival.taken_in
 
     async def offer_together(self, deliveries: Sequence[Delivery], *, log_name: str) -> list[int]:
         """Offer deliveries for one record, in which they keep their order."""
         self._waiting.append(arrivals := [self._arrival_of(each, log_name) for each in deliveries])
+        self.letters_waiting += letters_in(arrivals)
         self._arrived.set()
         return await asyncio.gather(*[each.taken_in for each in arrivals])
 
@@ -110,11 +113,6 @@ class Inbox:
     def is_waiting(self) -> bool:
         """True if a delivery waits for a record."""
         return bool(self._waiting)
-
-    @property
-    def letters_waiting(self) -> int:
-        """The number of messages that wait for a record."""
-        return sum(map(letters_in, self._waiting))
 
     @property
     def needs_applied_state(self) -> bool:
@@ -135,6 +133,7 @@ class Inbox:
             if taken and (letters > MAIL_LETTERS_MAX or size > MAIL_BYTES_MAX):
                 break
             taken += self._waiting.popleft()
+        self.letters_waiting -= letters_in(taken)
         self._in_flight.update(dict.fromkeys(taken))
         return taken
 
@@ -219,3 +218,4 @@ class Inbox:
             arrival.fail(error)
         self._in_flight.clear()
         self._waiting.clear()
+        self.letters_waiting = 0

@@ -266,7 +266,12 @@ def test_a_record_takes_in_a_bounded_number_of_deliveries_and_the_rest_follow(le
         ]
         for each in deliveries:
             mail.enqueue(each, log_name=each.receiver)
-        assert [len(mail.take()) for _ in range(4)] == [2, 2, 1, 0]
+        assert [(mail.letters_waiting / letters, len(mail.take())) for _ in "1234"] == [
+            (5, 2),
+            (3, 2),
+            (1, 1),
+            (0, 0),
+        ]
 
     run_virtual(main())
 
