@@ -229,8 +229,8 @@ class Case(NamedTuple):
     @property
     def size(self) -> Size:
         """Return the simplest size of each region's machine or cluster."""
-        size = smallest_size(self.load(), self.profile, is_replicated=self.is_replicated)
-        return size._replace(partitions=max(size.partitions, 2)) if self.outgrows_server else size
+        least = 2 if self.outgrows_server else 1
+        return smallest_size(self.load(), self.profile, is_replicated=self.is_replicated, partitions_min=least)
 
     @property
     def needs_cache(self) -> bool:

@@ -110,18 +110,18 @@ _STEPS: Final = (
 """Pairs of nodes and workers, simplest first: more workers, then three nodes, and only then more nodes."""
 
 
-def smallest_size(load: Load, profile: Profile, *, is_replicated: bool) -> Size:
+def smallest_size(load: Load, profile: Profile, *, is_replicated: bool, partitions_min: int = 1) -> Size:
     """Return the simplest size that fits a load, or the largest size if none does."""
 
     def size_at(step: tuple[int, int]) -> Size:
         nodes, workers = step
         needed = max(sum(partition_demand(load, profile, min(nodes, REPLICAS))), load.data_gb / DATA_GB_MAX)
         # Beyond three nodes, a node without a partition to lead would only forward.
-        least = nodes if nodes > REPLICAS else 1
+        least = nodes if nodes > REPLICAS else partitions_min
         return Size(nodes, workers, min(max(math.ceil(needed), least), PARTITIONS_MAX))
 
     if not is_replicated and fits(load, _ONE_PROCESS, profile):
-        return _ONE_PROCESS
+        return _ONE_PROCESS._replace(partitions=partitions_min)
     if load.is_site:
         return Size(REPLICAS, 1, min(size_at((REPLICAS, 1)).partitions, REPLICAS))
     is_alone = not is_replicated and fits(load, size_at((1, LARGE_CORES)), profile)

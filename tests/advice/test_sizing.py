@@ -149,6 +149,12 @@ def test_spanning_writes_need_more_cores_and_one_queue_limits_jobs(monkeypatch: 
     assert (few_jobs.contradictions, [each.rule for each in jobs.contradictions]) == ([], ["X9"])
 
 
+def test_an_outgrown_server_is_sized_with_the_writes_that_span_its_partitions() -> None:
+    for reads_per_s in range(0, 10_000, 250):
+        case = Case(workload(PAY, server_used=1, growth=5, spanning_share=1, reads_per_s=reads_per_s), TYPICAL)
+        assert fits(case.load(), case.size, TYPICAL)
+
+
 def test_a_slower_machine_needs_more_workers() -> None:
     stated = workload(COUNT, writes_per_s=10_000)
     assert Case(stated, SLOW).size.workers > Case(stated, TYPICAL).size.workers
