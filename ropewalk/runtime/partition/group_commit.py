@@ -23,8 +23,8 @@ _PEAK_DECAY: Final = 0.99
 _MISS_WEIGHT: Final = 0.2
 """How far the target moves towards the size that a whole wait has reached."""
 
-_IN_PROGRESS_PER_PEAK: Final = 2
-"""For each call in the partition, about one more is on its way there or back."""
+_PEAK_MAX: Final = 64
+"""A record costs as much as about four small commands, so waiting for more than 32 loses more than it saves."""
 
 
 class GroupCommit:
@@ -43,13 +43,13 @@ class GroupCommit:
     def note_record(self, size: int) -> None:
         """Note a committed record of `size` calls and messages, before it is answered."""
         self._last = size + self._waiting()
-        self._peak = max(self._last, self._peak * _PEAK_DECAY)
+        self._peak = max(min(self._last, _PEAK_MAX), self._peak * _PEAK_DECAY)
 
     def delay_s(self) -> float:
         """Return the longest time for which the next record should wait, or 0 to write it now."""
         if self._last <= 1 or not self._is_short():
             return 0.0
-        return self._linger.seconds(int(self._peak * _IN_PROGRESS_PER_PEAK))
+        return self._linger.seconds(int(self._peak))
 
     async def gather(self, delay_s: float) -> float:
         """Wait up to `delay_s` for the record to fill, and return how much of that time was used."""
