@@ -4,7 +4,7 @@ BIN := .venv/bin
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
 test quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo setup test quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
+.PHONY: demo setup compile test quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -16,14 +16,19 @@ demo: $(DEMO_NEEDS)  ## an order from the click to the doorstep; DEMO="--port 80
 
 setup: .venv/ready  ## install the development tools in .venv
 
+compile: .venv/ready  ## compile the hot modules that have changed; a failure is an error only in CI
+	@$(call compile,$(BIN))
+
+compile = $(1)/python -m tools.compile || { [ -z "$$CI" ] && echo "Compiling failed, so Ropewalk runs as plain Python."; }
+
 COMPILE_LEDGER := $(BIN)/python -c 'from ropewalk.systems.payments.warmup import warm_up_payments; warm_up_payments()'
 
-test: .venv/collected  ## every test; as root with apt-get, first install the outside programs that are missing
+test: compile .venv/collected  ## every test; as root with apt-get, first install the outside programs that are missing
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(BIN)/python tests/programs.py || true; fi
 	@$(COMPILE_LEDGER)
 	$(BIN)/python -m pytest -q -n 4 --dist worksteal $(TEST)
 
-quick: .venv/collected  ## unit tests and a few seeds of each simulation, with no outside program
+quick: compile .venv/collected  ## unit tests and a few seeds of each simulation, with no outside program
 	@$(COMPILE_LEDGER)
 	$(BIN)/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(TEST)
 
@@ -57,7 +62,8 @@ newest:  ## the quick tests with the newest release of every dependency
 	$(PYTHON) -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["dev"], sep="\n")' \
 		| sed 's/,<[0-9.]*//' > .venv-newest/newest.txt
 	$(NEWEST_INSTALL) --upgrade --upgrade-strategy eager -r .venv-newest/newest.txt
-	$(NEWEST_INSTALL) --no-deps --no-build-isolation --editable .
+	ROPEWALK_COMPILED=0 $(NEWEST_INSTALL) --no-deps --no-build-isolation --editable .
+	@$(call compile,.venv-newest/bin)
 	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(TEST)
 
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
@@ -73,7 +79,7 @@ newest-python: $(NEWEST_PYTHON) .venv/ready  ## the tests of apps and examples o
 NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --no-compile
 
 # Every second seed has five partitions, so these are 2,000 of them; half an hour on two cores.
-prove: .venv/ready  ## simulate each system under faults: make prove SEEDS=100
+prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove payments --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove coordination --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove commerce --seeds $(or $(SEEDS),4000)
@@ -84,7 +90,7 @@ prove: .venv/ready  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m tests.generated --seeds $(or $(SEEDS),200)
 
 # Fifteen minutes each. A fault needs hosts with networks of their own: Linux with `ip`, and root or user namespaces.
-prove-cluster: .venv/ready  ## 90 minutes of faults on real nodes: make prove-cluster SECONDS=60
+prove-cluster: compile  ## 90 minutes of faults on real nodes: make prove-cluster SECONDS=60
 	for system in payments coordination commerce logistics; do \
 		$(BIN)/python -m ropewalk prove $$system --nodes 3 --for $(or $(SECONDS),900) --faults kill,stop,cut,clock,disk \
 			--html prove-$$system.html || exit 1; \
@@ -93,7 +99,7 @@ prove-cluster: .venv/ready  ## 90 minutes of faults on real nodes: make prove-cl
 		$(BIN)/python -m tests.soak $$shape --for $(or $(SECONDS),600) || exit 1; \
 	done
 
-bench: .venv/ready  ## measure: a table, a JSON file and a picture
+bench: compile  ## measure: a table, a JSON file and a picture
 	$(BIN)/python -m benchmarks $(BENCH)
 
 reference: .venv/ready  ## write the generated pages in docs/reference, and the README's figures
@@ -109,7 +115,7 @@ PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check 
 define install
 	@$(PIP_INSTALL) --require-hashes -r $(1) \
 		|| { echo "The dependencies could not be installed. Check the network and the free space, and run make again."; exit 1; }
-	@$(PIP_INSTALL) --no-deps --no-build-isolation --editable .
+	@ROPEWALK_COMPILED=0 $(PIP_INSTALL) --no-deps --no-build-isolation --editable .
 endef
 
 $(BIN)/pip:

@@ -5,7 +5,7 @@ FROM python:3.11-slim
 WORKDIR /srv/ropewalk
 COPY constraints.txt pyproject.toml README.md LICENSE SECURITY.md ./
 COPY ropewalk ropewalk
-COPY tools/stubs_hook.py tools/stubs_hook.py
+COPY tools tools
 COPY examples/story examples/story
 ARG EXTRAS=fast,nats,s3
 # The versions that the tests run with, without their checksums: the package itself has none.

@@ -7,7 +7,9 @@ from typing import TYPE_CHECKING
 
 from ropewalk.compat import install_aliases
 from ropewalk.exports import lazy_exports
+from ropewalk.extensions import install_extensions
 
+install_extensions()
 install_aliases()
 
 if TYPE_CHECKING:

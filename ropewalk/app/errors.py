@@ -14,6 +14,7 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from ropewalk.errors import InvalidResult, Rejected
+from ropewalk.extensions import OWN_FILES
 
 _PACKAGE: Final = f"{Path(__file__).parents[1]}/"
 _STORY: Final = f"{_PACKAGE}systems/story_example/"
@@ -83,7 +84,7 @@ def line_of_frames(frames: Sequence[tuple[CodeType, int]]) -> str:
 def _is_library(file: str) -> bool:
     if file.startswith(_STORY):
         return False
-    return file.startswith((_PACKAGE, "<frozen")) or file.endswith(("/contextlib.py", "/functools.py"))
+    return file.startswith((*OWN_FILES, "<frozen")) or file.endswith(("/contextlib.py", "/functools.py"))
 
 
 def _is_installed(file: str) -> bool:

@@ -17,7 +17,6 @@ from typing import Final, cast
 import click
 import msgspec
 
-import ropewalk
 from ropewalk.app.application import App, check_subscriptions
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.registry import APP_CODE
@@ -30,6 +29,7 @@ from ropewalk.cli_toolkit.options import Seconds, as_region, stacked
 from ropewalk.core.limits import PARTITIONS_MAX, REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.extensions import OWN_FILES
 from ropewalk.host.code_references import Form, reference_mistake
 from ropewalk.http.cors import ORIGINS, parse_origin
 from ropewalk.http.limits import IDLE_S
@@ -45,7 +45,7 @@ from ropewalk.storage.urls import is_shared
 
 PORTS: Final = click.IntRange(0, 65_535)
 
-_NOT_THE_USERS: Final = ("<frozen importlib", importlib.__file__, f"{Path(ropewalk.__file__).parent}/")
+_NOT_THE_USERS: Final = ("<frozen importlib", importlib.__file__, *OWN_FILES)
 """File name prefixes of traceback frames that belong to importlib or Ropewalk, not to the user."""
 
 

@@ -11,7 +11,7 @@ arguments are wrapped, and none of them is called for a command.
 
 Promise:    every module and public name of an earlier release can be imported, and gives its successor.
 Not given:  types for all old names. The wheel has stubs for the old module paths that were documented
-            (tools/stubs_hook.py). Type checkers don't see other old paths, old names in a module that kept its path,
+            (tools/stubs.py). Type checkers don't see other old paths, old names in a module that kept its path,
             or old attributes and keywords.
 Checked by: tests/compat/test_old_names.py, tests/compat/test_old_members.py
 """
@@ -21,9 +21,11 @@ import sys
 from collections.abc import Callable, Sequence
 from functools import partial, wraps
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder
 from types import CodeType, ModuleType
 from typing import Any, Final, get_args
+
+from ropewalk.extensions import CompiledLoader
 
 
 def _read_table(name: str) -> list[list[str]]:
@@ -104,7 +106,7 @@ def _old_package_member(package: str, name: str) -> object:
     return getattr(import_module(MODULES[package]), name)
 
 
-class _LoaderWithOldNames(SourceFileLoader):
+class _LoaderWithOldNames(CompiledLoader):
     def exec_module(self, module: ModuleType) -> None:
         super().exec_module(module)
         if self.name in NAMES:

@@ -22,6 +22,7 @@ from ropewalk.core.keyed import Applied, Entry, KeyedMachine
 from ropewalk.core.machine import Batch, Machine, Outcome
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Bug, InvalidResult, Rejected
+from ropewalk.extensions import OWN_FILES
 from ropewalk.replication.sites.machine import SiteMachine
 from ropewalk.runtime.purity import ADVICE, PurityCheck, Violation, repr_of
 
@@ -37,7 +38,6 @@ _SAME_NS: Final = 5 * 10**9
 _CHAIN_MAX: Final = 3_000
 """Records in a row that only messages may cause. At the end of a run they take no time, so no timeout ends them."""
 
-_PACKAGE: Final = Path(__file__).parents[2]
 _UNWRITABLE: Final = (ValueError, TypeError, OverflowError, AttributeError, RecursionError)
 """The errors that msgspec raises for a value that it can't encode, or can't decode as its type."""
 
@@ -297,7 +297,7 @@ def shown(encoded: bytes) -> str:
 def told(error: Exception) -> str:
     """Describe an exception, with the line of the service's code that raised it."""
     frames = traceback.extract_tb((error.__cause__ or error).__traceback__)
-    own = [frame for frame in frames if _PACKAGE not in Path(frame.filename).parents]
+    own = [frame for frame in frames if not frame.filename.startswith(OWN_FILES)]
     where = f" ({Path(own[-1].filename).name}, line {own[-1].lineno})" if own else ""
     return f"{type(error).__name__}: {error}{where}"
 

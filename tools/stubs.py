@@ -1,4 +1,4 @@
-"""A build hook that adds type stubs for old module paths to the wheel.
+"""The wheel's type stubs for old module paths.
 
 At run time `ropewalk.compat` resolves these paths with an import hook, which type checkers don't run. The stubs are
 generated from its tables, so the source tree has no file for an old path.
@@ -6,13 +6,8 @@ generated from its tables, so the source tree has no file for an old path.
 Checked by: tests/test_package.py
 """
 
-import runpy
 from collections.abc import Mapping
-from pathlib import Path
-from tempfile import TemporaryDirectory
-from typing import Any, Final
-
-from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+from typing import Final
 
 DOCUMENTED: Final = """
 communication.admission communication.client communication.rendezvous communication.retries
@@ -26,28 +21,6 @@ services.transactions.service services.unique services.views services.webhooks.s
 systems.commerce.checkout.outside
 """
 """The old module paths that users of 0.2.0 were shown. Stubs for all others would crowd an editor's suggestions."""
-
-
-class StubsHook(BuildHookInterface):  # type: ignore[type-arg]
-    """Writes the stubs into a temporary folder, and includes them in the wheel."""
-
-    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Generate the stubs, unless the install is editable: its package is the source tree."""
-        self._folder = TemporaryDirectory()
-        if version == "editable":
-            return
-        # The package can't be imported here: its dependencies aren't installed.
-        compat = runpy.run_path(str(Path(self.root, "ropewalk", "compat", "__init__.py")))
-        for path, text in stubs(compat["MODULES"], compat["NAMES"]).items():
-            file = Path(self._folder.name, path)
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text, encoding="utf-8")
-            build_data["force_include"][str(file)] = path
-
-    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
-        """Remove the temporary folder."""
-        del version, build_data, artifact_path
-        self._folder.cleanup()
 
 
 def stubs(modules: Mapping[str, str], names: Mapping[str, Mapping[str, str]]) -> dict[str, str]:

@@ -1,0 +1,58 @@
+"""The build hook: it adds the compiled modules and the stubs of old module paths to the wheel.
+
+If compiling fails, the wheel is pure Python. `ROPEWALK_COMPILED=1` makes that an error, and `0` compiles nothing.
+
+Checked by: tests/test_package.py, tests/test_extensions.py
+"""
+
+import os
+import sys
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+
+class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
+    """Writes the wheel's generated files into a temporary folder, and includes them."""
+
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        """Generate the files. An editable install's package is the source tree, so it is compiled in place."""
+        # These modules need none of Ropewalk's dependencies, which aren't installed yet.
+        sys.path.insert(0, self.root)
+        from ropewalk.compat import MODULES, NAMES
+        from tools.stubs import stubs
+
+        self._folder = TemporaryDirectory()
+        folder = Path(self._folder.name)
+        if version == "editable":
+            self._compile(Path(self.root))
+            return
+        if files := self._compile(folder):
+            build_data.update(pure_python=False, infer_tag=True)
+        for path, text in stubs(MODULES, NAMES).items():
+            files.append(file := folder / path)
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_text(text, encoding="utf-8")
+        build_data["force_include"].update({str(file): os.path.relpath(file, folder) for file in files})
+
+    def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
+        """Remove the temporary folder."""
+        del version, build_data, artifact_path
+        self._folder.cleanup()
+
+    def _compile(self, root: Path) -> list[Path]:
+        from ropewalk.extensions import FOLDER, wants_compiled
+
+        if wants_compiled() is False or os.name != "posix":
+            return []
+        from tools.compile import CompileFailed, build
+
+        try:
+            return build(root / FOLDER)
+        except (CompileFailed, OSError) as error:
+            if wants_compiled():
+                raise
+            self.app.display_warning(f"Ropewalk will run as plain Python, which is slower. {error}")
+            return []
