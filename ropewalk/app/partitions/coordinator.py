@@ -403,7 +403,8 @@ class LockCoordinator:
         if command.has_ended:
             return
         self.leases.end(command)
-        self.predictor.pending.pop(command, None)
+        if command in self.predictor.pending:
+            self.predictor.abandon(command)
         if command in self.convoys.by_command:
             self.convoys.remove(command)
         if command in self.prefetchers:

@@ -4,7 +4,7 @@
     with                                lock ──► run ────────► commit
 
 A leader learns this from the commands that it commits. A prediction only asks for locks: the run is validated like
-any other. After a wrong one, the function must earn its trust again.
+any other. After a wrong or late one, the function must earn its trust again.
 
 Promise:    a lock that a command doesn't need delays it for a bounded time, and its denial is ignored.
 Checked by: tests/app/partitions/test_lock_predictor.py
@@ -95,7 +95,13 @@ class LockPredictor:
         for command in self.pending:
             if self._leases.time_ns - command.since_ns < _PATIENCE_NS:
                 return
+            self.patterns[command.name].score = 0
             self._leases.schedule(command)
+
+    def abandon(self, command: WaitingCommand) -> None:
+        """Forget a pending command that has ended. Its retry runs first: it may not need the locks that were late."""
+        del self.pending[command]
+        self.patterns[command.name].score = 0
 
     def withdraw(self, command: WaitingCommand) -> None:
         """Let a pending command run without its predicted locks."""

@@ -9,6 +9,7 @@ import pytest
 from ropewalk import App, Refuse
 from ropewalk.app.locking.lock_messages import Ask, Commit, decode_mail
 from ropewalk.app.partitions.participant import LockParticipant
+from ropewalk.errors import NotAccepted
 from tests.app.partitions import test_faults
 from tests.app.partitions.test_faults import A, B, C, Story, usual_bounds  # noqa: F401
 from tests.runtime.partition.test_leader import seconds_pass
@@ -100,6 +101,19 @@ def test_a_wrong_prediction_of_a_partition_that_is_down_delays_one_call_briefly(
         await train(s)
         s.take_down(2)
         assert await s.call(pay, A[1], C[0], 0, deadline_s=1) == 0
+        assert await s.call(pay, A[1], C[0], 0, deadline_s=0.1) == 0
+        await s.recover()
+
+    Story(story)
+
+
+@pytest.mark.parametrize(("points", "deadline_s"), [(0, 0.1), (1, 2)])
+def test_predictions_stop_once_a_lock_has_not_come_in_time(points, deadline_s):
+    async def story(s):
+        await train(s)
+        s.take_down(2)
+        with pytest.raises(NotAccepted):
+            await s.call(pay, A[2], C[1], points, deadline_s=deadline_s)
         assert await s.call(pay, A[1], C[0], 0, deadline_s=0.1) == 0
         await s.recover()
 
