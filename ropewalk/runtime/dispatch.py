@@ -8,14 +8,14 @@ Unlike the requests of one `submit`, they may be in different records, and each 
 Promise:    each request gets one outcome, which is what a `submit` of it alone would have returned or raised; a
             cancelled request is not sent again.
 Not given:  their order, if one is refused or the leader changes.
-Checked by: tests/http/test_direct_commands.py, tests/runtime/test_remote_partition.py
+Checked by: tests/runtime/test_dispatch.py, tests/http/test_direct_commands.py, tests/runtime/test_remote_partition.py
 """
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextvars import copy_context
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -27,6 +27,9 @@ from ropewalk.runtime.handles import Answers, PartitionHandle
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.placed_partition import PlacedPartition, replica_of
 from ropewalk.runtime.remote_partition import RemotePartition, Retry
+
+_STRAGGLER_S: Final = 0.1
+"""How long a request that waits for a lock may hold back the outcomes of those queued after it."""
 
 Outcomes = Sequence[tuple[int, Answers | Exception]]
 """The numbers and outcomes of requests that have just ended."""
@@ -98,16 +101,20 @@ class Dispatch(msgspec.Struct):
             return False
         # A connection's own context is that of the task that opened it.
         on_outcomes = partial(copy_context().run, self._receive, partition)
-        if not remote.send_each(requests, numbers, self.deadline_s, self.priority, on_outcomes, self.start_task):
+        if not remote.send_each(requests, numbers, self.deadline_s, self.priority, on_outcomes, self._start_rpc):
             return False
         self._forwarded.update(dict.fromkeys(numbers, partition))
         self.remote_leaders += 1
         return True
 
-    def _collect(
-        self, partition: PartitionHandle, queued: "Iterable[tuple[int, asyncio.Future[Answers]]]", _: object = None
-    ) -> None:
-        """Report the queued requests that have ended, and wait for the oldest other one: replies come in order."""
+    def _start_rpc(self, exchange: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
+        """Run an RPC in a task. If a shutdown cancels that, its requests still get their outcomes."""
+        self._futures.append(task := self.start_task(exchange))
+        task.add_done_callback(lambda _: self.cancel() if task.cancelled() and not self._is_cancelled else None)
+        return task
+
+    def _collect(self, partition: PartitionHandle, queued: "Iterable[tuple[int, asyncio.Future[Answers]]]") -> None:
+        """Report the queued requests that have ended, and watch the others."""
         pending, moved = [], self.rerouting and [self.rerouting.reply]
         outcomes: list[tuple[int, Answers | Exception]] = []
         for number, future in queued:
@@ -127,7 +134,7 @@ class Dispatch(msgspec.Struct):
                 else:
                     outcomes.append((number, error))
         if pending:
-            pending[0][1].add_done_callback(partial(self._collect, partition, pending))
+            _watch(pending[0][1], partial(self._collect, partition, pending), has_others=len(pending) > 1)
         if outcomes:
             self.on_outcomes(partition, outcomes)
 
@@ -172,6 +179,22 @@ class Dispatch(msgspec.Struct):
         task.add_done_callback(report)
         if self._is_cancelled:
             task.cancel()
+
+
+def _watch(oldest: "asyncio.Future[Answers]", collect: Callable[[], None], *, has_others: bool) -> None:
+    """Call `collect` once: when the oldest request ends, as it usually does first, or when others may have."""
+
+    def end(_: object) -> None:
+        if timer is not None:
+            timer.cancel()
+        collect()
+
+    def time_out() -> None:
+        if oldest.remove_done_callback(end):
+            collect()
+
+    timer = oldest.get_loop().call_later(_STRAGGLER_S, time_out) if has_others else None
+    oldest.add_done_callback(end)
 
 
 def _withdrawn() -> OutcomeUnknown:
