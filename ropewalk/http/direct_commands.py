@@ -67,6 +67,10 @@ _GATHERED_SHARE: Final = 0.5
 _LINGERS: Final = 3
 """The longest wait, in multiples of a record's. The requests are divided among several leaders."""
 
+_CROWD: Final = 16
+_UNTRACED_REQUESTS: Final = 1_000
+"""With a crowd of callers, so many requests pass between samples. A traced one leaves its batch, and costs twenty."""
+
 _OK, _SERVER_ERROR = int(HTTPStatus.OK), int(HTTPStatus.INTERNAL_SERVER_ERROR)
 
 
@@ -174,6 +178,7 @@ class DirectCommands:
         self._callers = self._remote_leaders = 0
         """The recent peaks of the requests in progress, and of the remote leaders that one submission reached."""
         self._enough = 0.0
+        self._untraced = _UNTRACED_REQUESTS
 
     def add(self, request: DirectRequest) -> None:
         """Submit a complete request together with the others of this turn, or under load of the next few."""
@@ -190,8 +195,10 @@ class DirectCommands:
 
     def _submit(self) -> None:
         arrived, self._arrived, self._timer = self._arrived, [], None
-        if (samples := arrived[-1].route.samples) is not None and samples.is_due:
-            traced = arrived.pop()
+        self._untraced += len(arrived)
+        may_trace = self.unanswered + len(arrived) < _CROWD or self._untraced >= _UNTRACED_REQUESTS
+        if may_trace and (samples := arrived[-1].route.samples) is not None and samples.is_due:
+            traced, self._untraced = arrived.pop(), 0
             traced.responder.decline(traced)
         known: dict[object, tuple[_Batch, Sequence[PartitionHandle], Callable[[Any], int] | None]] = {}
         batches: dict[object, _Batch] = {}

@@ -19,6 +19,7 @@ from ropewalk.http.problems import Problem
 from ropewalk.http.requests import request_id_for, request_id_of, with_body
 from ropewalk.http.server import serving_application
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
+from ropewalk.observability.span_recorder import Sampler
 from ropewalk.runtime import Placement
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.calls import Bounds
@@ -249,6 +250,18 @@ async def test_a_bad_request_in_a_batch_costs_only_its_caller(make) -> None:
         await until(lambda: all(callers.values()))
         assert [response.status_code // 100 for [response] in callers.values()] == [2, 5, 2, 4, 4, 2]
         assert len({msgspec.json.decode(callers[amount][0].body)["token"] for amount in (1, 2, 3)}) == 1
+
+
+@pytest.mark.parametrize(("callers", "traced"), [(1, 12), (100, 2)])
+async def test_a_crowd_is_traced_once_in_a_thousand_requests(callers, traced) -> None:
+    async with open_node(keyed(), open_engine("memory:")) as node:
+        [route], commands, responses = Counted(node).direct_routes, DirectCommands(asyncio.create_task), Responses()
+        route.samples = Sampler()
+        for wave in range(1, 13):
+            for _ in range(callers):
+                commands.add(DirectRequest(route, responses, {}, msgspec.json.encode(ONE)))
+            await until(lambda sent=wave * callers: len(responses) == sent)
+        assert [each.status_code for each in responses].count(400) == traced
 
 
 async def test_a_batch_that_does_not_fit_is_refused_only_in_part_and_at_once() -> None:
