@@ -2,9 +2,9 @@ PYTHON ?= python3
 BIN := .venv/bin
 
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
-test quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
+test uncompiled quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo setup compile test quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
+.PHONY: demo setup compile test uncompiled quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -23,10 +23,15 @@ compile = $(1)/python -m tools.compile || { [ -z "$$CI" ] && echo "Compiling fai
 
 COMPILE_LEDGER := $(BIN)/python -c 'from ropewalk.systems.payments.warmup import warm_up_payments; warm_up_payments()'
 
-test: compile .venv/collected  ## every test; as root with apt-get, first install the outside programs that are missing
+test: .venv/collected  ## every test; as root with apt-get, first install the outside programs that are missing
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(BIN)/python tests/programs.py || true; fi
+	@$(call compile,$(BIN))
 	@$(COMPILE_LEDGER)
 	$(BIN)/python -m pytest -q -n 4 --dist worksteal $(TEST)
+	$(if $(TEST),,@$(MAKE) --no-print-directory uncompiled)
+
+uncompiled: .venv/ready  ## the tests of the compiled modules, with their source instead
+	ROPEWALK_COMPILED=0 $(BIN)/python -m pytest -q -n 2 --dist worksteal tests/app/test_timeouts.py $$($(BIN)/python -m tools.compile --tests)
 
 quick: compile .venv/collected  ## unit tests and a few seeds of each simulation, with no outside program
 	@$(COMPILE_LEDGER)
@@ -110,6 +115,7 @@ docs: reference  ## build the manual as a site in build/site; a broken link is a
 	@echo "Open build/site/index.html"
 
 # $(call install,FILE): install the pinned packages of FILE, and this folder, in .venv.
+# It builds no extensions, so that `make demo` starts soon.
 # pip would compile every module to bytecode, which takes most of its time. Python does it for those that are imported.
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 define install

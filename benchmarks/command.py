@@ -137,6 +137,7 @@ def _compare(
         before, after = commits.resolve(against), commits.current()
     except ValueError as error:
         raise click.BadParameter(str(error), param_hint="--against") from None
+    commits.compile_tree(_ROOT)
     rows, notes, failures = {}, {}, {}
     for name, tell in _with_progress(names, console):
         row = bounded_for(ROWS[name], scale)

@@ -3,6 +3,7 @@
 Exports stay in `build/against`, with their compiled files. They use the dependencies that are installed today.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -51,14 +52,22 @@ def tree_for(commit: str, module: str) -> tuple[Path, str]:
     return tree, f"{commit} can't import today's row, and ran its own: git diff {commit} benchmarks/rows/{module}.py"
 
 
+def compile_tree(tree: Path) -> None:
+    """Build a tree's extensions with its own tool, if it has one. A failure is raised: it would skew a comparison."""
+    if (tree / "tools" / "compile.py").exists() and os.environ.get("ROPEWALK_COMPILED") != "0":
+        subprocess.run([sys.executable, "-m", "tools.compile"], cwd=tree, check=True)
+
+
 def _exported(commit: str, tree: Path) -> Path:
     if not tree.exists():
         tree.parent.mkdir(parents=True, exist_ok=True)
         partial = Path(tempfile.mkdtemp(dir=tree.parent))
         partial.chmod(0o755)
-        archive = _git("archive", commit, "ropewalk", "benchmarks", "examples")
+        folders = _git("ls-tree", "--name-only", commit, "ropewalk", "benchmarks", "examples", "tools")
+        archive = _git("archive", commit, *folders.decode().split())
         subprocess.run(["tar", "-x", "-C", partial], input=archive, check=True)
         partial.rename(tree)
+    compile_tree(tree)
     return tree
 
 

@@ -1,16 +1,22 @@
 # An image of a service: build it in the root of a clone, with the service's module in SERVICE.
 #     docker build --file deploy/Dockerfile --build-arg SERVICE=examples/first_service.py --tag seats .
 # SERVICE may be a folder. REQUIREMENTS then names a file in it that lists the service's own packages.
-FROM python:3.11-slim
+
+# This stage has a C compiler, which the final image doesn't need.
+FROM python:3.11 AS build
 WORKDIR /srv/ropewalk
 COPY constraints.txt pyproject.toml README.md LICENSE SECURITY.md ./
 COPY ropewalk ropewalk
 COPY tools tools
 COPY examples/story examples/story
 ARG EXTRAS=fast,nats,s3
+ENV ROPEWALK_COMPILED=1
 # The versions that the tests run with, without their checksums: the package itself has none.
 RUN sed -e '/^ /d' -e 's/ \\$//' constraints.txt > versions.txt \
-    && pip install --no-cache-dir --constraint versions.txt ".[${EXTRAS}]"
+    && pip install --no-cache-dir --ignore-installed --root /installed --constraint versions.txt ".[${EXTRAS}]"
+
+FROM python:3.11-slim
+COPY --from=build /installed/usr/local /usr/local
 ARG SERVICE
 WORKDIR /srv/service
 COPY ${SERVICE} ./

@@ -48,6 +48,7 @@ PROGRAMS = {
     "curl": Program(Installer.APT, "curl"),
     "ffmpeg": Program(Installer.APT, "ffmpeg"),
     "ffprobe": Program(Installer.APT, "ffmpeg"),
+    "gcc": Program(Installer.APT, "build-essential"),
     "haproxy": Program(Installer.APT, "haproxy"),
     "initdb": Program(Installer.APT, "postgresql", _POSTGRESQL_FOLDERS),
     "ip": Program(Installer.APT, "iproute2"),

@@ -25,7 +25,8 @@ pytestmark = pytest.mark.slow
 ROOT = Path(__file__).parents[1]
 FOLDERS = ("ropewalk", "tests", "benchmarks", "examples", "tools")
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ".sql", ".json", ".html", ".css", ".js", ".svg", ".yaml", ".yml", ""}
-NOT_OURS = {"__pycache__", "build", "dist", "demo-data", "bench-results"}
+TEXT_SUFFIXES |= {".pxd", ".pyx"}
+NOT_OURS = {"__pycache__", "_compiled", "build", "dist", "demo-data", "bench-results"}
 
 
 def our_files(folder: Path = ROOT) -> Iterator[Path]:

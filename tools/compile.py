@@ -2,6 +2,7 @@
 
     python -m tools.compile                                         build what has changed
     python -m tools.compile --annotate ropewalk/core/sstable.py     show the lines that still call Python
+    python -m tools.compile --tests                                 list these modules' tests
 
 `CC`, `CFLAGS`, `LDFLAGS` and `ARCHFLAGS` are honoured. Extensions are cached in `$XDG_CACHE_HOME/ropewalk/extensions`
 under a digest of all their inputs, so clones and repeated installs share them. `ropewalk.extensions` loads them.
@@ -87,6 +88,12 @@ def modules_of(sources: dict[Path, bytes]) -> list[Path]:
 def module_name(path: Path) -> str:
     """Return the dotted name of a source file's module."""
     return ".".join(path.with_suffix("").parts)
+
+
+def tests_of(sources: dict[Path, bytes]) -> list[str]:
+    """Return the test files that these modules name under `Checked by:`."""
+    notes = [text.decode().partition("\nChecked by:")[2].partition('"""')[0] for text in sources.values()]
+    return sorted({file for note in notes for file in re.findall(r"tests/[\w/]+\.py", note)})
 
 
 class _Compiler:
@@ -183,19 +190,20 @@ def _run(command: list[str], folder: Path) -> str:
 
 
 def main() -> None:
-    """Build in this clone, or annotate one module."""
+    """Build in this clone, unless an option asks for something else."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument(
-        "--annotate", type=Path, metavar="FILE", help="only run Cython, and write its report to build/"
-    )
-    annotated = parser.parse_args().annotate
+    parser.add_argument("--annotate", type=Path, metavar="FILE")
+    parser.add_argument("--tests", action="store_true")
+    options = parser.parse_args()
     try:
-        if annotated is None:
+        if options.tests:
+            sys.stdout.writelines(f"{file}\n" for file in tests_of(read_sources()))
+        elif file := options.annotate:
+            (ROOT / "build").mkdir(exist_ok=True)
+            _run([sys.executable, *_CYTHON, "-a", str(file.resolve()), "-o", f"build/{file.stem}.c"], ROOT)
+            sys.stdout.write(f"Open build/{file.stem}.html\n")
+        else:
             build(ROOT / FOLDER)
-            return
-        (ROOT / "build").mkdir(exist_ok=True)
-        _run([sys.executable, *_CYTHON, "-a", str(annotated.resolve()), "-o", f"build/{annotated.stem}.c"], ROOT)
-        sys.stdout.write(f"Open build/{annotated.stem}.html\n")
     except CompileFailed as error:
         sys.exit(str(error))
 

@@ -49,6 +49,8 @@ class _Member(TypedDict):
     adding: NotRequired[Sequence[str]]
     dropping: NotRequired[Sequence[str]]
     emptied: NotRequired[bool]
+    compiled: NotRequired[bool]
+    why_uncompiled: NotRequired[str]
 
 
 class _Verified(TypedDict):
@@ -105,7 +107,8 @@ _COPIES: Final = {"copies": "copies in"}
 def status(*, has_rows: bool, url: str, as_json: bool) -> None:
     """Show the nodes of a cluster, who leads each partition, and how far replicas are behind.
 
-    If nodes have different partitions, it also shows where the replicas are, and which are moving.
+    If nodes have different partitions, it also shows where the replicas are, and which are moving. It says
+    whether the nodes run compiled or as plain Python.
 
     Nodes that have stopped answering are listed for an hour. Warnings follow, for example that storage is nearly
     full.
@@ -328,12 +331,26 @@ def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
     else:
         titles = _TITLES | ({"home": "home"} if homes else {})
         print_table(titles | ({"nodes": "replicas on"} if is_spread else {}) | (_COPIES if regions else {}), rows)
+    for line in _builds(members):
+        say(line)
     for line in _replica_warnings(found) if is_spread else ():
         say(line)
     entries = [each for member in members for each in member.get("attention", ())]
     for warning, senders in _warnings(members).items():
         times = [each["since"] for each in entries if warning.startswith(each["problem"])]
         say(f"Warning from {', '.join(senders)}: {warning}" + (f" Since {min(times)}." if times else ""))
+
+
+def _builds(members: Sequence[_Member]) -> Iterator[str]:
+    """Yield a line for the nodes that run compiled, and one for each reason not to."""
+    names: dict[str, list[str]] = {}
+    for member in members:
+        if "compiled" in member:
+            reason = member.get("why_uncompiled") or "an earlier release"
+            build = "compiled" if member["compiled"] else f"plain Python ({reason})"
+            names.setdefault(build, []).append(member["name"])
+    for build, nodes in names.items():
+        yield f"Build: {build}." if len(nodes) == len(members) else f"Build of {', '.join(nodes)}: {build}."
 
 
 def _homes(found: _Cluster, regions: Mapping[str, str]) -> Mapping[str, str]:

@@ -86,7 +86,7 @@ def release_digest() -> bytes:
     """Return an 8-byte digest of Ropewalk's source files, which differs between releases and checkouts."""
     state = hashlib.sha256()
     folder = Path(__file__).parents[1]
-    for path in sorted(folder.rglob("*.py")):
+    for path in sorted(each for each in folder.rglob("*.p*") if each.suffix in (".py", ".pxd", ".pyx")):
         state.update(path.relative_to(folder).as_posix().encode() + b"\0" + path.read_bytes())
     return state.digest()[:8]
 

@@ -88,7 +88,7 @@ def test_systemd_reads_the_units_and_they_start_what_there_is(tmp_path: Path) ->
 def test_the_image_has_all_that_its_package_is_built_from_and_starts_what_there_is(tmp_path: Path) -> None:
     """No container engine runs here, so the steps that can be wrong are done without one."""
     instructions = dict.fromkeys(re.findall(r"^([A-Z]+) (.+)$", (DEPLOY / "Dockerfile").read_text(), re.MULTILINE))
-    copied = [given.split() for name, given in instructions if name == "COPY" and "$" not in given]
+    copied = [given.split() for name, given in instructions if name == "COPY" and not re.search(r"\$|--from", given)]
     for *files, to in copied:
         (tmp_path / to).parent.mkdir(parents=True, exist_ok=True)
         for file in files:

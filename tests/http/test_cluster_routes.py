@@ -4,6 +4,7 @@ import asyncio
 from contextlib import AsyncExitStack
 
 from ropewalk import open_node
+from ropewalk.extensions import why_uncompiled
 from ropewalk.http.server import serving
 from ropewalk.storage.shared_memory import SharedMemory
 from tests import patient_httpx as httpx
@@ -20,6 +21,7 @@ def test_any_node_tells_who_leads_and_moves_it() -> None:
                 urls.append(await stack.enter_async_context(serving(node, port=0)))
             members = (await http.get(f"{urls[1]}/cluster")).json()["members"]
             assert [(each["name"], each["url"]) for each in members] == [("member-1", urls[0]), ("member-2", urls[1])]
+            assert (members[0]["compiled"], members[0]["why_uncompiled"]) == (not why_uncompiled(), why_uncompiled())
             moved = await http.post(f"{urls[0]}/cluster/move", json={"partition": "counters/1", "node": "member-2"})
             assert moved.json()["members"][1]["partitions"][1]["leads"]
             drained = await http.post(f"{urls[0]}/cluster/drain", json={"node": "member-2"})

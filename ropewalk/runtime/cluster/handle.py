@@ -13,6 +13,7 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.machine import Program
 from ropewalk.core.replica_moves import Moves
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError, invalid
+from ropewalk.extensions import why_uncompiled
 from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import Tasks, background_tasks, is_set_within, open_tasks
 from ropewalk.net.rpc import RpcTransport
@@ -419,6 +420,8 @@ class Cluster:
             workers=1 if self.worker is None else self.worker.count,
             home_regions_version=self.homes.version,
             attention=attention,
+            compiled=not why_uncompiled(),
+            why_uncompiled=why_uncompiled(),
         )
 
     def _set_drained(self, drained: bool) -> None:

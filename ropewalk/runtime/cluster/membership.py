@@ -82,6 +82,9 @@ class Member(msgspec.Struct, frozen=True):
     """The version of the home regions that it has read, or None if its release has none."""
     attention: Sequence[AttentionEntry] = ()
     """The entries behind `warnings`. Releases up to 0.4.0 send only the texts."""
+    compiled: bool = False
+    """True if it runs its hot modules as C extensions. Otherwise `why_uncompiled` has the reason."""
+    why_uncompiled: str = ""
 
     @property
     def leading(self) -> list[str]:
@@ -224,6 +227,8 @@ def _merged(name: str, workers: Sequence[Member]) -> Member:
         adding=[log for each in workers for log in each.adding],
         dropping=[log for each in workers for log in each.dropping],
         emptied=all(each.emptied for each in workers),
+        compiled=all(each.compiled for each in workers),
+        why_uncompiled=max(each.why_uncompiled for each in workers),
     )
 
 
