@@ -100,7 +100,8 @@ class Dispatch(msgspec.Struct):
         if not isinstance(remote, RemotePartition):
             return False
         # A connection's own context is that of the task that opened it.
-        on_outcomes = partial(copy_context().run, self._receive, partition)
+        run_here: Callable[..., None] = copy_context().run
+        on_outcomes = partial(run_here, self._receive, partition)
         if not remote.send_each(requests, numbers, self.deadline_s, self.priority, on_outcomes, self._start_rpc):
             return False
         self._forwarded.update(dict.fromkeys(numbers, partition))

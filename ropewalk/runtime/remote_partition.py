@@ -196,7 +196,7 @@ class RemotePartition:
                     outcomes = _with_refusals(outcomes)
                 if bytes not in map(type, outcomes):
                     self._acknowledged.append(batch.id)
-                    on_outcomes(numbers, outcomes)
+                    on_outcomes(numbers, outcomes)  # type: ignore[arg-type]
                     return
             for index, sent in enumerate(outcomes):
                 if sent is response or type(sent) is bytes:
