@@ -12,6 +12,9 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
 EXPORTS = ROOT / "build" / "against"
+BASELINE = "3ca85b60"
+"""Release 0.4.0, against which some rows have their targets."""
+
 _HARNESS = ("row_process.py", "measures.py", "driving.py")
 
 
@@ -40,9 +43,7 @@ def tree_of(commit: str) -> Path:
 
 def tree_for(commit: str, module: str) -> tuple[Path, str]:
     """Return a tree in which a row's module runs on a commit, and a note if the module isn't today's."""
-    tree = tree_of(commit)
-    unwanted = shutil.ignore_patterns("__pycache__")
-    shutil.copytree(ROOT / "benchmarks", tree / "benchmarks", ignore=unwanted, dirs_exist_ok=True)
+    tree = _with_benchmarks(tree_of(commit))
     probe = [sys.executable, "-c", f"import benchmarks.rows.{module}"]
     if subprocess.run(probe, cwd=tree, capture_output=True, check=False).returncode == 0:
         return tree, ""
@@ -58,6 +59,17 @@ def compile_tree(tree: Path) -> None:
         subprocess.run([sys.executable, "-m", "tools.compile"], cwd=tree, check=True)
 
 
+def baseline_tree() -> Path:
+    """Return a folder with the source of `BASELINE`, and today's benchmarks."""
+    return _with_benchmarks(tree_of(BASELINE))
+
+
+def _with_benchmarks(tree: Path) -> Path:
+    unwanted = shutil.ignore_patterns("__pycache__")
+    shutil.copytree(ROOT / "benchmarks", tree / "benchmarks", ignore=unwanted, dirs_exist_ok=True)
+    return tree
+
+
 def _exported(commit: str, tree: Path) -> Path:
     if not tree.exists():
         tree.parent.mkdir(parents=True, exist_ok=True)
@@ -66,7 +78,13 @@ def _exported(commit: str, tree: Path) -> Path:
         folders = _git("ls-tree", "--name-only", commit, "ropewalk", "benchmarks", "examples", "tools")
         archive = _git("archive", commit, *folders.decode().split())
         subprocess.run(["tar", "-x", "-C", partial], input=archive, check=True)
-        partial.rename(tree)
+        try:
+            partial.rename(tree)
+        except OSError:
+            # Another process may have exported it meanwhile.
+            shutil.rmtree(partial)
+            if not tree.exists():
+                raise
     compile_tree(tree)
     return tree
 

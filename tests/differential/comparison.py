@@ -1,0 +1,35 @@
+"""The histories of release 0.4.0, and their comparison with the checkout's."""
+
+import json
+import os
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import zip_longest
+from pathlib import Path
+
+from benchmarks.commits import BASELINE, ROOT, tree_of
+
+CONTEXT_CHARS = 400
+
+
+def released_histories(seeds: Sequence[int], calls: int) -> Iterator[list[str]]:
+    """Run histories on the release's source, in a process of their own."""
+    tree = tree_of(BASELINE)
+    command = [sys.executable, "-m", "tests.differential.histories", *map(str, (calls, *seeds))]
+    env = os.environ | {"PYTHONPATH": str(ROOT)}
+    with subprocess.Popen(command, cwd=tree, env=env, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        assert tree.samefile(Path(process.stdout.readline().strip())), "It has imported another source."
+        yield from map(json.loads, process.stdout)
+    assert process.returncode == 0
+
+
+def first_difference(released: Iterable[str], current: Iterable[str]) -> str:
+    """Describe the first line in which two histories differ, or return an empty text."""
+    for old, new in zip_longest(released, list(current), fillvalue="the end"):
+        if old != new:
+            at = len(os.path.commonprefix([old, new]))  # noqa: RUF071 - these are not paths
+            around = slice(max(0, at - CONTEXT_CHARS), at + CONTEXT_CHARS)
+            return f"{old[:60]}…\n  0.4.0: {old[around]}\n  now:   {new[around]}"
+    return ""
