@@ -70,6 +70,7 @@ SUPERVISORS = {
     "ropewalk/app/deploys/deploy_checks.py::first_misfit",
     "ropewalk/app/transactions/transaction.py::Transaction._migrated",
     "ropewalk/app/deploys/migrations.py::_fill",
+    "ropewalk/app/deploys/migrations.py::_index_page",
     "ropewalk/app/rows/encodings.py::FieldEncodings.encode",
     "ropewalk/app/rows/encodings.py::FieldEncodings.decode",
     "ropewalk/app/rows/encodings.py::FieldEncodings.deserialize",

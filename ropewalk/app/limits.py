@@ -74,6 +74,9 @@ IMPORT_RECORD_DAYS: Final = 30
 BACKFILL_ROWS: Final = 500
 """Rows that one record migrates, indexes or removes after a change of the schema: some tens of milliseconds."""
 
+INDEX_BUILD_ROWS: Final = 4_000
+"""Rows that one record adds to a new index, if that needs no migration, validator, constraint or lock."""
+
 CONFLICTS_MAX: Final = 20
 """Rows that are named when they break a new unique index."""
 

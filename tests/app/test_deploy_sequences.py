@@ -173,6 +173,7 @@ async def run_sequence(seed, changes=("rename", "upgrade", "widen", "field"), de
 @pytest.fixture(autouse=True)
 def _long_migrations(monkeypatch):
     monkeypatch.setattr(migrations, "BACKFILL_ROWS", 1)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 1)
 
 
 @pytest.mark.slow

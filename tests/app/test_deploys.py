@@ -508,6 +508,7 @@ def test_a_row_that_can_t_be_indexed_is_named_and_replaced_and_blocks_nothing_el
 
 def test_during_a_migration_a_random_default_has_one_value_and_the_progress_is_shown(monkeypatch):
     monkeypatch.setattr(migrations, "BACKFILL_ROWS", 1)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 1)
     first, new, engine = version(), version(("token", UUID, field(default_factory=uuid4))), MemoryEngine()
 
     async def main():

@@ -62,7 +62,8 @@ class GeneratedHistory(RetryingCallers):
         self.copied_per_step, self.swept_per_step = random.choice((7, 40)), random.choice((15, 60))
         self.limits = {
             "ENQUEUED_AT_ONCE": random.choice((1, 2, 3, 256)),
-            "BACKFILL_ROWS": random.choice((1, 3)),
+            "BACKFILL_ROWS": (backfill_rows := random.choice((1, 3))),
+            "INDEX_BUILD_ROWS": 2 * backfill_rows - 1,
             "WAITING_COMMANDS_MAX": random.choice((3, 4_096, 4_096)),
             # In the real ratio to each other.
             "EXPIRY_STEP_ROWS": (step := random.choice((4, 8))),

@@ -21,8 +21,16 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from ropewalk.app.deploys.earlier_rows import undecided_fields
+from ropewalk.app.deploys.index_build import IndexBatch, note_if_refused
 from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
-from ropewalk.app.limits import BACKFILL_RETRY_S, BACKFILL_ROWS, CONFLICTS_MAX, RECORD_RESULT_BYTES, RECORD_RUN_S
+from ropewalk.app.limits import (
+    BACKFILL_RETRY_S,
+    BACKFILL_ROWS,
+    CONFLICTS_MAX,
+    INDEX_BUILD_ROWS,
+    RECORD_RESULT_BYTES,
+    RECORD_RUN_S,
+)
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import reason_of, varying_defaults
@@ -36,6 +44,7 @@ from ropewalk.app.store.schema import (
     COUNTS,
     LOCKS,
     LOCKS_END,
+    PREFIX_BYTES,
     QUEUE,
     QUEUE_END,
     VIOLATION,
@@ -139,6 +148,9 @@ def _reconciled_table(
     backfill = before.backfill
     if backfill is not None and backfill.awaited:
         backfill = None if backfill.is_elsewhere else replace(backfill, awaited=[])
+    if backfill is not None and not (before.types or backfill.migrates):
+        # Release 0.3.0 didn't store whether a pass had left obstacles out of the ready indexes.
+        backfill = replace(backfill, has_passed=True)
     if migrates:
         added = definition.fields.keys() - before.fields.keys() - {*definition.renamed.values()}
         backfill = Backfill(b"", True, dict(definition.renamed), list(definition.dropped), "".join(upgrade))
@@ -296,15 +308,26 @@ def advance(schema: Schema, code: Registry, store: Overlay, *, time_ns: int, tim
     return replace(schema, garbage=others if len(rows) < BACKFILL_ROWS else [(rows[-1][0] + b"\0", stop), *others])
 
 
-def backfilled(table: StoredTable, store: Overlay, *, time_ns: int, timeout_s: float, copies: int = 1) -> TableSchema:
+def backfilled(
+    table: StoredTable, store: Overlay, *, time_ns: int, timeout_s: float, copies: int = 1, takes_locks: bool = False
+) -> TableSchema:
     """Do one step of a table's backfill, and return its schema. Each write goes to `copies` partitions."""
     undecided: dict[str, str] = {}
-    schema = _step(table, store, undecided, time_ns=time_ns, timeout_s=timeout_s, copies=copies)
+    schema = _step(
+        table, store, undecided, time_ns=time_ns, timeout_s=timeout_s, copies=copies, takes_locks=takes_locks
+    )
     return replace(schema, undecided=undecided | schema.undecided) if undecided else schema
 
 
 def _step(
-    table: StoredTable, store: Overlay, undecided: dict[str, str], *, time_ns: int, timeout_s: float, copies: int
+    table: StoredTable,
+    store: Overlay,
+    undecided: dict[str, str],
+    *,
+    time_ns: int,
+    timeout_s: float,
+    copies: int,
+    takes_locks: bool,
 ) -> TableSchema:
     began_s, backfill = monotonic(), cast(Backfill, table.schema.backfill)
 
@@ -328,6 +351,21 @@ def _step(
             return replace(table.schema, backfill=backfill.restarted())
         return replace(table.schema, backfill=replace(backfill, obstacles=left, retry_ns=retry_ns(), has_passed=True))
     obstacles, size = list(backfill.obstacles), 0
+    # Unless an earlier pass has met obstacles, the ready indexes have all rows.
+    if not (backfill.migrates or backfill.has_passed):
+        batch = IndexBatch(table, copies=copies, ends_s=began_s + RECORD_RUN_S)
+        is_cheap = batch.is_plain and not (takes_locks or table.codec.has_user_code)
+        rows_left = INDEX_BUILD_ROWS if is_cheap else max(1, BACKFILL_ROWS // copies)
+        while page := store.page(
+            table.prefix + backfill.start, table.prefix + END, limit=min(rows_left, BACKFILL_ROWS)
+        ):
+            if count := _index_page(table, batch, page, store, obstacles, timeout_s):
+                start, size, rows_left = page[count - 1][0][PREFIX_BYTES:] + b"\0", batch.size, rows_left - count
+                backfill = replace(backfill, start=start, obstacles=obstacles, done=backfill.done + count)
+                if not rows_left or size >= RECORD_RESULT_BYTES or is_slow():
+                    return replace(table.schema, backfill=backfill)
+            if count < len(page):
+                break
     page = store.page(table.prefix + backfill.start, table.prefix + END, limit=BACKFILL_ROWS + 1)
     for count, (stored_key, stored) in enumerate(page):
         key = stored_key[len(table.prefix) :]
@@ -341,8 +379,7 @@ def _step(
         if table.element_encoders or (table.history and backfill.upgrade):
             added = islice(reversed(store.writes.items()), len(store.writes) - written)
             size += sum(len(each) + len(value) for each, value in added if each != stored_key) * copies
-        if found and (len(obstacles) < CONFLICTS_MAX or all(each.indexes != found.indexes for each in obstacles)):
-            obstacles.append(found)
+        _note_obstacle(obstacles, found)
     after = replace(backfill, obstacles=obstacles, retry_ns=retry_ns(), has_passed=True) if obstacles else None
     if backfill.migrates and table.history is not None and (start := backfill.versions_start) != END:
         if not page:
@@ -352,6 +389,40 @@ def _step(
             backfill, start=END, obstacles=obstacles, done=backfill.done + len(page), versions_start=start
         )
     return replace(table.schema, indexes=_finished(table.schema.indexes, obstacles), backfill=after)
+
+
+def _index_page(
+    table: StoredTable,
+    batch: IndexBatch,
+    page: list[tuple[bytes, bytes]],
+    store: Overlay,
+    obstacles: list[Obstacle],
+    timeout_s: float,
+) -> int:
+    """Add the first rows of a page to the new indexes, and return their number."""
+    encoded: list[tuple[bytes, list[bytes | None]]] = []
+    failed = []
+    try:
+        # The last row that begins has its whole time limit too.
+        Watch(f"The migration of {table.definition.name}", timeout_s + RECORD_RUN_S).run(batch.encode, page, encoded)
+    except STOPPING:
+        raise
+    except BaseException as error:  # noqa: BLE001 - whatever the app's functions and validators raise
+        failed = [_unreadable(table, key[PREFIX_BYTES:], stored, error) for key, stored in page[len(encoded) :][:1]]
+    if batch.is_plain:
+        store.writes.update({entry: key for key, entries in encoded for entry in entries if entry})
+    else:
+        for (key, entries), (_, stored) in zip(encoded, page, strict=False):
+            by_index = [(batch.indexes[each[:PREFIX_BYTES]], each) for each in entries if each]
+            _note_obstacle(obstacles, _add_entries(table, key, stored, by_index, store))
+    for each in failed:
+        _note_obstacle(obstacles, each)
+    return len(encoded) + len(failed)
+
+
+def _note_obstacle(obstacles: list[Obstacle], found: Obstacle | None) -> None:
+    if found and (len(obstacles) < CONFLICTS_MAX or all(each.indexes != found.indexes for each in obstacles)):
+        obstacles.append(found)
 
 
 def is_step_full(rows: int, size: int) -> bool:
@@ -409,9 +480,7 @@ def _fill(
             outdated.update(table.uncertain_entries(key, stored))
         if not json.endswith(MARK) and (not reasons or any(each.encodings.declared for each in table.codec.encoding)):
             json = table.codec.dump_stored(row)
-        refused = table.definition.refused_rows
-        if len(refused) < CONFLICTS_MAX and not table.definition.codec.passes_hooks(row):
-            refused[table.prefix + key] = checksum(table.generation + json), table.definition.shown_key(row)
+        note_if_refused(table, key, table.generation + json, row)
         return table.generation + json, [
             (index, each) for index in table.indexes for each in index.entries_of(row, key)
         ]
@@ -421,15 +490,26 @@ def _fill(
     except STOPPING:
         raise
     except BaseException as error:  # noqa: BLE001 - whatever the app's functions and validators raise
-        return Obstacle(
-            key, f"the row {table.key_in(stored)} can't be migrated or indexed ({why_unreadable(error)[:300]})"
-        )
+        return _unreadable(table, key, stored, error)
     if current != stored:
         store.writes[table.prefix + key] = current
         keep_replaced(table, store, key, stored, current.removeprefix(table.generation), time_ns)
     for entry in sorted(outdated.difference(each for _, each in entries)):
         if store.get(entry) == key:
             store.writes[entry] = b""
+    return _add_entries(table, key, stored, entries, store)
+
+
+def _unreadable(table: StoredTable, key: bytes, stored: bytes, error: BaseException) -> Obstacle:
+    return Obstacle(
+        key, f"the row {table.key_in(stored)} can't be migrated or indexed ({why_unreadable(error)[:300]})"
+    )
+
+
+def _add_entries(
+    table: StoredTable, key: bytes, stored: bytes, entries: list[tuple[StoredIndex, bytes]], store: Overlay
+) -> Obstacle | None:
+    """Add a row's entries to the indexes that lack them. Return the constraint that it breaks, if any."""
     reason, broken = "", []
     for index, entry in entries:
         # A ready index may lack a row that was an obstacle.

@@ -46,6 +46,8 @@ class _StepRun(NamedTuple):
     writes: RoutedWrites
     before: TableSchema
     after: TableSchema
+    is_stored: bool = False
+    """True if it needed no lock, and its writes are in the record."""
 
 
 class LockedBackfill:
@@ -72,6 +74,9 @@ class LockedBackfill:
             return table.schema
         while not command.missing:
             run: _StepRun = command.attempt
+            if run.is_stored:
+                self._end(coordinator, command)
+                return run.after
             stale = coordinator.validate(command, run.view, run.writes)
             if command.missing:
                 if command.holder == POOL and command.runs >= _RUNS_SHARED:
@@ -105,7 +110,15 @@ def _run(
         writes, after = move_step(table, view)
         return _StepRun(view, writes, table.schema, after)
     store, copies = Overlay(view), placement.partitions if is_replicated else 1
-    after = migrations.backfilled(table, store, time_ns=time_ns, timeout_s=timeout_s, copies=copies)
+    is_first = command.runs == 1
+    takes_locks = not is_first or bool(coordinator.participant.table.granted.by_key)
+    after = migrations.backfilled(
+        table, store, time_ns=time_ns, timeout_s=timeout_s, copies=copies, takes_locks=takes_locks
+    )
+    # A step reads each remote key that it writes.
+    if is_first and not (is_replicated or view.remote_reads) and coordinator.is_unhindered(view, store.writes):
+        coordinator.store.writes.update(store.writes)
+        return _StepRun(view, [], table.schema, after, is_stored=True)
     if table.history is not None and (key := table.history.oldest) in store.writes:
         coordinator.store.writes[key] = view.local_reads[key] = store.writes.pop(key)
     # Only a row's earlier value shows which index entries to delete, so such a row commits with their deletion.

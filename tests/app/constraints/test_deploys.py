@@ -24,6 +24,7 @@ layouts = pytest.mark.parametrize(("partitions", "replicated"), [(1, ()), (3, ()
 @pytest.fixture(autouse=True)
 def _small_steps(monkeypatch):
     monkeypatch.setattr(migrations, "BACKFILL_ROWS", 2)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 2)
 
 
 def fill(code):

@@ -131,6 +131,7 @@ def assert_settled(test, code):
 @pytest.fixture(autouse=True)
 def _small_steps(monkeypatch):
     monkeypatch.setattr(migrations, "BACKFILL_ROWS", 3)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 3)
 
 
 @pytest.mark.slow

@@ -1,0 +1,98 @@
+"""New indexes on rows that need no migration. `app.test` checks that ready indexes agree with their rows."""
+
+import cProfile
+from dataclasses import dataclass
+from types import SimpleNamespace
+
+import pytest
+
+from ropewalk import App
+from ropewalk.app.deploys import index_build, migrations
+
+
+@dataclass
+class Note:
+    id: int
+    size: int
+    tags: list[str]
+
+
+def release(define=lambda _: None):
+    app = App("notes")
+    notes = app.table(Note)
+    notes.index("size", name="earlier")
+    index = define(notes)
+
+    @app.command
+    def fill(count: int, tags: int = 1) -> None:
+        for number in range(count):
+            notes.add(Note(number, number - 7, [f"tag {each}" for each in range(tags)]))
+
+    @app.query
+    def indexed() -> list[int]:
+        return sorted(each.id for each in index.find())
+
+    return SimpleNamespace(**locals())
+
+
+@pytest.fixture
+def steps(monkeypatch):
+    """The bytes that each step writes, and its Python calls."""
+    steps, backfilled = [], migrations.backfilled
+
+    def measured(table, store, **options):
+        with cProfile.Profile() as profile:
+            after = backfilled(table, store, **options)
+        calls = sum(each.callcount for each in profile.getstats() if not isinstance(each.code, str))
+        steps.append((sum(len(key) + len(value) for key, value in store.writes.items()), calls))
+        return after
+
+    monkeypatch.setattr(migrations, "backfilled", measured)
+    monkeypatch.setattr(migrations, "RECORD_RUN_S", 3_600)
+    return steps
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("count", [4, 10, 11, 40])
+@pytest.mark.parametrize("kind", ["index", "unique"])
+def test_no_row_is_missed_at_the_end_of_a_page_or_step(monkeypatch, kind, count, partitions):
+    monkeypatch.setattr(migrations, "BACKFILL_ROWS", 4)
+    monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 10)
+    old, new = release(), release(lambda notes: getattr(notes, kind)("size"))
+    with old.app.test(partitions=partitions) as test:
+        old.fill.call_sync(count)
+        test.restart(new.app)
+        assert new.indexed.call_sync() == list(range(count))
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_row_on_which_the_key_function_fails_is_named_and_the_others_are_indexed(partitions):
+    old, new = release(), release(lambda notes: notes.index(name="inverse", key=lambda note: 1 / note.size))
+    with old.app.test(partitions=partitions) as test:
+        old.fill.call_sync(20)
+        test.restart(new.app)
+        assert new.indexed.call_sync() == [each for each in range(20) if each != 7]
+        assert "the row 7 can't be migrated or indexed (ZeroDivisionError" in str(
+            [m.warnings for m in test._machines]
+        )
+
+
+@pytest.mark.slow
+def test_a_row_takes_a_few_calls_although_the_table_has_another_index(steps):
+    old, new = release(), release(lambda notes: notes.index("size"))
+    with old.app.test() as test:
+        old.fill.call_sync(2_000)
+        test.restart(new.app)
+    [(_, calls)] = steps
+    assert calls < 5 * 2_000
+
+
+def test_a_step_ends_when_its_entries_fill_a_record(steps, monkeypatch):
+    for module in migrations, index_build:
+        monkeypatch.setattr(module, "RECORD_RESULT_BYTES", 5_000)
+    old, new = release(), release(lambda notes: notes.index(each="tags"))
+    with old.app.test() as test:
+        old.fill.call_sync(30, 20)
+        test.restart(new.app)
+        assert len(new.indexed.call_sync()) == 600
+    assert 2_000 < max(size for size, _ in steps) < 6_000
