@@ -63,7 +63,7 @@ class Interrupted(BaseException):
 
 
 class Watch(msgspec.Struct, eq=False):
-    """One run of a function. `protected` has the prefixes of the modules that must not be interrupted.
+    """One run of a function. `protected` has the prefixes of the modules and classes that must not be interrupted.
 
     `on_overdue` is called from another thread, for a function that can also be stopped cooperatively.
     """
@@ -131,9 +131,9 @@ class Watch(msgspec.Struct, eq=False):
             self._spared_until_s = now_s + _UNWIND_S
 
     def _may_interrupt(self, frame: FrameType | None) -> bool:
-        modules = [f"{each.f_globals.get('__name__')}" for each in _frames_of_work(frame)]
+        names = [f"{each.f_globals.get('__name__')}.{each.f_code.co_qualname}" for each in _frames_of_work(frame)]
         protected = (__name__, *_ALWAYS_PROTECTED, *self.protected)
-        return bool(modules) and not any(each.startswith(protected) for each in modules)
+        return bool(names) and not any(each.startswith(protected) for each in names)
 
 
 def limit_running(limit_s: float) -> None:

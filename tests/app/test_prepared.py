@@ -1,6 +1,6 @@
 """Generated code, and arguments that are kept decoded, give what the general code and release 0.3.0 give."""
 
-from datetime import UTC, date, datetime, timedelta, timezone
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from enum import Enum
 from typing import Annotated, Literal
@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo
 
 import msgspec
 import pytest
-from pydantic import UUID4, AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field, create_model
+from pydantic import UUID4, AfterValidator, AwareDatetime, BaseModel, ConfigDict, Field, TypeAdapter, create_model
 
 from ropewalk import App, Refuse
 from ropewalk.app.rows.codec import RowCodec
@@ -25,6 +25,14 @@ class Note(BaseModel):
     votes: Annotated[int, Field(ge=0)] = 0
 
 
+class Sparse(msgspec.Struct, omit_defaults=True, rename="upper"):
+    size: int = 0
+
+
+class Tagged(msgspec.Struct, tag=True, array_like=True):
+    size: int = 0
+
+
 Color = Enum("Color", {"RED": "a", "BLUE": "b"})
 TYPES = [
     *(str, int, bool, float, Decimal, date, datetime, timedelta, UUID, bytes, Color, int | None, list[int]),
@@ -37,12 +45,21 @@ TYPES = [
     Annotated[str, Field(pattern="^a")],
     Annotated[Decimal, Field(ge=0, decimal_places=2)],
     Annotated[Decimal, Field(gt=0.1, max_digits=2)],
+    Annotated[Decimal, Field(max_digits=3, decimal_places=2)],
+    Annotated[list[int], Field(min_length=1)] | None,
+    *(list[Annotated[int, Field(gt=1)]], list[Annotated[int, msgspec.Meta(gt=1)]], list[list[int | None]]),
+    *(time, Note, Note | None, list[Note], list[Decimal], Sparse, list[Tagged]),
 ]
 VALUES = [
     *(None, True, 0, 1, 2, 3, -1, 2**70, 0.0, 1.5, float("nan"), "", "a", "b", "é€", "abc", "\ud800", "$ropewalk"),
     *map(Decimal, ("0.1", "1.50", "1.500", "1.501", "-0.01", "NaN", "1E+5", "1E+2000", "0E-9")),
     *(date(2027, 1, 1), timedelta(1, 2, 3), uuid4(), UUID(int=1), b"a", Color.RED, [1], ["a"]),
     *(datetime(2027, 1, 1, tzinfo=each) for each in (None, UTC, timezone(timedelta(0, 7)), ZoneInfo("Asia/Tokyo"))),
+    datetime(2027, 1, 1, tzinfo=timezone(timedelta(hours=2))),
+    TypeAdapter(datetime).validate_python("2027-01-01T00:00:00.5-03:30"),
+    *(time(1, 2, 3, 4), time(1, tzinfo=UTC), Decimal("10"), Decimal("9.99"), Sparse(), Sparse("a"), [Tagged()]),
+    *([], [2], [True], (2,), [[1, None]], [["a"]], [Decimal(1)], [Decimal("NaN")], [Note(id="a", tags=["b"])]),
+    *(Note(id="a"), Note.model_construct(id="a", votes=-1), [Note.model_construct(id="a", tags=[1])]),
 ]
 
 
@@ -57,6 +74,8 @@ def outcome(function, *arguments):
 def test_generated_code_encodes_reads_and_accepts_as_the_general_code_does(kind):
     accepted = 0
     for hint in TYPES:
+        if hint in (Sparse, list[Tagged]) and kind in ("pydantic", "configured"):
+            continue
         try:
             if kind == "configured":
                 cls = create_model("Row", __config__=ConfigDict(str_max_length=1), value=(hint, ...))
@@ -72,7 +91,8 @@ def test_generated_code_encodes_reads_and_accepts_as_the_general_code_does(kind)
             assert json == outcome(general.dump, row), (hint, value)
             if isinstance(json, bytes):
                 assert prepared.dump(prepared.load(json)) == json, (hint, value)
-                if prepared.is_plainly_valid and prepared.is_plainly_valid(row):
+                if prepared.dump_valid and (checked := prepared.dump_valid(row)):
+                    assert checked == json
                     accepted += 1
                     assert same(general.validated(row, json, {})[0], row)
                     assert same(prepared.load(json), row)

@@ -118,7 +118,7 @@ class ResultCodec:
             return None
         for table in self._code.tables.values():
             if table.row_type is self.codec.type and all(each.cls in _ALIKE for each in table.codec.forms[1:]):
-                return table.codec.dump if table.codec.is_plainly_valid else None
+                return table.codec.dump if table.codec.dump_valid else None
         return None
 
     @cached_property

@@ -67,8 +67,13 @@ _SHARED_STATE: Final = (
     "ropewalk.storage.",
     "ropewalk.app.store.overlay",
     "ropewalk.app.store.read_snapshots",
+    # A compiled overlay has no frame, so the stores below it are named too.
+    "ropewalk.app.store.read_sets",
+    "ropewalk.app.sharding.view",
+    "ropewalk.app.partitions.speculation",
+    "ropewalk.app.partitions.query_view.QueryView",
 )
-"""The modules whose state outlives a transaction, so that a timeout must not interrupt them."""
+"""The modules and classes whose state outlives a transaction, so that a timeout must not interrupt them."""
 
 
 def tables_under(schema: Schema, code: Registry) -> Tables:

@@ -83,9 +83,10 @@ def _describe_tables(transaction: Transaction, command: Function[Any, Any], repl
 
 
 def _run_deferring(outer: Transaction, command: Function[Any, Any], arguments: bytes) -> None:
-    shared = "store", "tables", "place", "time_ns", "id", "caller", "view", "events", "sent"
+    inner = DeferringTransaction(outer.store, outer.tables, outer.place, outer.time_ns, command.line, outer.id)
     carried = "enqueued", "first_enqueued", "migrated"
-    inner = DeferringTransaction(line=command.line, **{name: getattr(outer, name) for name in (*shared, *carried)})
+    for name in ("caller", "view", "events", "sent", *carried):
+        setattr(inner, name, getattr(outer, name))
     token = CURRENT.set(inner)
     try:
         command.run(inner, arguments)

@@ -171,7 +171,7 @@ class QueryView(View, msgspec.Struct, kw_only=True):
 class QueryTransaction(Transaction):
     """A transaction on a `QueryView`. It migrates each row as the row's partition would."""
 
-    view: QueryView = cast(QueryView, None)
+    view: QueryView
 
     def table_of_row(self, table: StoredTable, key: bytes) -> StoredTable:
         """Return a table under the schema of a row's partition."""

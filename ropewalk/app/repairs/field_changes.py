@@ -71,7 +71,8 @@ class FieldChanger:
         if not changes:
             return
         json = msgspec.json.encode(fields := stored | changes)
-        if codec.is_plainly_valid and TAG_BYTES not in json and changes.keys() <= self._attributes.keys():
+        is_plain = codec.is_flat and codec.dump_valid is not None and TAG_BYTES not in json
+        if is_plain and changes.keys() <= self._attributes.keys():
             row = codec.load_exact(json)
         else:
             row = codec.load(json := codec.clear_json(codec.adopt(fields, MARK)))

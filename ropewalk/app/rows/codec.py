@@ -46,7 +46,7 @@ from ropewalk.app.rows.origins import (
     remember,
     remember_edit,
 )
-from ropewalk.app.rows.prepared import check_of, encoder_of
+from ropewalk.app.rows.prepared import checking_encoder_of, encoder_of, is_scalar
 from ropewalk.app.rows.records import IS_LEGACY, NEW_MEMBERS, Forms, RecordForm, UnionForm, by_path, reads
 from ropewalk.app.rows.sql_checks import checks_of
 from ropewalk.app.rows.validation import converted, validate
@@ -86,21 +86,18 @@ class RowCodec:
         """Encode a value without validating it, with encoded fields in the clear. Raises TypeError or ValueError."""
         self.encoding = self._forms.encoding
         """While this is empty, `dump_stored` gives what `dump` has given."""
-        self.is_plainly_valid: Callable[[Any], bool] | None = None
-        """A test that most valid rows of a table pass. Those need no `validated`."""
-        self._read: Callable[[bytes], Any] | None = self._parse
+        self.dump_valid: Callable[[Any], bytes | None] | None = None
+        """A `dump` for most valid rows of a table, which need no `validated`. It returns None for any other."""
+        self.read_untagged: Callable[[bytes], Any] | None = self._parse
+        """A `load_exact` for most JSON without tags. It raises ValueError for any other."""
+        self.is_flat = all(map(is_scalar, self._form.inner))
+        """True if all fields are declared with immutable types."""
         if key and isinstance(self._form, RecordForm):
             self.dump = encoder_of(self._form, self._dump, MARK)
-            self.is_plainly_valid = None if self.encoding else self._parse and check_of(self._form)
+            if self._parse is not None and not self.encoding:
+                self.dump_valid = checking_encoder_of(self._form, MARK)
             if self._parse is None or self._form.row_class.is_model:
-                self._read = self._form.compiled_reader() or self._parse
-
-    @cached_property
-    def has_only_fields(self) -> bool:
-        """True if a row has only scalars, and nothing that its own code derives from them and keeps."""
-        members = (each for cls in self._form.cls.__mro__ for each in vars(cls).values())
-        is_cached = any("cached" in type(each).__name__.lower() for each in members)
-        return self.is_plainly_valid is not None and not is_cached
+                self.read_untagged = self._form.compiled_reader() or self._parse
 
     def _dump(self, value: Any) -> bytes:
         try:
@@ -150,9 +147,9 @@ class RowCodec:
 
     def load_exact(self, json: bytes) -> Any:
         """Decode the result of `dump`, which may have lost its trailing space."""
-        if self._read is not None and (TAG_START not in (json := bytes(json)) or TAG_BYTES not in json):
+        if self.read_untagged is not None and (TAG_START not in (json := bytes(json)) or TAG_BYTES not in json):
             try:
-                return self._read(json)
+                return self.read_untagged(json)
             except ValueError:
                 # A bound has become stricter, or a field is new.
                 pass

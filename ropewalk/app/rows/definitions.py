@@ -19,8 +19,10 @@ from ropewalk.app.rows.behaviors import Behavior, behavior_of, hooks_of, source_
 from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.codecs import Codec, to_json
 from ropewalk.app.rows.fingerprints import FieldTypes, field_types, moved_fields, positions_of
-from ropewalk.app.rows.index_code import entries_encoder, indexed_getter, key_encoder
+from ropewalk.app.rows.index_code import entries_encoder, key_encoder
+from ropewalk.app.rows.index_inputs import fields_read
 from ropewalk.app.rows.legacy import CONVERTS, collected_differences
+from ropewalk.app.rows.plan import TablePlan
 from ropewalk.app.store.keys import InvalidKey, bounded, descending, encode_key, field_names
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, Backfill, IndexSchema, TableSchema, prefix_of
 from ropewalk.app.store.version_store import VersionStore
@@ -227,6 +229,15 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
         """A function that returns a row's encoded key, or raises InvalidKey."""
         return key_encoder(self.key)
 
+    def indexed_fields(self) -> set[str] | None:
+        """Return the fields that decide a row's key and index entries, or None if they are unknown."""
+        names = {*self.key, *(name for index in self.indexes for name, _ in index.fields)}
+        for function in [each for index in self.indexes for each in (index.key, index.where) if each is not None]:
+            if (inputs := fields_read(function, self.row_type, field_names(self.row_type) or ())) is None:
+                return None
+            names |= inputs
+        return names
+
     def shown_key(self, row: Any) -> str:
         """Return a row's key for a message."""
         return shown([getattr(row, name) for name in self.key])
@@ -280,12 +291,17 @@ class StoredTable:
         self.generation = schema.generation.to_bytes(GENERATION_BYTES)
         stored = [(each, schema.indexes[each.name]) for each in definition.indexes]
         self.indexes = [StoredIndex(each, prefix_of(there.number), there.is_ready) for each, there in stored]
-        self.indexed = indexed_getter(definition.key, definition.indexes)
         self.element_encoders = [each.entries_of for each in self.indexes if each.definition.each]
         prefixes = [each.prefix for each in self.indexes]
         self.entries_of = entries_encoder(definition.indexes, prefixes, self.element_encoders)
-        has_code = any(each.key or each.where for each in definition.indexes)
-        self.is_indexed_on_read = not has_code or definition.codec.has_only_fields
+        self.plan = TablePlan(
+            definition.codec,
+            definition.key,
+            definition.indexed_fields(),
+            prefix=self.prefix,
+            generation=self.generation,
+            is_migrating=schema.backfill is not None,
+        )
         self.key_of, self.codec, self.open_fields = definition.key_of, definition.codec, definition.open_fields
 
     def varies(self, stored: bytes, json: bytes) -> bool:

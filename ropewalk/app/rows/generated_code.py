@@ -20,10 +20,10 @@ def define(source: str, names: Mapping[str, object]) -> Callable[..., Any]:
     return function
 
 
-def field_of_row(name: str) -> str:
+def field_of_row(name: str, row: str = "row") -> str:
     """Return the source that reads a field of `row`, whatever its name is."""
     is_plain = name.isascii() and name.isidentifier() and not keyword.iskeyword(name)
-    return f"row.{name}" if is_plain else f"getattr(row, {name!r})"
+    return f"{row}.{name}" if is_plain else f"getattr({row}, {name!r})"
 
 
 @lru_cache(1_024)

@@ -11,9 +11,6 @@ from ropewalk.app.limits import KEY_BYTES_MAX
 from ropewalk.app.rows.generated_code import define, field_of_row
 from ropewalk.app.store.keys import ENCODERS, bounded, descending, encode_key
 
-Indexed = tuple[Any, ...]
-"""Values that are equal for rows with the same key and index entries, and are cheaper to get than those."""
-
 
 class _Index(Protocol):
     fields: Sequence[tuple[str, bool]]
@@ -30,17 +27,6 @@ def key_encoder(key: Sequence[str]) -> Callable[[Any], bytes]:
     """Return the function that encodes a row's key. It raises InvalidKey."""
     encoded = " + ".join(f"ENCODERS[type(v := {field_of_row(name)})](v)" for name in key)
     return define(f"def key_of(row):\n return {_bounded(encoded)}", _names([]))
-
-
-def indexed_getter(key: Sequence[str], indexes: Sequence[_Index]) -> Callable[[Any], Indexed]:
-    """Return the function that gets a row's `Indexed` values."""
-    values = [*map(field_of_row, dict.fromkeys([*key, *(name for each in indexes for name, _ in each.fields)]))]
-    for number, index in enumerate(indexes):
-        if index.where is not None:
-            values.append(f"(is_out := not where_{number}(row))")
-        if index.key is not None:
-            values.append(f"{'' if index.where is None else 'is_out or '}key_{number}(row)")
-    return define(f"def indexed(row):\n return {', '.join(values)},", _names(indexes))
 
 
 def entries_encoder(

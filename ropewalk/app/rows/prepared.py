@@ -1,15 +1,15 @@
-"""The encoder and the check of one row class, as generated code. For `id: str` and `votes: PositiveInt`:
+"""The two encoders of one row class, as generated code. For `id: str` and `votes: PositiveInt`:
 
     {"id": v if type(v := row.id) is cls_0 else encode_0(v), "votes": …}
-    type(v := row.id) is cls_0 and type(v := row.votes) is cls_1 and v > gt_1
+    {"id": v0, "votes": v1} if type(v0 := row.id) is cls_0 and type(v1 := row.votes) is cls_1 and v1 > gt_1 else None
 
-Promise:    the encoder gives the bytes of the class's form; a row that passes the check would pass its library too,
+Promise:    both give the bytes of the class's form; a row that the checking one accepts would pass its library too,
             and be read back as it is.
 Checked by: tests/app/test_prepared.py
 """
 
-from collections.abc import Callable
-from datetime import UTC, date, datetime, timedelta
+from collections.abc import Callable, Mapping
+from datetime import UTC, date, datetime, time, timedelta, timezone
 from decimal import Decimal
 from math import isfinite
 from typing import Any, Final, Literal
@@ -18,7 +18,7 @@ from uuid import UUID
 import msgspec
 
 from ropewalk.app.limits import DECIMAL_EXPONENT_MAX
-from ropewalk.app.rows.forms import NATIVE, ChoiceForm, ClockForm, Form, OptionalForm
+from ropewalk.app.rows.forms import NATIVE, SCALARS, ChoiceForm, ClockForm, Form, OptionalForm
 from ropewalk.app.rows.generated_code import define, field_of_row
 from ropewalk.app.rows.records import RecordForm
 
@@ -26,7 +26,8 @@ _USUAL: Final[dict[type, str]] = {
     **dict.fromkeys((*NATIVE, date, timedelta, UUID), ""),
     float: " and isfinite(v)",
     Decimal: " and v.is_finite()",
-    datetime: " and (v.tzinfo is UTC or v.tzinfo is None)",
+    datetime: " and (v.tzinfo is UTC or v.tzinfo is None or has_plain_offset(v))",
+    time: " and v.tzinfo is None",
 }
 """The types that msgspec encodes as their forms do, each with what must hold of the value `v`."""
 
@@ -38,7 +39,13 @@ _BOUNDS: Final = {
     "min_length": "len(v) >= {}",
     "max_length": "len(v) <= {}",
     "decimal_places": "(v.same_quantum({0}) or v.as_tuple().exponent >= {0}.adjusted())",
+    "max_digits": "v.adjusted() < {}",
 }
+
+_DEPTH_MAX: Final = 6
+"""Levels of classes and lists that are checked here. That excludes recursive types."""
+
+_MINUTE: Final = timedelta(minutes=1)
 
 _ENCODER: Final = """
 def dump(row):
@@ -49,6 +56,26 @@ def dump(row):
             pass
     return general(row)
 """
+
+_CHECKING_ENCODER: Final = """
+def dump_valid(row):
+    try:
+        if {}:
+            return encode({}) + mark
+    except (AttributeError, TypeError, ValueError):
+        pass
+    return None
+"""
+
+
+class _Unchecked(Exception):
+    """A type has rules that only its library can check."""
+
+
+def is_scalar(form: Form) -> bool:
+    """Return True if the values of a form are immutable."""
+    form = form.inner[0] if isinstance(form, OptionalForm) else form
+    return isinstance(form, ChoiceForm) or form.cls in SCALARS
 
 
 def encoder_of(form: RecordForm, general: Callable[[Any], bytes], mark: bytes) -> Callable[[Any], bytes]:
@@ -65,28 +92,102 @@ def encoder_of(form: RecordForm, general: Callable[[Any], bytes], mark: bytes) -
     return define(_ENCODER.format(", ".join(members)), names)
 
 
-def check_of(form: RecordForm) -> Callable[[Any], bool] | None:
-    """Return a function that recognizes most valid rows, or None unless the class has only scalars and bounds."""
-    # Another attribute, such as a cached property, may be out of date.
-    tests = [f"len(row.__dict__) == {len(form.fields)}" if form.cls.__dictoffset__ else "True"]
-    names: dict[str, Any] = {}
+def checking_encoder_of(form: RecordForm, mark: bytes) -> Callable[[Any], bytes | None] | None:
+    """Return an encoder of most valid rows, or None unless the class has only scalars, lists, classes and bounds."""
+    names = {"mark": mark, "encode": msgspec.json.Encoder().encode}
+    try:
+        test = _record_test(form, names, 0)
+    except _Unchecked:
+        return None
+    return define(_CHECKING_ENCODER.format(test, _data(form, "row", names)), names)
+
+
+def _record_test(form: RecordForm, names: dict[str, Any], depth: int) -> str:
+    """Return a test that most valid objects `row` pass. It assigns their fields to `v0`, `v1` and so on."""
+    names["cls"], tests = form.cls, ["type(row) is cls"]
+    if form.cls.__dictoffset__:
+        # Another attribute, such as a cached property, may be out of date.
+        tests.append(f"len(row.__dict__) == {len(form.fields)}")
     for number, (name, field) in enumerate(form.fields.items()):
-        cls, bounds = (field.inner[0] if isinstance(field, OptionalForm) else field).cls, form.rules.bounds_of(name)
-        if (
-            bounds is None
-            or not bounds.keys() <= _BOUNDS.keys()
-            or (bounds and cls not in (int, float, Decimal, str))
-        ):
-            return None
-        holds = f" and abs(v.adjusted()) <= {DECIMAL_EXPONENT_MAX}" if cls is Decimal else ""
-        for kind, bound in bounds.items():
-            if type(bound) not in (int, cls):
-                return None
-            names[f"{kind}_{number}"] = Decimal((0, (1,), -bound)) if kind == "decimal_places" else bound
-            holds += f" and {_BOUNDS[kind].format(f'{kind}_{number}')}"
-        tests.append(_usual(field, field_of_row(name), number, names, holds))
-    source = f"def is_valid(row):\n try:\n  return {' and '.join(tests)}\n except AttributeError:\n  return False"
-    return define(source, names) if form.is_simple and all(tests) else None
+        value = f"(v{number} := {field_of_row(name)})"
+        tests.append(_test(field, value, form.rules.bounds_of(name), number, names, depth))
+    return " and ".join(tests)
+
+
+def _test(
+    form: Form, value: str, bounds: Mapping[str, Any] | None, number: int, names: dict[str, Any], depth: int
+) -> str:
+    """Return a test that assigns a value to `v`, and is true only if that is valid."""
+    if bounds is None or depth > _DEPTH_MAX:
+        raise _Unchecked
+    if isinstance(form, OptionalForm):
+        if getattr(form.inner[0], "is_root", False):
+            raise _Unchecked
+        return f"({_test(form.inner[0], value, bounds, number, names, depth)} or v is None)"
+    holds, inner_names = _bounds_test(form.cls, bounds, number, names), dict[str, Any]()
+    if isinstance(form, RecordForm):
+        inner, test = _record_test(form, inner_names, depth + 1), f"is_valid_{number}(v := {value})"
+    elif form.cls is list:
+        [item], item_bounds = form.inner, bounds.get("items_schema", {})
+        test = f"type(v := {value}) is list{holds}"
+        if item.cls in NATIVE and item_bounds == {}:
+            names[f"types_{number}"] = {item.cls}
+            return f"{test} and types_{number}.issuperset(map(type, v))"
+        inner = _test(item, "row", item_bounds, 0, inner_names, depth + 1)
+        test += f" and all(map(is_valid_{number}, v))"
+    elif test := _usual(form, value, number, names, holds):
+        return test
+    else:
+        raise _Unchecked
+    names[f"is_valid_{number}"] = define(f"def is_valid(row):\n return {inner}", inner_names)
+    return test
+
+
+def _bounds_test(cls: Any, bounds: Mapping[str, Any], number: int, names: dict[str, Any]) -> str:
+    """Return the clauses that hold of a value `v` of this class only if it is within its bounds."""
+    if cls is datetime and bounds == {"tz_constraint": "aware"}:
+        return " and v.tzinfo is not None"
+    holds = f" and abs(v.adjusted()) <= {DECIMAL_EXPONENT_MAX}" if cls is Decimal else ""
+    for kind in sorted(bounds.keys() - {"items_schema"}):
+        bound = bounds[kind]
+        if kind not in _BOUNDS or cls not in (int, float, Decimal, str, list) or type(bound) not in (int, cls):
+            raise _Unchecked
+        if kind == "decimal_places":
+            bound = Decimal((0, (1,), -bound))
+        elif kind == "max_digits" and (bound := bound - bounds.get("decimal_places", bound)) <= 0:
+            raise _Unchecked
+        names[f"{kind}_{number}"] = bound
+        holds += f" and {_BOUNDS[kind].format(f'{kind}_{number}')}"
+    return holds
+
+
+def _data(form: Form, value: str, names: dict[str, Any]) -> str:
+    """Return an expression that msgspec encodes as the form does, for a value that has passed its test."""
+    records = [each for each in form.reachable(set()) if isinstance(each, RecordForm)]
+    if all(each.row_class.is_struct and not each.cls.__struct_config__.omit_defaults for each in records):
+        return value
+    if isinstance(form, OptionalForm):
+        return f"(None if {value} is None else {_data(form.inner[0], value, names)})"
+    if not isinstance(form, RecordForm):
+        return f"[{_data(form.inner[0], 'each', names)} for each in {value}]"
+    if not form.is_plain_object:
+        names[encode := f"encode_{len(names)}"] = form.encode
+        return f"{encode}({value})"
+    members = []
+    for number, (name, field) in enumerate(form.fields.items()):
+        inner = f"v{number}" if value == "row" else field_of_row(name, value)
+        members.append(f"{form.row_class.stored_names[name]!r}: {_data(field, inner, names)}")
+    return f"{{{', '.join(members)}}}"
+
+
+def _has_plain_offset(value: datetime) -> bool:
+    """Return True if a datetime's zone is only an offset in minutes, as msgspec or Pydantic reads it."""
+    zone, offset = type(value.tzinfo), value.utcoffset()
+    if offset is None or offset % _MINUTE:
+        return False
+    if zone is timezone:
+        return value.tzname() == timezone(offset).tzname(None)
+    return zone.__module__.startswith("pydantic_core.")
 
 
 def _usual(form: Form, value: str, number: int, names: dict[str, Any], holds: str) -> str:
@@ -94,7 +195,7 @@ def _usual(form: Form, value: str, number: int, names: dict[str, Any], holds: st
     if isinstance(form, OptionalForm):
         test = _usual(form.inner[0], value, number, names, holds)
         return test and f"({test} or v is None)"
-    names |= {f"cls_{number}": form.cls, "isfinite": isfinite, "UTC": UTC}
+    names |= {f"cls_{number}": form.cls, "isfinite": isfinite, "UTC": UTC, "has_plain_offset": _has_plain_offset}
     test = f"type(v := {value}) is cls_{number}"
     if type(form) in (Form, ClockForm) and form.cls in _USUAL:
         return test + _USUAL[form.cls] + holds

@@ -12,6 +12,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum, EnumType
 from functools import cached_property, partial, reduce
+from operator import attrgetter
 from types import UnionType
 from typing import Annotated, Any, Final, Literal, NotRequired, Required, TypeVar, Union, get_args, get_origin
 from uuid import UUID
@@ -274,6 +275,19 @@ class RecordForm(Form):
     def is_plain_object(self) -> bool:
         """True if the JSON is an object with the declared fields and nothing else."""
         return not (self.is_root or self.head or self._is_array or self._keeps_unset or self.row_class.has_extras)
+
+    @cached_property
+    def values_of(self) -> abc.Callable[[Any], tuple[Any, ...]]:
+        """A function that returns an object's fields, then all else that `encode` reads. Raises AttributeError."""
+        if self.row_class.is_struct:
+            return msgspec.structs.astuple
+        names = [*self.fields, *["__pydantic_extra__"] * self.row_class.has_extras]
+        if len(names) > 1 and not self._relationships:
+            return attrgetter(*names)
+        return lambda row: (
+            *[getattr(row, name) for name in names],
+            *[bool(vars(row).get(name)) for name in self._relationships],
+        )
 
     def compiled_reader(self) -> abc.Callable[[bytes], Any] | None:
         """Return a faster `decode` for untagged JSON with all fields, if those are scalars or lists of them."""

@@ -23,7 +23,7 @@ import msgspec
 
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.definitions import TableDefinition
-from ropewalk.app.rows.index_code import Indexed
+from ropewalk.app.rows.plan import Snapshot
 from ropewalk.app.store.keys import IMMUTABLE
 
 FEW_ROWS: Final = 16
@@ -38,24 +38,28 @@ _GROUP_ROWS: Final = 64
 _OWN_REFERENCES: Final = 3
 """References to an unshared object while they are counted: its owner's, the list's, and the argument."""
 
+_MISTAKES: Final = (AttributeError, *INVALID)
 
-class TrackedRow(msgspec.Struct, eq=False):
+
+class TrackedRow:
     """A row that the function has, or has deleted (None).
 
-    `json` is its form at the last write, or None if it was absent. `entries` are its index entries then, and
-    `indexed` its `StoredTable.indexed` values, if known.
+    `json` is its form at the last read or write, or None if it was absent. `snapshot` has its fields then, and
+    `entries` its index entries, if known.
     """
 
-    key: bytes
-    row: Any
-    json: bytes | None
-    indexed: Indexed | None = None
-    entries: list[bytes | None] | None = None
-    is_changed: bool = False
-    is_expired: bool | None = None
-    """None until `transactions.expired_rows` has judged the row."""
-    legacy: bytes = b""
-    """The stored value until the row is written, if release 0.3.0 wrote it."""
+    def __init__(self, key: bytes, row: Any, json: bytes | None, snapshot: Snapshot | None = None) -> None:
+        self.key = key
+        self.row = row
+        self.json = json
+        self.snapshot = snapshot
+        self.entries: list[bytes | None] | None = None
+        self.is_valid = True
+        """False if `json` was written without validation."""
+        self.is_expired: bool | None = None
+        """None until `transactions.expired_rows` has judged the row."""
+        self.legacy = b""
+        """The stored value until the row is written, if release 0.3.0 wrote it."""
 
 
 def held_rows(rows: list[TrackedRow]) -> list[TrackedRow]:
@@ -92,7 +96,7 @@ class ChangeDetector:
         try:
             now, before = list(map(self._fingerprint, self._held.values())), list(self._fingerprints.values())
             changed = [] if now == before else list(compress(self._held, map(ne, now, before)))
-        except (AttributeError, *INVALID):
+        except _MISTAKES:
             # Writing the rows reports the mistake.
             changed = list(self._held)
         for tracked in changed:

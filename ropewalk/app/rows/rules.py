@@ -104,7 +104,7 @@ class Rules:
             raise located(error, name) from error
 
     def bounds_of(self, name: str) -> dict[str, Any] | None:
-        """Return all constraints of a scalar field by Pydantic's names, or None if they are not known."""
+        """Return all own constraints of a field by Pydantic's names, or None if they are not known."""
         return None if name in self._bounded else {}
 
     def check_foreign(self, name: str, value: Any) -> None:
@@ -196,13 +196,19 @@ class PydanticRules(Rules):
         }
 
     def bounds_of(self, name: str) -> dict[str, Any] | None:
-        """Return all constraints of a scalar field by Pydantic's names, or None if they are not known."""
-        schema = self._fields.get(name, {"type": "unknown"})
+        """Return all own constraints of a field by Pydantic's names, or None if they are not known."""
+        has_config = any(key.startswith("str_") for key in self._config)
+        return None if has_config or name not in self._fields else self._bounds_in(self._fields[name])
+
+    def _bounds_in(self, schema: Any) -> dict[str, Any] | None:
         while schema["type"] in ("default", "nullable", "definition-ref"):
             schema = schema["schema"] if "schema" in schema else self._definitions[schema["schema_ref"]]
-        if schema["type"] not in _SCALAR_SCHEMAS or any(key.startswith("str_") for key in self._config):
-            return None
-        return {key: each for key, each in schema.items() if key not in _NOT_BOUNDS}
+        if schema["type"] in ("model", "dataclass"):
+            return {}
+        bounds = {key: each for key, each in schema.items() if key not in _NOT_BOUNDS}
+        if schema["type"] == "list" and "items_schema" in schema:
+            return bounds | {"items_schema": self._bounds_in(schema["items_schema"])}
+        return bounds if schema["type"] in (*_SCALAR_SCHEMAS, "time") else None
 
     def derive(self, row: Any) -> None:
         """Run the model's `after` validators and its `__init__`, which may set private attributes."""

@@ -9,9 +9,7 @@ Checked by: tests/app/test_properties.py
 from collections.abc import Iterator, Mapping
 from functools import partial
 from itertools import chain, compress
-from typing import Any, Final, Protocol
-
-import msgspec
+from typing import Final, Protocol
 
 from ropewalk.core.empty_ranges import EmptyRanges
 from ropewalk.core.memtable import Memtable, merged
@@ -37,20 +35,22 @@ class Readable(Protocol):
         ...
 
 
-class Overlay(msgspec.Struct, eq=False):
+class Overlay:
     """A readable store with pending `writes`, in which an empty value deletes its key."""
 
-    below: Readable
-    writes: dict[bytes, bytes] = {}
-    _memtable: Memtable | None = None
+    def __init__(self, below: Readable, writes: dict[bytes, bytes] | None = None) -> None:
+        self.below = below
+        self.writes = {} if writes is None else writes
+        self._memtable: Memtable | None = None
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
-        layer: Any = self
+        layer = self
         while key not in layer.writes:
-            layer = layer.below
-            if type(layer) is not Overlay:
-                return layer.get(key)  # type: ignore[no-any-return]
+            below = layer.below
+            if type(below) is not Overlay:
+                return below.get(key)
+            layer = below
         return layer.writes[key] or None
 
     def page(
@@ -90,9 +90,11 @@ class CommandOverlay(Overlay):
     Keys in a range that it reads by pages must be added and deleted with `update`.
     """
 
-    _empty: EmptyRanges | None = None
-    _loops: dict[Overlay, tuple[bytes, bytes]] = {}
-    """For each running loop: the old values of the keys written ahead of it, and the range that it has left."""
+    def __init__(self, below: Readable) -> None:
+        self.below, self.writes, self._memtable = below, {}, None
+        self._empty: EmptyRanges | None = None
+        self._loops: dict[Overlay, tuple[bytes, bytes]] = {}
+        """For each running loop: the old values of the keys written ahead of it, and the range that it has left."""
 
     def update(self, writes: Mapping[bytes, bytes]) -> None:
         """Add writes."""

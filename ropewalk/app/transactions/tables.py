@@ -4,6 +4,8 @@
     by_email = customers.unique("email")                by_email.get("ada@example.org")
     newest = bookings.index("customer", order="-made")  newest.find("ada").page(limit=20)
 
+This module is not compiled, so each lookup and each row of a scan is a point where a time limit can interrupt.
+
 Checked by: tests/app/test_properties.py
 """
 
@@ -28,15 +30,18 @@ from ropewalk.app.rows.ranges import (
     lookup_prefix,
 )
 from ropewalk.app.rows.sql_constraints import remove_implied_indexes
-from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, encode_key, field_names
+from ropewalk.app.store.keys import END, InvalidKey, encode_key, field_names
 from ropewalk.app.store.overlay import CommandOverlay, pages
-from ropewalk.app.transactions.expired_rows import evict, expired_keys, is_expired
+from ropewalk.app.transactions.expired_rows import expired_keys, is_expired
 from ropewalk.app.transactions.history import Version, read_versions
 from ropewalk.app.transactions.references import cascade
-from ropewalk.app.transactions.transaction import CURRENT, Transaction, current, ready_index, refuse_key
+from ropewalk.app.transactions.transaction import Transaction, current, look_up, ready_index, refuse_key
 from ropewalk.core.pagination import ROWS_DEFAULT
 
 R = TypeVar("R")
+
+_Keys = tuple[bytes, bytes, tuple[bytes, ...]]
+"""The fields of a `KeyRange`."""
 
 
 @dataclass(frozen=True)
@@ -66,23 +71,17 @@ class Table(Generic[R]):
 
     def __getitem__(self, key: object) -> R:
         """Return a row. Raises Refuse("not_found") if there is none."""
-        transaction, table, encoded = self._locate(key)
-        row: R | None = transaction.track(table, encoded).row
-        if row is None and (encoded := self._converted(key)):
-            row = transaction.track(table, encoded).row
-        if row is None or (self.definition.expires_by and is_expired(transaction, table, encoded)):
-            raise self._not_found(key)
+        row: R | None = look_up(self.definition, key)
+        if row is None or self.definition.expires_by:
+            row = self._visible(key, row)
+            if row is None:
+                raise self._not_found(key)
         return row
 
     def get(self, key: object) -> R | None:
         """Return a row, or None."""
-        transaction, table, encoded = self._locate(key)
-        row: R | None = transaction.track(table, encoded).row
-        if row is None and (encoded := self._converted(key)):
-            row = transaction.track(table, encoded).row
-        return (
-            None if row is None or (self.definition.expires_by and is_expired(transaction, table, encoded)) else row
-        )
+        row: R | None = look_up(self.definition, key)
+        return self._visible(key, row) if row is None or self.definition.expires_by else row
 
     def __contains__(self, key: object) -> bool:
         return self.get(key) is not None
@@ -124,17 +123,12 @@ class Table(Generic[R]):
 
     def add(self, row: R) -> R:
         """Insert a row and return it. Raises Refuse("exists") if its key or a unique value is taken."""
-        transaction, table, key = self._writing(row)
-        if (tracked := transaction.track(table, key)).row is not None:
-            raise Refuse("exists", f"A {self.definition.name} with the key {self.definition.shown_key(row)} exists.")
-        transaction.put(table, tracked, row)
+        current(self._use).add(self.definition, row, False)
         return row
 
     def put(self, row: R) -> R:
         """Insert or replace a row, and return it. Raises Refuse("exists") if a unique value is taken."""
-        transaction, table, key = self._writing(row)
-        transaction.discard_unreadable(table, key)
-        transaction.put(table, transaction.track(table, key), row)
+        current(self._use).add(self.definition, row, True)
         return row
 
     def __delitem__(self, key: object) -> None:
@@ -221,39 +215,21 @@ class Table(Generic[R]):
 
     def _locate(self, key: Any) -> tuple[Transaction, StoredTable, bytes]:
         """Return the running function's transaction, this table in it, and an encoded key."""
-        definition, transaction = self.definition, CURRENT.get()
-        if transaction is None or transaction.has_ended:
-            transaction = current(self._use)
-        table = transaction.table(definition)
-        try:
-            if self._key_fields == 1:
-                if type(key) not in ENCODERS and isinstance(key, definition.row_type):
-                    raise AppUsageError(f"Pass the key of a {definition.name} (`{definition.key[0]}`), not the row.")
-                encoded = ENCODERS[type(key)](key)
-            elif isinstance(key, (tuple, list)) and len(key) == self._key_fields:
-                encoded = b""
-                for each in key:
-                    encoded += ENCODERS[type(each)](each)
-            else:
-                raise AppUsageError(f"The key of {definition.name} is a tuple of {', '.join(definition.key)}.")
-        except InvalidKey as error:
-            refuse_key(definition, error)
-        return transaction, table, encoded
+        transaction = current(self._use)
+        table = transaction.table(self.definition)
+        return transaction, table, transaction.encode_key(table, key)
 
-    def _writing(self, row: R) -> tuple[Transaction, StoredTable, bytes]:
-        definition, transaction = self.definition, current(self._use)
-        transaction.check_writable("add or replace rows")
-        if type(row) is not definition.row_type:
-            raise AppUsageError(
-                f"The table holds rows of type {definition.row_type.__name__}, not {type(row).__name__}."
-            )
-        try:
-            table, key = transaction.table(definition), definition.key_of(row)
-        except InvalidKey as error:
-            refuse_key(definition, error)
-        if definition.expires_by:
-            evict(transaction, table, key)
-        return transaction, table, key
+    def _visible(self, key: object, row: R | None) -> R | None:
+        """Return the row of a lookup unless it has expired. If there is none, try the key in its fields' types."""
+        converted = self._converted(key) if row is None else b""
+        if row is None and not converted:
+            return None
+        transaction, table, encoded = self._locate(key)
+        if converted:
+            row = transaction.track(table, encoded := converted).row
+        return (
+            None if row is None or (self.definition.expires_by and is_expired(transaction, table, encoded)) else row
+        )
 
     def _converted(self, key: Any) -> bytes:
         """Encode a valid key in its fields' types. Return no bytes if it is sure to have them."""
@@ -394,7 +370,7 @@ class Rows(Generic[R]):
         self._table, self._index, self._start, self._stop, self._reverse = table, index, start, stop, reverse
 
     def __iter__(self) -> Iterator[R]:
-        return (row for _, row in self._rows(self._range(), is_loop=True))
+        return self._rows(self._range(), is_loop=True)
 
     def __bool__(self) -> bool:
         return self.first() is not None
@@ -407,7 +383,7 @@ class Rows(Generic[R]):
 
     def first(self) -> R | None:
         """Return the first row, or None."""
-        return next((row for _, row in self._rows(self._range(), first=1)), None)
+        return next(self._rows(self._range(), first=1), None)
 
     def count(self) -> int:
         """Return the number of rows. Unless the range is a whole table, it reads their keys, or rows that expire."""
@@ -420,7 +396,7 @@ class Rows(Generic[R]):
         found = pages(transaction.store, prefix + start, prefix + stop)
         if gaps:
             return sum(not key.startswith(gaps, len(prefix)) for page in found for key, _ in page)
-        return sum(map(len, found))
+        return sum(len(page) for page in found)
 
     def page(self, *, after: str | None = None, limit: int = ROWS_DEFAULT) -> Page[R]:
         """Return up to `limit` rows after the cursor `after`, which is the previous page's `next`.
@@ -435,12 +411,13 @@ class Rows(Generic[R]):
             if not start <= last < stop:
                 raise Refuse("invalid_cursor", "`after` is not the `next` of a page of this list.", 422)
             start, stop = (start, last) if self._reverse else (last + b"\0", stop)
-        found = list(islice(self._rows(KeyRange(start, stop, gaps), first=limit + 1), limit + 1))
-        cursor = base64.urlsafe_b64encode(found[limit - 1][0]).decode().rstrip("=") if len(found) > limit else None
-        return Page([row for _, row in found[:limit]], cursor)
+        positions: list[bytes] = []
+        found = list(islice(self._rows((start, stop, gaps), first=limit + 1, positions=positions), limit + 1))
+        cursor = base64.urlsafe_b64encode(positions[limit - 1]).decode().rstrip("=") if len(found) > limit else None
+        return Page(found[:limit], cursor)
 
-    def _range(self) -> KeyRange:
-        return KeyRange(self._start, self._stop) if self._bounds is None else self._bounds(self._first_key)
+    def _range(self) -> _Keys:
+        return (self._start, self._stop, ()) if self._bounds is None else self._bounds(self._first_key)
 
     def _prefix(self, values: Sequence[object], fields: Sequence[RangeField]) -> bytes:
         return lookup_prefix(values, fields, self._first_key, partial(self._first_key, is_local=True))
@@ -459,28 +436,32 @@ class Rows(Generic[R]):
         transaction.flush(table)
         return transaction, table, ready_index(table, self._index).prefix
 
-    def _rows(self, keys: KeyRange, *, first: int = 16, is_loop: bool = False) -> Iterator[tuple[bytes, R]]:
-        """Yield each row with its position. In a loop, the function may add, change and delete rows meanwhile."""
+    def _rows(
+        self, keys: _Keys, *, first: int = 16, is_loop: bool = False, positions: list[bytes] | None = None
+    ) -> Iterator[R]:
+        """Yield each row, and append to `positions`. In a loop, the function may add, change and delete rows."""
         transaction, table, prefix = self._opened()
         start, stop, gaps = keys
+        track, skipped = transaction.track, len(prefix)
+        is_index, expires = self._index is not None, self._table.expires_by
         read = CommandOverlay.frozen_pages if is_loop and transaction.id is not None else pages
         for page in read(transaction.store, prefix + start, prefix + stop, first=first, reverse=self._reverse):
             for stored_key, value in page:
-                position = stored_key[len(prefix) :]
-                if gaps and position.startswith(gaps):
+                if gaps and stored_key.startswith(gaps, skipped):
                     continue
-                key, stored = (position, value) if self._index is None else (value, None)
-                if (row := transaction.track(table, key, stored).row) is not None:
-                    if self._table.expires_by and is_expired(transaction, table, key):
-                        continue
-                    try:
-                        yield position, row
-                    except GeneratorExit:
-                        if transaction.view is not None:
-                            transaction.view.note_unread(page, stored_key)
-                        raise
-                    if transaction.has_ended:
-                        raise AppUsageError("These rows belong to an earlier command or query. Look them up again.")
+                tracked = track(table, value) if is_index else track(table, stored_key[skipped:], value)
+                if (row := tracked.row) is None or (expires and is_expired(transaction, table, tracked.key)):
+                    continue
+                if positions is not None:
+                    positions.append(stored_key[skipped:])
+                try:
+                    yield row
+                except GeneratorExit:
+                    if transaction.view is not None:
+                        transaction.view.note_unread(page, stored_key)
+                    raise
+                if transaction.has_ended:
+                    raise AppUsageError("These rows belong to an earlier command or query. Look them up again.")
 
 
 def check_fields(row_type: type, names: Sequence[Any]) -> None:

@@ -1,12 +1,12 @@
 """The unit of work of one command or query: the rows that it has read, and what it changes.
 
-A row that is read is decoded once, and is the function's own copy. `commit` compares each with what is stored,
-validates those that differ, and writes them with their index entries. Before a lookup in an index or a scan, changed
-rows are written provisionally, without validation, so that the function sees its own changes. A query drops
-the rows that it no longer refers to, after checking that it has not changed them.
+A row that is read is decoded once, and is the function's own copy. `commit` compares each with its snapshot (see
+`rows.plan`). It encodes and validates those that differ, and writes them with their index entries. A row that is
+added, or whose entries change before a lookup in an index, is written at once, so that the function sees it. It may
+be invalid until `commit`. A query drops the rows that it no longer refers to, after checking that they are unchanged.
 
 Promise:    a function's writes are all in `store.writes`, and nowhere else, so dropping the transaction undoes it.
-Checked by: tests/app/test_properties.py, tests/app/test_mistakes.py, tests/app/test_costs.py
+Checked by: tests/app/test_plan.py, tests/app/test_properties.py, tests/app/test_mistakes.py, tests/app/test_costs.py
 """
 
 from collections.abc import Iterable, Mapping
@@ -14,18 +14,17 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn
 
-import msgspec
-
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.limits import NESTING_MAX, RESULT_BYTES_MAX, ROW_BYTES_MAX
 from ropewalk.app.messages import Call
-from ropewalk.app.rows.codec import MARK, TAG_START
+from ropewalk.app.rows.codec import MARK, TAG_BYTES, TAG_START
 from ropewalk.app.rows.codecs import INVALID, reason_of
 from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.rows.origins import Origins, note_replacement
+from ropewalk.app.rows.plan import CHANGED, SAME_ENTRIES, UNCHANGED, Snapshot
 from ropewalk.app.rows.row_tracking import FEW_ROWS, ChangeDetector, TrackedRow, held_rows
 from ropewalk.app.sharding.view import View
-from ropewalk.app.store.keys import END, IMMUTABLE, InvalidKey
+from ropewalk.app.store.keys import ENCODERS, END, InvalidKey
 from ropewalk.app.store.overlay import CommandOverlay, scan
 from ropewalk.app.store.schema import GENERATION_BYTES
 from ropewalk.core.callers import Caller
@@ -43,8 +42,16 @@ _READ_BYTES_UNCHECKED: Final = 1_048_576
 
 _ROW_OVERHEAD_BYTES: Final = 200
 
-_Change = tuple[TrackedRow, bytes | None, list[bytes | None]]
-"""A row with its new JSON, or None for a deletion, and its new `StoredTable.entries_of`."""
+# Compiled code has these as C values.
+_JSON_AT: Final = GENERATION_BYTES
+_MARK_BYTE: Final = MARK[0]
+_TAG_START: Final = TAG_START
+
+_FLUSH, _PUT, _COMMIT = range(3)
+"""The stages at which rows are written."""
+
+_Change = tuple[TrackedRow, bytes | None, list[bytes | None], Snapshot | None, bool]
+"""A row with its next `json`, which is None for a deletion, `entries`, `snapshot` and `is_valid`."""
 
 
 class Deferred(BaseException):
@@ -63,50 +70,57 @@ class UnreadableRow(AppUsageError):
     """A stored row can't be migrated or indexed. It can still be replaced or deleted."""
 
 
-class Transaction(msgspec.Struct, eq=False):
+class Transaction:
     """One function's view of a partition. `line` is where the function is defined, and `id` is unique to this run.
 
     A query has no `id`.
     """
 
-    store: CommandOverlay
-    tables: Mapping[TableDefinition, StoredTable]
-    place: PartitionId
-    time_ns: int
-    line: str
-    id: bytes | None = None
-    caller: Caller | None = None
-    view: View | None = None
-    """The store below `store`, if the app has several partitions."""
-    events: list[Event] = []
-    sent: list[Message] = []
-    enqueued: int = 0
-    first_enqueued: bytes = b""
-    """The lowest key that the function has added to this partition's queue, if any."""
-    has_ended: bool = False
-    origins: Origins = {}
-    reason: str = ""
-    """Why an admin makes this change, if it is a repair."""
-    migrated: dict[bytes, bytes] | None = None
-    """The rows with a history that a command has migrated as it read them, in their stored form."""
-    seed: bytes = b""
-    seeded_calls: dict[bytes, int] | None = None
-    """How often a command with a `seed` has enqueued each call: see `transactions.seeds`."""
-    call: Call | None = None
-    home_key: str | None = None
-    """The partition key of `call`, once an enqueued command has inherited it. Its copies take `inherited_bytes`."""
-    inherited_bytes: int = 0
-    expired_ns: dict[int, int] | None = None
-    """The latest time of a stored row that the function has found expired, by the row's partition."""
-    _replaced: list[tuple[StoredTable, Any, bytes]] = []
-    _rows: dict[StoredTable, dict[bytes, TrackedRow]] = {}
-    _detectors: dict[StoredTable, ChangeDetector] = {}
-    # Both thresholds grow by a factor, so that all checks together take linear time.
-    _read_bytes: int = 0
-    _check_at_bytes: int = _READ_BYTES_UNCHECKED
-    _writes: int = 0
-    _check_at_writes: int = FEW_ROWS
-    _failure: Exception | None = None
+    def __init__(
+        self,
+        store: CommandOverlay,
+        tables: Mapping[TableDefinition, StoredTable],
+        place: PartitionId,
+        time_ns: int,
+        line: str,
+        id: bytes | None = None,
+        caller: Caller | None = None,
+        view: View | None = None,
+        call: Call | None = None,
+    ) -> None:
+        self.store, self.tables, self.place = store, tables, place
+        self.time_ns, self.line, self.id = time_ns, line, id
+        self.caller, self.call = caller, call
+        self.view = view
+        """The store below `store`, if the app has several partitions."""
+        self.events: list[Event] = []
+        self.sent: list[Message] = []
+        self.enqueued = 0
+        self.first_enqueued = b""
+        """The lowest key that the function has added to this partition's queue, if any."""
+        self.has_ended = False
+        self.origins: Origins = {}
+        self.reason = ""
+        """Why an admin makes this change, if it is a repair."""
+        self.migrated: dict[bytes, bytes] | None = None
+        """The rows with a history that a command has migrated as it read them, in their stored form."""
+        self.seed = b""
+        self.seeded_calls: dict[bytes, int] | None = None
+        """How often a command with a `seed` has enqueued each call: see `transactions.seeds`."""
+        self.home_key: str | None = None
+        """The partition key of `call`, once an enqueued command inherits it. Its copies take `inherited_bytes`."""
+        self.inherited_bytes = 0
+        self.expired_ns: dict[int, int] | None = None
+        """The latest time of a stored row that the function has found expired, by the row's partition."""
+        self._replaced: list[tuple[StoredTable, Any, bytes]] = []
+        self._rows: dict[StoredTable, dict[bytes, TrackedRow]] = {}
+        self._detectors: dict[StoredTable, ChangeDetector] = {}
+        # Both thresholds grow by a factor, so that all checks together take linear time.
+        self._read_bytes = 0
+        self._check_at_bytes = _READ_BYTES_UNCHECKED
+        self._writes = 0
+        self._check_at_writes = FEW_ROWS
+        self._failure: Exception | None = None
 
     @property
     def used_rows(self) -> Mapping[StoredTable, Iterable[bytes]]:
@@ -154,21 +168,63 @@ class Transaction(msgspec.Struct, eq=False):
             self._check_at_writes += self._writes // 4
             self._check_size()
 
+    def encode_key(self, table: StoredTable, key: Any) -> bytes:
+        """Encode the key by which the app's code looks up a row."""
+        plan = table.plan
+        if plan.key_fields == 1:
+            if type(key) not in ENCODERS and isinstance(key, plan.row_type):
+                definition = table.definition
+                raise AppUsageError(f"Pass the key of a {definition.name} (`{definition.key[0]}`), not the row.")
+            key = (key,)
+        elif not isinstance(key, (tuple, list)) or len(key) != plan.key_fields:
+            definition = table.definition
+            raise AppUsageError(f"The key of {definition.name} is a tuple of {', '.join(definition.key)}.")
+        encoded = b""
+        try:
+            for each in key:
+                encoded += ENCODERS[type(each)](each)
+        except InvalidKey as error:
+            refuse_key(table.definition, error)
+        return encoded
+
     def track(self, table: StoredTable, key: bytes, stored: bytes | None = None) -> TrackedRow:
         """Return the function's copy of a row, which may be None. `stored` is the store's value, if it is at hand."""
-        if (rows := self._rows.get(table)) is None:
+        rows = self._rows.get(table)
+        if rows is None:
             rows = self._rows[table] = {}
-        if (tracked := rows.get(key)) is None:
+        tracked = rows.get(key)
+        if tracked is None:
             if self._read_bytes >= self._check_at_bytes:
                 self._check_read_rows()
-            if stored := stored or self.store.get(table.prefix + key):
-                tracked = rows[key] = self._read(table, key, stored)
-            else:
-                tracked = rows[key] = TrackedRow(key, None, None)
+            if not stored:
+                stored = self.store.get(table.prefix + key)
+            tracked = self._read(table, key, stored) if stored else TrackedRow(key, None, None)
+            rows[key] = tracked
             self._read_bytes += _ROW_OVERHEAD_BYTES
-        if table in self._detectors:
+        if self._detectors and table in self._detectors:
             self._detectors[table].note_use(tracked)
         return tracked
+
+    def add(self, definition: TableDefinition, row: Any, replaces: bool) -> None:
+        """Insert a row. Raises Refuse if a unique value is taken, or its key unless it `replaces`."""
+        self.check_writable("add or replace rows")
+        if type(row) is not definition.row_type:
+            raise AppUsageError(
+                f"The table holds rows of type {definition.row_type.__name__}, not {type(row).__name__}."
+            )
+        table = self.table(definition)
+        try:
+            key = table.key_of(row)
+        except InvalidKey as error:
+            refuse_key(definition, error)
+        if definition.evict is not None:
+            definition.evict(self, table, key)
+        if replaces:
+            self.discard_unreadable(table, key)
+        tracked = self.track(table, key)
+        if tracked.row is not None and not replaces:
+            raise Refuse("exists", f"A {definition.name} with the key {definition.shown_key(row)} exists.")
+        self.put(table, tracked, row)
 
     def discard_unreadable(self, table: StoredTable, key: bytes) -> bool:
         """Delete a row and return True, if the code can't read or index it."""
@@ -193,11 +249,12 @@ class Transaction(msgspec.Struct, eq=False):
         self.store.update(writes | {table.prefix + key: b""})
 
     def put(self, table: StoredTable, tracked: TrackedRow, row: Any) -> None:
-        """Replace a row, or delete it with None. Raises Refuse if a unique value is taken, and changes nothing."""
+        """Replace a row by one with its key, or by None. Raises Refuse if a unique value is taken."""
+        plan = table.plan
         before, tracked.row = tracked.row, row
         try:
             try:
-                self._write(table, [tracked])
+                self._write(table, (tracked,), _PUT)
             except Refuse:
                 # The function may have freed the value by changing another row.
                 self.flush(table)
@@ -207,7 +264,7 @@ class Transaction(msgspec.Struct, eq=False):
         tracked.is_expired = False
         if self.origins and (origin := self.origins.get(id(before))) is not None:
             self.origins[id(before)] = origin._replace(owner=before)
-        if tracked.json is not None and (table.codec.tracks_origins or TAG_START in tracked.json):
+        if tracked.json is not None and (plan.tracks_origins or _TAG_START in tracked.json):
             table.codec.remember(row, tracked.json, self.origins, is_valid=False)
         if before is not None and row is not None and before is not row:
             if self.origins:
@@ -223,15 +280,15 @@ class Transaction(msgspec.Struct, eq=False):
         return True
 
     def flush(self, table: StoredTable) -> None:
-        """Write a table's changed rows provisionally. Raises Refuse if two rows have the same unique value."""
+        """Bring a table's indexes up to date. Raises Refuse if two rows have the same unique value."""
         if self.id is None or (rows := self._rows.get(table)) is None:
             return
         if len(rows) <= FEW_ROWS:
-            self._write(table, rows.values())
+            self._write(table, rows.values(), _FLUSH)
             return
         if table not in self._detectors:
             self._detectors[table] = ChangeDetector(table.definition, rows.values())
-        self._write(table, self._detectors[table].candidates())
+        self._write(table, self._detectors[table].candidates(), _FLUSH)
         self._detectors[table].note_flush()
 
     def count(self, table: StoredTable) -> int:
@@ -259,7 +316,7 @@ class Transaction(msgspec.Struct, eq=False):
             if self.id is not None:
                 if table.open_fields is not None:
                     self._check_attributes(table, table.open_fields, rows.values())
-                self._write(table, rows.values(), validates=True)
+                self._write(table, rows.values(), _COMMIT)
                 if table.definition.commit_hooks:
                     has_hooks = True
             else:
@@ -274,7 +331,13 @@ class Transaction(msgspec.Struct, eq=False):
         raise error
 
     def _check_unchanged(self, table: StoredTable, rows: Iterable[TrackedRow]) -> None:
-        if not all(self._is_unchanged(table, each) for each in rows):
+        plan = table.plan
+        for tracked in rows:
+            if tracked.json is None or plan.compare(tracked.row, tracked.snapshot) == UNCHANGED:
+                continue
+            # The stored row may have its fields in an earlier order.
+            if self._dumped(table, tracked.row) == tracked.json or table.codec.load(tracked.json) == tracked.row:
+                continue
             mistake = (
                 f"This query changes a row of {table.definition.name}. Make it an @app.command, or change a copy."
             )
@@ -295,10 +358,12 @@ class Transaction(msgspec.Struct, eq=False):
         """Return how much the rows that were changed in place would add to the writes, without index entries."""
         size = 0
         for table, rows in self._rows.items():
-            dump = table.definition.codec.dump
+            dump, compare = table.codec.dump, table.plan.compare
             for key, tracked in rows.items():
+                if tracked.row is None or compare(tracked.row, tracked.snapshot) == UNCHANGED:
+                    continue
                 try:
-                    if tracked.row is not None and (json := dump(tracked.row)) != tracked.json:
+                    if (json := dump(tracked.row)) != tracked.json:
                         size += len(json) - len(self.store.writes.get(table.prefix + key, b""))
                 except INVALID:
                     # A row has to be valid only when the command returns.
@@ -350,25 +415,32 @@ class Transaction(msgspec.Struct, eq=False):
                     raise AppUsageError(f"{mistake} Its fields are {', '.join(sorted(fields))}.", where=self.line)
 
     def _read(self, table: StoredTable, key: bytes, stored: bytes) -> TrackedRow:
-        codec = table.codec
-        json = stored[GENERATION_BYTES:] if table.schema.backfill is None else self._migrated(table, key, stored)
-        if json[-1:] == MARK:
-            row = codec.load_exact(json)
-            if codec.encoding:
-                json = codec.dump(row)
-        else:
-            json = codec.dump(row := codec.load(json))
+        plan, json = table.plan, stored[_JSON_AT:]
+        if plan.read is None or stored[-1] != _MARK_BYTE or (_TAG_START in json and TAG_BYTES in json):
+            return self._read_by_form(table, key, stored)
+        try:
+            row = plan.read(json)
+        except ValueError:
+            # A bound has become stricter.
+            return self._read_by_form(table, key, stored)
         self._read_bytes += len(json)
-        if self.id is None:
-            return TrackedRow(key, row, json)
-        if codec.tracks_origins or TAG_START in json:
+        if plan.tracks_origins and self.id is not None:
+            table.codec.remember(row, json, self.origins, is_valid=True)
+        return TrackedRow(key, row, json, plan.values_of(row) if plan.is_flat else plan.snapshot(row))
+
+    def _read_by_form(self, table: StoredTable, key: bytes, stored: bytes) -> TrackedRow:
+        """Read a row that has tags or encoded fields, needs a migration, or is of release 0.3.0."""
+        codec = table.codec
+        json = stored[_JSON_AT:] if table.schema.backfill is None else self._migrated(table, key, stored)
+        row = codec.load(json)
+        if codec.encoding or not json.endswith(MARK):
+            json = codec.dump(row)
+        self._read_bytes += len(json)
+        tracked = TrackedRow(key, row, json, table.plan.snapshot(row))
+        if self.id is not None:
             codec.remember(row, json, self.origins, is_valid=True)
-        if stored[-1:] != MARK:
-            return TrackedRow(key, row, json, legacy=stored)
-        # An index function may cache a property in the row, so only a row that can't have one is asked now.
-        if not table.is_indexed_on_read or not IMMUTABLE.issuperset(map(type, indexed := table.indexed(row))):
-            return TrackedRow(key, row, json)
-        return TrackedRow(key, row, json, indexed)
+            tracked.legacy = b"" if stored.endswith(MARK) else stored
+        return tracked
 
     def _migrated(self, table: StoredTable, key: bytes, stored: bytes) -> bytes:
         """Return a row's JSON while its table is being migrated or indexed."""
@@ -393,108 +465,126 @@ class Transaction(msgspec.Struct, eq=False):
             self.store.update({table.prefix + key: table.generation + json})
         return json
 
-    def _is_unchanged(self, table: StoredTable, tracked: TrackedRow) -> bool:
-        # The stored row may have its fields in an earlier order.
-        codec, json = table.definition.codec, tracked.json
-        return json is None or self._dumped(table, tracked.row) == json or codec.load(json) == tracked.row
-
-    def _write(self, table: StoredTable, rows: Iterable[TrackedRow], validates: bool = False) -> None:
+    def _write(self, table: StoredTable, rows: Iterable[TrackedRow], stage: int) -> None:
         """Write the rows that differ from their last write, with their index entries, all or none."""
+        plan = table.plan
         changes: list[_Change] = []
-        dump, is_valid = table.codec.dump, table.codec.is_plainly_valid
         for tracked in rows:
-            if (row := tracked.row) is None:
+            row = tracked.row
+            if row is None:
                 if tracked.json is not None:
-                    changes.append((tracked, None, [None] * len(table.indexes)))
+                    changes.append((tracked, None, [None] * len(table.indexes), None, True))
                 continue
-            try:
-                json = dump(row)
-            except INVALID as error:
-                self._refuse_value(table, error)
-            if json == tracked.json and not (validates and tracked.is_changed):
+            outcome = CHANGED if tracked.snapshot is None else plan.compare(row, tracked.snapshot)
+            is_settled = tracked.is_valid or stage != _COMMIT
+            if outcome == UNCHANGED and is_settled:
                 continue
-            if validates:
-                if is_valid is None or len(json) > ROW_BYTES_MAX or not is_valid(row):
-                    row, json = self._validated(table, row, json)
-                elif json == tracked.json:
-                    continue
-                if not tracked.is_changed and tracked.json is not None and not tracked.legacy:
-                    before = tracked.indexed or table.indexed(table.codec.load(tracked.json))
-                    if table.indexed(row) == before:
-                        # A commit that fails is dropped whole, so this need not wait for the other rows.
-                        json = self._encoded(table, row) if table.codec.encoding else json
-                        self.store.writes[table.prefix + tracked.key] = table.generation + json
-                        continue
-            changes.append((tracked, json, self._entries(table, row, tracked.key)))
+            keeps_entries = outcome == SAME_ENTRIES and tracked.is_valid and not tracked.legacy
+            if keeps_entries and stage == _FLUSH:
+                continue
+            json = None if plan.dump_valid is None else plan.dump_valid(row)
+            is_valid = json is not None and len(json) <= ROW_BYTES_MAX
+            if json is None:
+                json = tracked.json if outcome == UNCHANGED and tracked.json else self._dumped(table, row)
+            if is_settled and json == tracked.json:
+                continue
+            snapshot = None
+            if stage != _COMMIT:
+                snapshot = plan.values_of(row) if is_valid and plan.is_flat else plan.snapshot(row)
+            elif not is_valid:
+                row, json = self._validated(table, row, json)
+                is_valid = True
+                # Validators assign their results to the function's row.
+                keeps_entries = keeps_entries and plan.compare(tracked.row, tracked.snapshot) != CHANGED
+            if keeps_entries and is_valid:
+                # `put` has one row, and a commit that fails is dropped whole. So this needn't wait for other rows.
+                stored = plan.generation + (self._encoded(table, row) if plan.encoding else json)
+                self.store.writes[plan.prefix + tracked.key] = stored
+                tracked.json, tracked.snapshot = json, snapshot
+            else:
+                entries = self._entries(table, row, tracked.key, stage != _PUT)
+                changes.append((tracked, json, entries, snapshot, is_valid))
         if changes:
-            self._write_changes(table, changes, validates)
+            self._write_changes(table, changes, stage == _COMMIT)
 
     def _write_changes(self, table: StoredTable, changes: list[_Change], is_final: bool) -> None:
-        store, added = self.store, 0
+        plan, added = table.plan, 0
         writes: dict[bytes, bytes] = {}
-        elements_at = len(table.indexes) if table.element_encoders else 0
-        # All deletions count first, so rows can swap unique values.
-        for tracked, json, entries in changes:
-            writes[table.prefix + tracked.key] = b"" if json is None else table.generation + json
-            if json is not None and table.codec.encoding:
+        for tracked, json, entries, _, _ in changes:
+            writes[plan.prefix + tracked.key] = b"" if json is None else plan.generation + json
+            if json is not None and plan.encoding:
                 # A row has to be valid only when the command returns, and is then written again.
                 with suppress(*() if is_final else (Refuse,)):
                     row = table.codec.load(json) if is_final else tracked.row
-                    writes[table.prefix + tracked.key] = table.generation + self._encoded(table, row)
+                    writes[plan.prefix + tracked.key] = plan.generation + self._encoded(table, row)
             added += (json is not None) - (tracked.json is not None)
-            if tracked.json is None or not entries:
-                continue
-            if tracked.entries is None:
-                tracked.entries = self._entries(table, table.codec.load(tracked.json), tracked.key)
-            if tracked.legacy and (uncertain := table.uncertain_entries(tracked.key, tracked.legacy)):
-                tracked.entries = [None if each in uncertain else each for each in tracked.entries]
-                if self.view is not None:
-                    self.view.note_change(table, tracked.key, uncertain, 0)
-                writes |= {each: b"" for each in sorted(uncertain) if store.get(each) == tracked.key}
-            for number, old in enumerate(tracked.entries[:elements_at] if elements_at else tracked.entries):
-                if old is None or old in entries:
-                    continue
-                # A unique index that is being built may have another row with the same value.
-                is_own = table.schema.backfill is None and self.view is None
-                if is_own or not table.indexes[number].definition.is_unique or store.get(old) == tracked.key:
-                    writes[old] = b""
-        for tracked, _, entries in changes:
-            if elements_at:
-                before, after = set((tracked.entries or [])[elements_at:]), set(entries[elements_at:])
-                writes |= {
-                    each: tracked.key if each in after else b"" for each in sorted(filter(None, before ^ after))
-                }
-            for number, entry in enumerate(entries[:elements_at] if elements_at else entries):
-                if entry is None or (tracked.entries and entry == tracked.entries[number]):
-                    continue
-                if (index := table.indexes[number]).definition.is_unique:
-                    holder = writes[entry] if entry in writes else store.get(entry)
-                    evict = None if entry in writes else table.definition.evict
-                    if holder and holder != tracked.key and not (evict and evict(self, table, holder)):
-                        names = table.definition.name, index.definition.name
-                        raise Refuse("exists", "Another {} has this value in the unique index {}.".format(*names))
-                    if not index.is_ready and table.schema.indexes[index.definition.name].holds_writes:
-                        raise Deferred(f"The unique index {index.definition.name} is being rebuilt.")
-                writes[entry] = tracked.key
-        if self.view is not None:
-            for tracked, json, entries in changes:
+            if entries and tracked.json is not None:
+                if tracked.entries is None:
+                    tracked.entries = self._entries(table, table.codec.load(tracked.json), tracked.key, True)
+                self._delete_entries(table, tracked, entries, writes)
+        # All deletions count first, so rows can swap unique values.
+        for tracked, _, entries, _, _ in changes:
+            if entries:
+                self._add_entries(table, tracked, entries, writes)
+        if added and self.view is None:
+            writes[table.count_key] = b"%d" % (int(self.store.get(table.count_key) or 0) + added)
+        for tracked, json, entries, snapshot, is_valid in changes:
+            if self.view is not None:
                 added = (json is not None) - (tracked.json is not None)
                 self.view.note_change(table, tracked.key, entries + (tracked.entries or []), added)
-        elif added:
-            writes[table.count_key] = b"%d" % (int(store.get(table.count_key) or 0) + added)
-        for tracked, json, entries in changes:
-            tracked.json, tracked.entries, tracked.is_changed, tracked.legacy = json, entries, True, b""
-        store.update(writes)
+            tracked.json, tracked.entries, tracked.snapshot = json, entries, snapshot
+            tracked.is_valid, tracked.legacy = is_valid, b""
+        self.store.update(writes)
 
-    def _entries(self, table: StoredTable, row: Any, key: bytes) -> list[bytes | None]:
+    def _delete_entries(
+        self, table: StoredTable, tracked: TrackedRow, entries: list[bytes | None], writes: dict[bytes, bytes]
+    ) -> None:
+        """Add the deletions of a row's entries that are not among its new ones, except those of elements."""
+        if tracked.legacy and (uncertain := table.uncertain_entries(tracked.key, tracked.legacy)):
+            tracked.entries = [None if each in uncertain else each for each in tracked.entries or ()]
+            if self.view is not None:
+                self.view.note_change(table, tracked.key, uncertain, 0)
+            writes.update({each: b"" for each in sorted(uncertain) if self.store.get(each) == tracked.key})
+        # A unique index that is being built may have another row with the same value.
+        is_own = table.schema.backfill is None and self.view is None
+        for index, old in zip(table.indexes, tracked.entries or (), strict=False):
+            if old is None or old in entries:
+                continue
+            if is_own or not index.definition.is_unique or self.store.get(old) == tracked.key:
+                writes[old] = b""
+
+    def _add_entries(
+        self, table: StoredTable, tracked: TrackedRow, entries: list[bytes | None], writes: dict[bytes, bytes]
+    ) -> None:
+        """Add a row's new entries, and the changes of its elements'. Raises Refuse if a unique value is taken."""
+        if table.element_encoders:
+            elements_at = len(table.indexes)
+            before, after = set((tracked.entries or [])[elements_at:]), set(entries[elements_at:])
+            for each in sorted(filter(None, before ^ after)):
+                writes[each] = tracked.key if each in after else b""
+        for number, index in enumerate(table.indexes):
+            entry = entries[number]
+            if entry is None or (tracked.entries and entry == tracked.entries[number]):
+                continue
+            if index.definition.is_unique:
+                holder = writes[entry] if entry in writes else self.store.get(entry)
+                evict = None if entry in writes else table.definition.evict
+                if holder and holder != tracked.key and not (evict and evict(self, table, holder)):
+                    names = table.definition.name, index.definition.name
+                    raise Refuse("exists", "Another {} has this value in the unique index {}.".format(*names))
+                if not index.is_ready and table.schema.indexes[index.definition.name].holds_writes:
+                    raise Deferred(f"The unique index {index.definition.name} is being rebuilt.")
+            writes[entry] = tracked.key
+
+    def _entries(self, table: StoredTable, row: Any, key: bytes, checks_key: bool) -> list[bytes | None]:
         try:
-            if table.key_of(row) != key:
+            if checks_key and table.key_of(row) != key:
                 raise AppUsageError(
                     f"The key of a {table.definition.name} ({', '.join(table.definition.key)}) was changed, by this "
                     "function or by a validator. Delete the row, and add a new one.",
                     where=self.line,
                 )
-            return table.entries_of(row, key)
+            return table.entries_of(row, key) if table.indexes else []
         except InvalidKey as error:
             refuse_key(table.definition, error, self.line)
 
@@ -550,6 +640,15 @@ def current(action: str) -> Transaction:
             "call that with `await function.call(…)` or `function.call_sync(…)`."
         )
     return transaction
+
+
+def look_up(definition: TableDefinition, key: object) -> Any:
+    """Return the running function's row with exactly this key, even if it has expired, or None."""
+    transaction = CURRENT.get()
+    if transaction is None or transaction.has_ended:
+        transaction = current(f"The table {definition.name} is used")
+    table = transaction.table(definition)
+    return transaction.track(table, transaction.encode_key(table, key)).row
 
 
 def ready_index(table: StoredTable, definition: IndexDefinition) -> StoredIndex:

@@ -1,0 +1,10 @@
+cimport cython
+
+
+@cython.final
+cdef class TrackedRow:
+    cdef public object row, is_expired
+    cdef public bytes key, json, legacy
+    cdef public tuple snapshot
+    cdef public list entries
+    cdef public bint is_valid
