@@ -28,7 +28,7 @@ from ropewalk.app.cross_partition.start_checks import check_in_transit, partitio
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
-from ropewalk.app.limits import HISTORY_DAYS_MAX, ROW_CACHE_BYTES
+from ropewalk.app.limits import HISTORY_DAYS_MAX
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
@@ -71,6 +71,7 @@ from ropewalk.runtime.extensions import (
 from ropewalk.runtime.online_split import SPLITTER
 from ropewalk.runtime.partition_count import ADOPTS_PARTITIONS, with_partitions
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.cache_budget import process_cache, set_cache_budget
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.event_history import EventsKept
 from ropewalk.storage.segment_store import SegmentStore, open_store
@@ -661,6 +662,7 @@ class App:
         work: bool = True,
         partitions: int | None = None,
         together: "Sequence[App | Service]" = (),
+        cache_mb: int | None = None,
         **options: Any,
     ) -> Opening["Node"]:
         """Run the app in this process on an engine, such as "sqlite:data", until the block ends.
@@ -672,8 +674,13 @@ class App:
         `archive` is a folder or s3://BUCKET/PREFIX that gets all changes, and keeps them for `archive_keep`.
         `partitions` is the number for new data, by default 1. Existing data knows its own, and refuses another.
         The apps and services in `together` run on the same node, so they can subscribe and enqueue among each other.
+        `cache_mb` sizes the cache of stored rows, which all apps of the process share, as ROPEWALK_CACHE_MB does.
         """
         self._check_together(together)
+        if cache_mb is None:
+            process_cache()  # An invalid variable is reported before anything is stored.
+        else:
+            set_cache_budget(cache_mb)
         return Opening(lambda: self._open(engine, together, options, work=work, partitions=partitions))
 
     @asynccontextmanager
@@ -824,7 +831,7 @@ class App:
         return with_partitions(self._bare, partitions)
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
-        store = open_store(shelf, "app", StoreSizes(row_cache_bytes=ROW_CACHE_BYTES))
+        store = open_store(shelf, "app", StoreSizes(caches_rows=True))
         return AppMachine(self.code, store, place, now_ns=now_ns)
 
     async def _check_start(

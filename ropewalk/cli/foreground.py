@@ -52,6 +52,7 @@ from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.service import Service
 from ropewalk.runtime.topology import can_grow
 from ropewalk.runtime.worker import Stage, Worker
+from ropewalk.storage.cache_budget import set_cache_budget
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.sqlite import partitions_in
 from ropewalk.storage.urls import folder_of, open_engine
@@ -75,6 +76,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     `no_access` serves data that is marked as secured without access control.
     A process whose event loop is blocked for `liveness_timeout_s` exits, unless that is 0.
     `archive` is a folder or an S3 URL that gets all changes, and keeps them for `archive_keep`.
+    `cache_mb` is the size of each worker's cache of stored data, or None for the default.
     """
 
     engine: str
@@ -93,6 +95,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     liveness_timeout_s: float = 0.0
     archive: str | None = None
     archive_keep: timedelta | None = None
+    cache_mb: int | None = None
 
 
 class Started(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -134,6 +137,7 @@ def run_services(
     """
     with reporting():
         Budgets()  # An invalid variable is reported once, and before anything is stored.
+        set_cache_budget(place.cache_mb, workers=place.workers)
     served = SERVERS.of(services[0]) if len(services) == 1 else {}
     ways = {**served, **(beside or {})}
     if place.workers > 1:

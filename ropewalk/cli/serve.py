@@ -41,6 +41,7 @@ from ropewalk.runtime.extensions import extend
 from ropewalk.runtime.partition_count import with_partitions
 from ropewalk.runtime.retention import PERIOD_MAX_S, keep_request_ids
 from ropewalk.runtime.service import Service
+from ropewalk.storage.cache_budget import CACHE_MB_MAX, CACHE_VARIABLE
 from ropewalk.storage.urls import is_shared
 
 PORTS: Final = click.IntRange(0, 65_535)
@@ -169,6 +170,14 @@ _spreading: Final = click.option(
 )
 
 
+_caching: Final = click.option(
+    "--cache-mb",
+    type=click.IntRange(1, CACHE_MB_MAX),
+    help="Memory in which each worker caches stored data (default: 256, or less on a small machine). "
+    f"Or set {CACHE_VARIABLE}.",
+)
+
+
 _liveness: Final = click.option(
     "--liveness-timeout",
     type=Seconds(0, 86_400),
@@ -243,6 +252,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             access: str,
             no_access: bool,
             workers: int,
+            cache_mb: int | None,
             liveness_timeout: float,
             archive: str | None,
             archive_keep: str,
@@ -264,6 +274,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
                 access=access,
                 no_access=no_access,
                 workers=workers,
+                cache_mb=cache_mb,
                 liveness_timeout_s=liveness_timeout,
                 archive=archive,
                 archive_keep=_period(archive_keep),
@@ -278,7 +289,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             help="Where to keep the data: sqlite:FOLDER, nats://HOST,HOST,HOST, postgresql://HOST/DATABASE, or "
             "memory: to lose it on exit.",
         )
-        supervised = _spreading(_liveness(clustered(run_there)))
+        supervised = _spreading(_caching(_liveness(clustered(run_there))))
         return kept(_archiving(_placing(listening(_securing(replaying(_remembering(supervised)))))))
 
     return add

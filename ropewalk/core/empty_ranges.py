@@ -8,15 +8,18 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/core/test_ordered_store.py, tests/app/test_costs.py
 """
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import compress
 from typing import Final, Protocol
 
+from ropewalk.core.kernel import bisect_left, bisect_right
 from ropewalk.core.sstable import Rows
 
 _TOMBSTONES_MIN: Final = 32
 """Fewer consecutive tombstones are read faster than a seek skips them."""
+
+_LEADING_TOMBSTONES_MIN: Final = 4
+"""The same at the start of a short scan, where skipping them takes no second seek."""
 
 _RANGES_MAX: Final = 16_384
 """Beyond this, all ranges are forgotten, and scans find those that matter again."""
@@ -71,13 +74,35 @@ class EmptyRanges:
                 tombstones = 0
         return rows[:limit]
 
-    def _seek(self, scan: Scan, start: bytes, stop: bytes | None, *, reverse: bool) -> Iterator[Rows]:
-        """Begin a scan, without the empty ranges at its two ends."""
+    def trimmed(self, start: bytes, stop: bytes | None) -> tuple[bytes, bytes | None]:
+        """Return a range without the empty ranges at its two ends."""
         if bounds := self.bounds:
             if (at := bisect_right(bounds, start)) & 1:
                 start = bounds[at]
             if stop is not None and (at := bisect_left(bounds, stop)) & 1:
                 stop = bounds[at - 1]
+        return start, stop
+
+    def live_rows(
+        self, keys: list[bytes], values: list[bytes], start: bytes, stop: bytes | None, reverse: bool, expired: bytes
+    ) -> list[tuple[bytes, bytes]]:
+        """Return the live rows of a short scan of a range, in the scan's order, and learn from its tombstones."""
+        rows = [(keys[at], values[at]) for at in range(len(keys)) if values[at] > expired]
+        if reverse:
+            rows.reverse()
+        if len(keys) - len(rows) >= _LEADING_TOMBSTONES_MIN:
+            if reverse:
+                leading = len(keys) - (bisect_right(keys, rows[0][0]) if rows else 0)
+                start, stop = keys[-leading], stop or keys[-1] + b"\0"
+            else:
+                leading = bisect_left(keys, rows[0][0]) if rows else len(keys)
+                stop = keys[leading - 1] + b"\0"
+            if leading >= _LEADING_TOMBSTONES_MIN:
+                self._mark(start, stop, is_empty=True)
+        return rows
+
+    def _seek(self, scan: Scan, start: bytes, stop: bytes | None, *, reverse: bool) -> Iterator[Rows]:
+        start, stop = self.trimmed(start, stop)
         return scan(start, stop, reverse=reverse) if stop is None or start < stop else iter(())
 
     def _mark(self, start: bytes, stop: bytes, *, is_empty: bool) -> None:

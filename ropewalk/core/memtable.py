@@ -3,11 +3,11 @@
 Checked by: tests/core/test_ordered_store.py
 """
 
-from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Final
 
+from ropewalk.core.kernel import bisect_left, bisect_right, merge_rows, total_bytes
 from ropewalk.core.sstable import Rows
 
 ROW_OVERHEAD_BYTES: Final = 100
@@ -16,8 +16,8 @@ ROW_OVERHEAD_BYTES: Final = 100
 _SORTED_AT_ONCE: Final = 8_192
 """Keys that are sorted together, in about three milliseconds."""
 
-_FEW: Final = 32
-"""Up to this many new keys are inserted one by one. Beyond it, sorting again is as fast."""
+_CHUNK_KEYS: Final = 256
+"""The size of the chunks into which a sorted list is split when it has twice as many keys."""
 
 _ROWS_AT_ONCE: Final = 64
 _SMALL_GROUP_ROWS: Final = 16
@@ -26,80 +26,105 @@ _SMALL_GROUP_ROWS: Final = 16
 class Memtable:
     """Rows in a dict, which are sorted only when they are scanned.
 
-    A deleted key has an empty value, until `remove` takes it out. The unsorted keys are the dict's last.
+    A deleted key has an empty value, until `remove` takes it out. The unsorted keys are the dict's last. The sorted
+    ones are in chunks, like the leaves of a B-tree: `_bounds` has the first key of each chunk but the first.
     """
 
     def __init__(self, rows: dict[bytes, bytes] | None = None) -> None:
         self.rows = {} if rows is None else rows
-        self._sorted: list[list[bytes]] = []
+        self._chunks: list[list[bytes]] = [[]]
+        self._bounds: list[bytes] = []
         self._sorted_count = 0
-        self._last_removed_from = 0
 
     def remove(self, key: bytes) -> None:
         """Take a key out, leaving no tombstone."""
         del self.rows[key]
-        groups = self._sorted
-        # Keys that were written together tend to be deleted together.
-        for step in range(len(groups)):
-            number = (self._last_removed_from - step) % len(groups)
-            group = groups[number]
-            if (at := bisect_left(group, key)) < len(group) and group[at] == key:
-                del group[at]
-                self._sorted_count, self._last_removed_from = self._sorted_count - 1, number
-                if not group:
-                    del groups[number]
-                elif number and len(groups[number - 1]) + len(group) <= _SORTED_AT_ONCE // 2:
-                    groups[number - 1 : number + 1] = [sorted(groups[number - 1] + group)]
-                return
+        number = bisect_right(self._bounds, key)
+        chunk = self._chunks[number]
+        at = bisect_left(chunk, key)
+        if at < len(chunk) and chunk[at] == key:
+            del chunk[at]
+            self._sorted_count -= 1
+            if not chunk and self._bounds:
+                del self._chunks[number], self._bounds[max(number - 1, 0)]
+            elif number and not at:
+                self._bounds[number - 1] = chunk[0]
 
     def size(self) -> int:
         """Return the approximate memory that the rows take."""
-        rows = self.rows
-        return sum(map(len, rows)) + sum(map(len, rows.values())) + ROW_OVERHEAD_BYTES * len(rows)
+        return total_bytes(self.rows) + total_bytes(self.rows.values()) + ROW_OVERHEAD_BYTES * len(self.rows)
 
     def sort_in_steps(self) -> Iterator[int]:
-        """Sort the new keys in groups, and yield the number of keys after each group."""
-        while count := len(self.rows) - self._sorted_count:
-            newest = list(islice(reversed(self.rows), count))
-            if not self._sorted or len(self._sorted[-1]) >= _SORTED_AT_ONCE:
-                self._sorted.append([])
-            group, keys = self._sorted[-1], newest[-_SORTED_AT_ONCE:]
-            if count > _FEW:
-                group += keys
-                group.sort()
-            else:
-                for key in keys:
-                    insort(group, key)
-            self._sorted_count += len(keys)
+        """Sort the new keys in groups, and yield the size of each. Between steps, scan but don't write."""
+        unsorted = self._unsorted()
+        while left := len(self.rows) - self._sorted_count:
+            keys = unsorted[max(left - _SORTED_AT_ONCE, 0) : left]
+            self._insert(keys)
             yield len(keys)
 
     def has_keys(self, start: bytes, stop: bytes | None) -> bool:
         """Return True if a key is in this range, even a deleted one."""
-        return bool(self.sources(start, stop, reverse=False))
+        if len(self.rows) > self._sorted_count:
+            self._insert(self._unsorted())
+        number = bisect_right(self._bounds, start)
+        chunk = self._chunks[number]
+        at = bisect_left(chunk, start)
+        if at < len(chunk):
+            return stop is None or chunk[at] < stop
+        return number < len(self._bounds) and (stop is None or self._bounds[number] < stop)
+
+    def between(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> Rows | None:
+        """Return the first `limit` rows with `start <= key < stop`, or with `reverse` the last. None if no row is."""
+        if len(self.rows) > self._sorted_count:
+            self._insert(self._unsorted())
+        low = bisect_right(self._bounds, start)
+        high = len(self._bounds) if stop is None else bisect_left(self._bounds, stop)
+        keys: list[bytes] = []
+        for number in range(low, high + 1):
+            chunk = self._chunks[low + high - number if reverse else number]
+            first, end = bisect_left(chunk, start), len(chunk) if stop is None else bisect_left(chunk, stop)
+            if reverse:
+                keys[:0] = chunk[max(first, end - limit + len(keys)) : end]
+            else:
+                keys += chunk[first : min(end, first + limit - len(keys))]
+            if len(keys) == limit:
+                break
+        rows = self.rows
+        return (keys, [rows[key] for key in keys]) if keys else None
 
     def sources(self, start: bytes, stop: bytes | None, *, reverse: bool) -> list[Iterator[Rows]]:
         """Return the rows from `start` to before `stop` as sources for `merged`. Don't write while reading them."""
-        if len(self.rows) > self._sorted_count:
-            for _ in self.sort_in_steps():
-                pass
-        sources, few = [], list[bytes]()
-        for keys in self._sorted:
-            first = bisect_left(keys, start)
-            if first == len(keys) or (stop is not None and keys[first] >= stop):
-                continue
-            end = len(keys) if stop is None else bisect_left(keys, stop, first)
-            if end - first <= _ROWS_AT_ONCE:
-                few += keys[first:end]
-            else:
-                sources.append(self._source(keys, first, end, reverse))
-        # A short range has a few keys in each group, and no key is in two. Sorting them is cheaper than merging.
-        return [*sources, self._source(sorted(few), 0, len(few), reverse)] if few else sources
+        return [self._source(start, stop, reverse)] if self.has_keys(start, stop) else []
 
-    def _source(self, keys: list[bytes], begin: int, end: int, reverse: bool) -> Iterator[Rows]:
-        starts = range(begin, end, _ROWS_AT_ONCE)
-        for first in reversed(starts) if reverse else starts:
-            some = keys[first : min(first + _ROWS_AT_ONCE, end)]
-            yield some, list(map(self.rows.__getitem__, some))
+    def _source(self, start: bytes, stop: bytes | None, reverse: bool) -> Iterator[Rows]:
+        while rows := self.between(start, stop, _ROWS_AT_ONCE, reverse):
+            start, stop = (start, rows[0][0]) if reverse else (rows[0][-1] + b"\0", stop)
+            yield rows
+
+    def _unsorted(self) -> list[bytes]:
+        """Return the keys that are in no chunk, newest first."""
+        return list(islice(reversed(self.rows), len(self.rows) - self._sorted_count))
+
+    def _insert(self, keys: list[bytes]) -> None:
+        """Put keys into their chunks. Keys that fall between the same two neighbours are inserted together."""
+        keys.sort()
+        chunks, bounds, count, first = self._chunks, self._bounds, len(keys), 0
+        while first < count:
+            number = bisect_right(bounds, keys[first])
+            chunk = chunks[number]
+            at, end = bisect_left(chunk, keys[first]), first + 1
+            following = chunk[at] if at < len(chunk) else bounds[number] if number < len(bounds) else None
+            if following is None:
+                end = count
+            elif end < count and keys[end] < following:
+                end = bisect_left(keys, following)
+            chunk[at:at] = keys[first:end]
+            while len(chunk) >= 2 * _CHUNK_KEYS:
+                chunks.insert(number + 1, chunk[-_CHUNK_KEYS:])
+                bounds.insert(number, chunk[-_CHUNK_KEYS])
+                del chunk[-_CHUNK_KEYS:]
+            first = end
+        self._sorted_count += count
 
 
 class _Cursor:
@@ -127,7 +152,7 @@ def merged(sources: Sequence[Iterator[Rows]], *, reverse: bool = False) -> Itera
     """Merge sources, given newest first. Of equal keys, the newest source's value wins.
 
     A source yields non-empty groups of rows, and so does this: in ascending order, or with `reverse` the last group
-    first. The work per row is done by `dict` and `sorted`, which is ten times as fast as `heapq.merge`.
+    first.
     """
     return sources[0] if len(sources) == 1 else _merged([_Cursor(source) for source in reversed(sources)], reverse)
 
@@ -154,13 +179,6 @@ def _merged(cursors: list[_Cursor], reverse: bool) -> Iterator[Rows]:
             if some := keys[ready]:
                 parts.append((some, cursor.values[ready]))
                 del keys[ready], cursor.values[ready]
-        if len(parts) == 1:
-            # Usual for keys that are written in ascending order, as a queue's are.
-            yield parts[0]
-        elif parts:
-            rows: dict[bytes, bytes] = {}
-            for keys, values in parts:
-                rows.update(zip(keys, values, strict=True))
-            keys = sorted(rows)
-            yield keys, list(map(rows.__getitem__, keys))
+        if parts:
+            yield merge_rows(parts)
         cursors = [cursor for cursor in cursors if cursor.keys or cursor.source is not None]

@@ -20,7 +20,6 @@ Not given:  empty values, which mean "deleted"; removal of obsolete files, which
 Checked by: tests/core/test_ordered_store.py, ropewalk.testing.conformance.ports
 """
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from copy import copy
 from functools import partial
@@ -31,19 +30,12 @@ from typing import Final, cast
 import msgspec
 
 from ropewalk.core.empty_ranges import EmptyRanges
+from ropewalk.core.kernel import bisect_left, bisect_right, total_bytes
 from ropewalk.core.machine import Saved
 from ropewalk.core.memtable import ROW_OVERHEAD_BYTES, Memtable, merged
-from ropewalk.core.sstable import (
-    FileInfo,
-    Files,
-    IndexCache,
-    Rows,
-    Sstable,
-    SstableWriter,
-    bloom_hash,
-    file_number,
-    overlapping,
-)
+from ropewalk.core.read_cache import CacheTable, ReadCache
+from ropewalk.core.sorted_run import SortedRun, find, short_scan
+from ropewalk.core.sstable import FileInfo, Files, RecentBlocks, Rows, Sstable, SstableWriter, file_number
 from ropewalk.errors import Damaged, NotAccepted, RopewalkError, invariant
 
 _MIB: Final = 1_048_576
@@ -57,8 +49,11 @@ _READS_PER_BYTE: Final = 64
 _UNFLUSHED_MAX: Final = 3
 """Full memtables that may wait for room on the disk. Then writes raise NotAccepted."""
 
-_SCAN_START_SHARE_BYTES: Final = 128 * 1_024
-"""For so much of a row cache, one more block in which a scan began stays decoded. That adds about a tenth."""
+_OWN_CACHE_BYTES: Final = 64 * _MIB
+"""The cache of a store that shares none, and whose sizes name none."""
+
+_SHORT_PAGE_ROWS: Final = 256
+"""Up to this limit, a page takes that many rows from each run at once. Longer ones are merged as they are read."""
 
 _PAGE_ROWS: Final = 1_024
 
@@ -70,20 +65,22 @@ class StoreSizes(msgspec.Struct, frozen=True):
     """The memory for unflushed writes. It also bounds how much a restart replays."""
     inline_bytes: int = 2 * _MIB
     """A smaller memtable is written into the snapshot itself, so a small store has no files."""
-    cache_bytes: int = 64 * _MIB
-    """The memory for indexes and Bloom filters: enough for 20 million rows of 200 bytes, or 35 million ids."""
+    cache_bytes: int = 0
+    """If set, the store has its own cache of this size, instead of sharing the process's."""
     file_bytes: int = 4 * _MIB
     section_bytes: int = 256 * 1_024
     block_bytes: int = 8 * 1_024
     runs_merged: int = 16
     step_bytes: int = 64 * 1_024
     """Bytes written between two rounds of flushing and compaction."""
-    recent_blocks: int = 0
-    """Blocks that stay decoded after a lookup. A few help a reader that gets consecutive keys one by one."""
+    recent_blocks: int = 24
+    """The last blocks read that stay in memory, for readers of consecutive keys. A scan needs one for each run."""
     compacted_per_byte: int = _WORK_PER_BYTE
     """The pace of compactions. With 2 the largest only just keeps up, and slows writes by half as much."""
     row_cache_bytes: int = 0
-    """The memory for rows that lookups have read from files. A row stays in it when a flush replaces its value."""
+    """If set, the store caches rows, and has its own cache, which is larger by this much."""
+    caches_rows: bool = False
+    """Whether the rows that lookups have read are cached. A row stays cached when a flush replaces its value."""
 
 
 class _SavedRun(msgspec.Struct, frozen=True, array_like=True):
@@ -98,37 +95,6 @@ class _Manifest(msgspec.Struct, frozen=True, array_like=True):
 
     rows: list[tuple[bytes, bytes]]
     runs: list[_SavedRun]
-
-
-class _Run:
-    """A sorted run: SSTable files with ascending key ranges.
-
-    While a compaction writes this run, the next `inputs` runs are its inputs. Keys below a run's `floor` are already
-    merged.
-    """
-
-    def __init__(self, files: Sequence[Sstable], tier: int = 0, floor: bytes = b"", inputs: int = 0) -> None:
-        self.tier, self.floor, self.inputs = tier, floor, inputs
-        self.steps: Iterator[int] | None = None
-        self.set_files(files)
-
-    def set_files(self, files: Sequence[Sstable]) -> None:
-        self.files = files
-        self.firsts = [file.info.first for file in files]
-        self.lasts = [file.info.last for file in files]
-
-    def saved(self) -> _SavedRun:
-        return _SavedRun([file.info for file in self.files], self.tier, self.floor, self.inputs)
-
-    def source(self, start: bytes, stop: bytes | None, *, reverse: bool) -> Iterator[Rows]:
-        start, files = max(start, self.floor), self.files
-        for number in overlapping(self.firsts, start, stop, reverse=reverse):
-            if files[number].info.last < start:
-                continue
-            for keys, values in files[number].blocks(start, stop, reverse=reverse):
-                inside = slice(bisect_left(keys, start), None if stop is None else bisect_left(keys, stop))
-                if some := keys[inside]:
-                    yield some, values[inside]
 
 
 class _Flush:
@@ -146,13 +112,22 @@ class OrderedStore:
 
     `name` begins the names of its files. Values that sort at or below `expired` count as deleted, and compaction
     drops them: begin values with a timestamp to let them expire.
-    `redact`, if set, replaces each value that is written to a file, or is rewritten.
+    `redact`, if set, replaces each value that is written to a file, or is rewritten. Stores may share a `cache`.
 
     `read_error` is the last error that a read has raised. With it, a caller notices that a user's code caught one.
     """
 
-    def __init__(self, files: Files | None = None, name: str = "rows", sizes: StoreSizes | None = None) -> None:
+    def __init__(
+        self,
+        files: Files | None = None,
+        name: str = "rows",
+        sizes: StoreSizes | None = None,
+        cache: ReadCache | None = None,
+    ) -> None:
         self._files, self._name, self._sizes = files, name, sizes or StoreSizes()
+        if cache is None or self._sizes.cache_bytes or self._sizes.row_cache_bytes:
+            cache = ReadCache((self._sizes.cache_bytes or _OWN_CACHE_BYTES) + self._sizes.row_cache_bytes)
+        self._cache, self._caches_rows = cache, self._sizes.caches_rows or self._sizes.row_cache_bytes > 0
         self.expired = b""
         self.redact: Callable[[bytes], bytes] | None = None
         self.read_error: RopewalkError | None = None
@@ -163,12 +138,10 @@ class OrderedStore:
         """Delete all rows."""
         self._memtable = Memtable()
         self._flushes: list[_Flush] = []
-        self._runs: list[_Run] = []
+        self._runs: list[SortedRun] = []
         self._empty, self._empty_under = EmptyRanges(), self.expired
-        scan_starts = self._sizes.row_cache_bytes // _SCAN_START_SHARE_BYTES
-        self._cache = IndexCache(self._sizes.cache_bytes, self._sizes.recent_blocks, scan_starts)
-        self._cached_rows: dict[bytes, bytes] = {}
-        self._memtable_bytes = self._unpaid_bytes = self._cached_bytes = 0
+        self._cached_rows, self._recent = CacheTable(self._cache), RecentBlocks(self._sizes.recent_blocks)
+        self._memtable_bytes = self._unpaid_bytes = 0
         self._dropped_tombstones = 0
         """Deletions since the last full compaction that left no tombstone. They count towards the next one."""
         self._last_number: int | None = None
@@ -210,31 +183,14 @@ class OrderedStore:
         for flush in reversed(self._flushes) if self._flushes else ():
             if (value := flush.memtable.rows.get(key)) is not None:
                 return value
-        if key in self._cached_rows:
-            return self._cached_rows[key]
-        hashed, mask = bloom_hash(key)
-        for run in self._runs:
-            number = bisect_right(run.firsts, key) - 1
-            if number >= 0 and run.floor <= key <= run.lasts[number]:
-                value = run.files[number].get(key, hashed, mask)
-                if value is not None:
-                    if self._sizes.row_cache_bytes and self.redact is None:
-                        self._cached_rows[key] = value
-                        self._count_cached(len(key) + len(value) + ROW_OVERHEAD_BYTES)
-                    return value
-        return None
-
-    def _count_cached(self, added_bytes: int) -> None:
-        self._cached_bytes += added_bytes
-        if self._cached_bytes > self._sizes.row_cache_bytes:
-            self._cached_rows, self._cached_bytes = {}, 0
-
-    def _update_cached(self, flushed: dict[bytes, bytes]) -> None:
-        keys = self._cached_rows.keys() & flushed.keys()
-        values = list(map(flushed.__getitem__, keys))
-        added_bytes = sum(map(len, values)) - sum(map(len, map(self._cached_rows.__getitem__, keys)))
-        self._cached_rows.update(zip(keys, values, strict=True))
-        self._count_cached(added_bytes)
+        if not self._caches_rows:
+            return find(self._runs, key, True)
+        value = self._cached_rows.get(key)
+        if value is None:
+            value = find(self._runs, key, True)
+            if value is not None and self.redact is None:
+                self._cached_rows.add(key, value, len(value), True)
+        return value
 
     def put(self, key: bytes, value: bytes) -> None:
         """Write a value; an empty one deletes the key. Raises NotAccepted if the disk has long been full."""
@@ -261,7 +217,7 @@ class OrderedStore:
                     self._drop_needless_tombstone(key)
         if self._empty.bounds:
             self._empty.note_writes(compress(keys_and_values[::2], keys_and_values[1::2]))
-        self._unpaid_bytes += sum(map(len, keys_and_values)) + ROW_OVERHEAD_BYTES // 2 * len(keys_and_values)
+        self._unpaid_bytes += total_bytes(keys_and_values) + ROW_OVERHEAD_BYTES // 2 * len(keys_and_values)
         if self._unpaid_bytes >= self._sizes.step_bytes:
             self._work()
 
@@ -276,17 +232,11 @@ class OrderedStore:
         for flush in self._flushes:
             if key in flush.memtable.rows:
                 return True
-        hashed, mask = bloom_hash(key)
         try:
-            for run in self._runs:
-                number = bisect_right(run.firsts, key) - 1
-                is_in_range = number >= 0 and run.floor <= key <= run.lasts[number]
-                if is_in_range and run.files[number].may_have(key, hashed, mask):
-                    return True
+            return find(self._runs, key, False) is not None
         except RopewalkError:
             # A tombstone is always right. A read that needs this file will report it.
             return True
-        return False
 
     def page(
         self, start: bytes = b"", stop: bytes | None = None, *, limit: int, reverse: bool = False
@@ -296,9 +246,24 @@ class OrderedStore:
             # Rows that had expired are live again.
             self._empty = EmptyRanges()
         self._empty_under = self.expired
+        rows: list[tuple[bytes, bytes]] = []
         try:
+            if 0 < limit <= _SHORT_PAGE_ROWS and self._hides is None:
+                start, stop = self._empty.trimmed(start, stop)
+                if stop is not None and start >= stop:
+                    return rows
+                memtables = self._memtables() if self._flushes else [self._memtable]
+                keys, values = short_scan(memtables, self._runs, start, stop, limit, reverse)
+                if keys:
+                    rows = self._empty.live_rows(keys, values, start, stop, reverse, self.expired)
+                if len(keys) < limit or len(rows) >= limit:
+                    return rows[:limit]
+                # Too many were tombstones.
+                if rows:
+                    start, stop = (start, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", stop)
+                    limit -= len(rows)
             scan = self._scan if self._hides is None else partial(self._scan_without, self._hides)
-            return self._empty.page(scan, start, stop, limit=limit, reverse=reverse, expired=self.expired)
+            return rows + self._empty.page(scan, start, stop, limit=limit, reverse=reverse, expired=self.expired)
         except RopewalkError as error:
             self.read_error = error
             raise
@@ -333,7 +298,7 @@ class OrderedStore:
         """Delete many existing keys. They count twice towards the next full compaction, which frees their space."""
         self._memtable.rows.update(dict.fromkeys(keys, b""))
         self._dropped_tombstones += len(keys)
-        self._unpaid_bytes += sum(map(len, keys)) + ROW_OVERHEAD_BYTES * len(keys)
+        self._unpaid_bytes += total_bytes(keys) + ROW_OVERHEAD_BYTES * len(keys)
         self._work()
 
     def _scan_without(
@@ -363,7 +328,7 @@ class OrderedStore:
         """
         frozen = copy(self)
         frozen._memtable = Memtable(dict(self._memtable.rows))
-        frozen._flushes, frozen._runs = list(self._flushes), [copy(run) for run in self._runs]
+        frozen._flushes, frozen._runs = list(self._flushes), [run.frozen() for run in self._runs]
         return frozen._scan_in_steps()
 
     def _scan_in_steps(self) -> Iterator[Rows]:
@@ -398,7 +363,7 @@ class OrderedStore:
             self._freeze()
         self._has_frozen = False
         rows, flushes = sorted(self._memtable.rows.items()), list(self._flushes)
-        runs = [run.saved() for run in self._runs]
+        runs = [_saved(run) for run in self._runs]
         names: list[str] = []
 
         def flush_and_encode() -> Iterator[bytes]:
@@ -422,7 +387,9 @@ class OrderedStore:
         self.clear()
         self._memtable = Memtable(dict(manifest.rows))
         self._memtable_bytes = self._memtable.size()
-        self._runs = [_Run([*map(self._open, run.files)], run.tier, run.floor, run.inputs) for run in manifest.runs]
+        self._runs = [
+            SortedRun([*map(self._open, run.files)], run.tier, run.floor, run.inputs) for run in manifest.runs
+        ]
 
     # Flushes and compactions.
 
@@ -436,6 +403,7 @@ class OrderedStore:
             if self.redact is not None:
                 rows.update(list(zip(rows, map(self.redact, rows.values()), strict=True)))
             self._measure()
+            self._forget_deleted_keys()
             return
         self._freeze()
         for flush in list(self._flushes):
@@ -445,11 +413,16 @@ class OrderedStore:
         # An unfinished compaction's output and inputs together have each row, so they can all be merged as they are.
         for run in self._runs:
             run.inputs, run.steps = 0, None
-        output = _Run([], inputs=len(self._runs))
+        output = SortedRun([], inputs=len(self._runs))
         self._runs[:0] = [output] if self._runs else []
         while output.inputs and output in self._runs:
             self._advance(output, self._sizes.step_bytes)
             yield
+        self._forget_deleted_keys()
+
+    def _forget_deleted_keys(self) -> None:
+        self._cached_rows.clear()
+        self._empty = EmptyRanges()
 
     def _work(self) -> None:
         """Advance the flush and the compactions in proportion to the bytes written since the last call."""
@@ -461,7 +434,7 @@ class OrderedStore:
         ):
             self._freeze()
         try:
-            jobs: list[_Flush | _Run] = [*self._flushes[:1], *(run for run in self._runs if run.inputs)]
+            jobs: list[_Flush | SortedRun] = [*self._flushes[:1], *(run for run in self._runs if run.inputs)]
             for job in jobs:
                 pace = _WORK_PER_BYTE if isinstance(job, _Flush) else self._sizes.compacted_per_byte
                 self._advance(job, pace * written)
@@ -492,7 +465,7 @@ class OrderedStore:
             self._flushes.append(_Flush(self._memtable, is_oldest=not self._runs and not self._flushes))
             self._memtable, self._memtable_bytes, self._has_frozen = Memtable(), 0, True
 
-    def _advance(self, job: _Flush | _Run, budget_bytes: int) -> None:
+    def _advance(self, job: _Flush | SortedRun, budget_bytes: int) -> None:
         """Do some steps of a flush or compaction. After an error it goes on from its last file."""
         steps, job.steps = job.steps, None
         if steps is None:
@@ -508,17 +481,24 @@ class OrderedStore:
             yield count * ROW_OVERHEAD_BYTES
         files = flush.files
         start = files[-1].info.last + b"\0" if files else b""
-        yield from self._write(flush.memtable.sources(start, None, reverse=False), flush.is_oldest, files.append)
-        run = _Run(files)
-        flush.run = run.saved()
+
+        def update_cached(rows: Rows) -> Rows:
+            # Until the flush ends, lookups find these keys in its memtable, and so cache no older value.
+            if flush in self._flushes:
+                self._cached_rows.update(*rows)
+            return rows
+
+        sources = [map(update_cached, each) for each in flush.memtable.sources(start, None, reverse=False)]
+        yield from self._write(sources, flush.is_oldest, files.append)
+        run = SortedRun(files)
+        flush.run = _saved(run)
         # A checkpoint may finish a flush after the store was cleared.
         if flush in self._flushes:
             self._flushes.remove(flush)
-            self._update_cached(flush.memtable.rows)
             self._runs[:0] = [run] if files else []
             self._plan_compactions()
 
-    def _compact(self, output: _Run) -> Iterator[int]:
+    def _compact(self, output: SortedRun) -> Iterator[int]:
         first = self._runs.index(output) + 1
         inputs = self._runs[first : first + output.inputs]
 
@@ -528,7 +508,7 @@ class OrderedStore:
                 run.floor = file.info.last + b"\0"
                 self._drop_files(run, bisect_left(run.lasts, run.floor))
 
-        sources = [copy(run).source(b"", None, reverse=False) for run in inputs]
+        sources = [run.frozen().source(b"", None, reverse=False) for run in inputs]
         yield from self._write(sources, inputs[-1] is self._runs[-1], add)
         for run in inputs:
             self._drop_files(run, len(run.files))
@@ -538,9 +518,9 @@ class OrderedStore:
             self._runs.remove(output)
         self._plan_compactions()
 
-    def _drop_files(self, run: _Run, count: int) -> None:
+    def _drop_files(self, run: SortedRun, count: int) -> None:
         for file in run.files[:count]:
-            self._cache.evict(file)
+            file.retire()
         run.set_files(run.files[count:])
 
     def _plan_compactions(self) -> None:
@@ -551,13 +531,13 @@ class OrderedStore:
             newer, oldest = _totals(runs[:-1]), _totals(runs[-1:])
             if newer[0] >= oldest[0] or newer[1] + self._dropped_tombstones >= oldest[1]:
                 self._dropped_tombstones = 0
-                runs.insert(0, _Run([], inputs=len(runs)))
+                runs.insert(0, SortedRun([], inputs=len(runs)))
                 return
         tiers = [None if at in busy else run.tier for at, run in enumerate(runs[:-1])]
         groups = [(tier, list(places)) for tier, places in groupby(range(len(tiers)), tiers.__getitem__)]
         for tier, places in reversed(groups):
             if tier is not None and len(places) >= fanout:
-                runs.insert(places[-fanout], _Run([], tier + 1, inputs=fanout))
+                runs.insert(places[-fanout], SortedRun([], tier + 1, inputs=fanout))
 
     def _write(
         self, sources: Sequence[Iterator[Rows]], is_oldest: bool, add: Callable[[Sstable], None]
@@ -570,7 +550,7 @@ class OrderedStore:
 
         def counted(rows: Rows) -> Rows:
             nonlocal read_bytes
-            read_bytes += sum(map(len, rows[1]))
+            read_bytes += total_bytes(rows[1])
             return rows
 
         for rows in merged([map(counted, source) for source in sources]):
@@ -600,14 +580,18 @@ class OrderedStore:
         return self._open(info)
 
     def _open(self, info: FileInfo) -> Sstable:
-        return Sstable(info, self._existing_files(), self._cache)
+        return Sstable(info, self._existing_files(), self._cache, self._recent)
 
     def _existing_files(self) -> Files:
         invariant(self._files is not None, "only a store with files has runs", store=self._name)
         return cast(Files, self._files)
 
 
-def _totals(runs: Iterable[_Run]) -> tuple[int, int]:
+def _saved(run: SortedRun) -> _SavedRun:
+    return _SavedRun([file.info for file in run.files], run.tier, run.floor, run.inputs)
+
+
+def _totals(runs: Iterable[SortedRun]) -> tuple[int, int]:
     """Return the bytes and the rows of runs. Rows count too, since deletions are small but free much."""
     infos = [file.info for run in runs for file in run.files]
     return sum(info.size for info in infos), sum(info.rows for info in infos)

@@ -11,10 +11,10 @@ Promise:    a read returns what was written, or raises `DamagedFile`.
 Checked by: tests/core/test_ordered_store.py
 """
 
+import bisect
 import re
 import struct
 from array import array
-from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from functools import cache
 from itertools import accumulate
@@ -25,6 +25,8 @@ from zlib import crc32
 import msgspec
 
 from ropewalk.core.codec import checksum
+from ropewalk.core.kernel import Block, bisect_left, bisect_right, total_bytes
+from ropewalk.core.read_cache import CacheTable, ReadCache
 from ropewalk.errors import Damaged, sentence
 
 Rows = tuple[list[bytes], list[bytes]]
@@ -39,16 +41,19 @@ _KEYS_PER_WORD: Final = 5
 _MASK_SHIFT: Final = 20
 """The 12 bits of a key's hash above these select the bits that it sets in its word."""
 
-_SCAN_STARTS_MAX: Final = 16
-"""Blocks in which scans began that stay decoded. The head of a queue is read again and again, in every run."""
+_RECENT_BLOCK_BYTES_MAX: Final = 131_072
+"""The memory of the largest block that is kept outside the cache's budget."""
 
-_RECENT_BLOCK_BYTES_MAX: Final = 65_536
-_SECTION_OVERHEAD_BYTES: Final = 250
+_GROUP_BYTES: Final = 32_768
+"""A long scan joins blocks into groups that grow to this size, since a merge pays for each group."""
+
+_ALL_ROWS: Final = 1 << 30
+_SECTION_OVERHEAD_BYTES: Final = 300
+_INDEX_ENTRY_OVERHEAD_BYTES: Final = 100
 _NAME: Final = re.compile(r".+-(\d{8,})-[0-9a-f]{8}\.sst")
 
 _INDEX: Final = msgspec.msgpack.Decoder(tuple[list[bytes], bytes])
 _SECTION: Final = msgspec.msgpack.Decoder(tuple[bytes, bytes])
-_BLOCK: Final = msgspec.msgpack.Decoder(Rows)
 
 
 class Files(Protocol):
@@ -88,12 +93,6 @@ def file_number(name: str) -> int | None:
     return None if match is None else int(match[1])
 
 
-def bloom_hash(key: bytes) -> tuple[int, int]:
-    """Return a key's hash, which selects a word of a Bloom filter, and the bits that it sets there."""
-    hashed = crc32(key)
-    return hashed, _masks()[hashed >> _MASK_SHIFT]
-
-
 @cache
 def _masks() -> list[int]:
     digests = (checksum(number.to_bytes(2)) for number in range(1 << (32 - _MASK_SHIFT)))
@@ -123,7 +122,7 @@ class SstableWriter:
         """Append rows."""
         self._keys += keys
         self._values += values
-        self._pending_bytes += sum(map(len, keys)) + sum(map(len, values))
+        self._pending_bytes += total_bytes(keys) + total_bytes(values)
         self.rows += len(keys)
         if self._pending_bytes >= self._section_bytes:
             self._end_section()
@@ -144,7 +143,7 @@ class SstableWriter:
         ends = list(accumulate(map(add, map(len, keys), map(len, values)), initial=0))
         firsts, extents, start = [], [], 0
         while start < len(keys):
-            stop = bisect_left(ends, ends[start] + self._block_bytes, start + 1, len(keys))
+            stop = bisect.bisect_left(ends, ends[start] + self._block_bytes, start + 1, len(keys))
             firsts.append(keys[start])
             extents.append(self._append((keys[start:stop], values[start:stop])))
             start = stop
@@ -159,7 +158,7 @@ class SstableWriter:
         return _EXTENT.pack(offset, len(encoded), crc32(encoded))
 
 
-def _bloom_filter(keys: Sequence[bytes]) -> bytes:
+def _bloom_filter(keys: list[bytes]) -> bytes:
     """Build a blocked Bloom filter: all bits of a key are in one word, so a test is one comparison."""
     count, masks = len(keys) // _KEYS_PER_WORD | 1, _masks()
     words = [0] * count
@@ -168,115 +167,139 @@ def _bloom_filter(keys: Sequence[bytes]) -> bytes:
     return struct.pack(f"<{count}Q", *words)
 
 
-class IndexCache:
-    """The memory budget for a store's indexes and filters.
+class RecentBlocks:
+    """The last blocks that a store has read, by file name and extent. They serve readers of consecutive keys."""
 
-    Blocks are cached by the operating system. Only those of the latest `blocks_max` lookups, and those in which the
-    latest scans began, stay decoded.
-    """
+    def __init__(self, count_max: int) -> None:
+        self.count_max = count_max
+        self.blocks: dict[tuple[str, bytes], Block] = {}
 
-    def __init__(self, bytes_max: int, blocks_max: int = 0, scan_starts_max: int = 0) -> None:
-        self.scan_starts_max = max(scan_starts_max, _SCAN_STARTS_MAX)
-        self._bytes_max, self.blocks_max = bytes_max, blocks_max
-        self._files: dict[Sstable, int] = {}
-        self.blocks: dict[tuple[Sstable, int], Rows] = {}
-        self.scan_starts: dict[tuple[Sstable, int, int], Rows] = {}
-        self.size = 0
 
-    def charge(self, file: "Sstable", size: int) -> None:
-        """Count bytes that a file is about to cache, after evicting the oldest other files to make room."""
-        while self.size + size > self._bytes_max and (
-            oldest := next((each for each in self._files if each is not file), None)
-        ):
-            self.evict(oldest)
-        self._files[file] = self._files.get(file, 0) + size
-        self.size += size
+class _Section:
+    """A section's Bloom filter, and the first key and the extent of each of its blocks."""
 
-    def evict(self, file: "Sstable") -> None:
-        """Drop all that a file has cached."""
-        self.size -= self._files.pop(file, 0)
-        self.blocks.clear()
-        self.scan_starts.clear()
-        file.forget()
+    __slots__ = ("extents", "firsts", "words")
+
+    def __init__(self, content: bytes) -> None:
+        bloom, index = _SECTION.decode(content)
+        self.words = array("Q", bloom)
+        self.firsts, self.extents = _decode_index(index)
+
+
+def _decode_index(content: bytes) -> tuple[list[bytes], list[bytes]]:
+    firsts, extents = _INDEX.decode(content)
+    return firsts, [extents[at : at + _EXTENT.size] for at in range(0, len(extents), _EXTENT.size)]
 
 
 class Sstable:
-    """A reader of one file. It reads nothing until a key in its range is asked for."""
+    """A reader of one file. It reads nothing until a key in its range is asked for.
 
-    __slots__ = ("_cache", "_extents", "_files", "_firsts", "_sections", "info")
+    It caches sections, and the blocks that short scans return to. The operating system caches the other blocks.
+    """
 
-    def __init__(self, info: FileInfo, files: Files, index_cache: IndexCache) -> None:
-        self.info = info
-        self._files = files
-        self._cache = index_cache
-        self.forget()
+    __slots__ = ("_cached", "_extents", "_files", "_firsts", "_is_obsolete", "_masks", "_recent", "info")
 
-    def forget(self) -> None:
-        """Drop the cached indexes and filters."""
+    def __init__(self, info: FileInfo, files: Files, read_cache: ReadCache, recent: RecentBlocks) -> None:
+        self.info, self._files, self._cached, self._recent = info, files, CacheTable(read_cache), recent
         self._firsts: list[bytes] = []
-        self._extents = b""
-        self._sections: list[tuple[array[int], bytes] | None] = []
+        self._extents: list[bytes] = []
+        self._masks, self._is_obsolete = _masks(), False
 
-    def get(self, key: bytes, hashed: int, mask: int) -> bytes | None:
-        """Return the value of a key in the file's range, or None. `hashed` and `mask` are its `bloom_hash`."""
+    def retire(self) -> None:
+        """Drop all that is cached of the file. A scan that still reads it caches nothing more."""
+        self._is_obsolete = True
+        self._cached.clear()
+        self._recent.blocks.clear()
+
+    def get(self, key: bytes, hashed: int, reads_blocks: bool) -> bytes | None:
+        """Return the value of a key in the file's range, or None. `hashed` is the key's CRC-32.
+
+        Without `reads_blocks`, a key that passes the Bloom filter has an empty value.
+        """
         number = bisect_right(self._firsts or self._read_index(), key) - 1
-        words, index = self._sections[number] or self._cache_section(number)
-        if words[hashed % len(words)] & mask != mask:
+        section = self._cached.get(self._extents[number]) or self._read_section(self._extents[number])
+        word, mask = section.words[hashed % len(section.words)], self._masks[hashed >> _MASK_SHIFT]
+        if word & mask != mask:
             return None
-        recent = self._cache.blocks
-        if (rows := recent.get((self, number))) is None or not rows[0][0] <= key <= rows[0][-1]:
-            firsts, extents = _INDEX.decode(index)
-            rows = _BLOCK.decode(content := self._read(extents, bisect_right(firsts, key) - 1))
-            if self._cache.blocks_max and len(content) <= _RECENT_BLOCK_BYTES_MAX:
-                if len(recent) == self._cache.blocks_max:
-                    recent.clear()
-                recent[self, number] = rows
-        keys, values = rows
-        row = bisect_left(keys, key)
-        return values[row] if row < len(keys) and keys[row] == key else None
+        if not reads_blocks:
+            return b""
+        return self._block(section.extents[bisect_right(section.firsts, key) - 1], False).get(key)
 
-    def may_have(self, key: bytes, hashed: int, mask: int) -> bool:
-        """Return False if the Bloom filter rules out a key in the file's range. It reads no block."""
-        number = bisect_right(self._firsts or self._read_index(), key) - 1
-        words, _ = self._sections[number] or self._cache_section(number)
-        return words[hashed % len(words)] & mask == mask
+    def extend(
+        self, rows: Rows | None, start: bytes, stop: bytes | None, limit: int, spare: int, reverse: bool
+    ) -> Rows | None:
+        """Add the rows of a range to `rows` until they are `limit`, and up to `spare` more of the last block."""
+        firsts, step = self._firsts or self._read_index(), -1 if reverse else 1
+        wanted = limit if rows is None else limit - len(rows[0])
+        number = _last_before(firsts, stop) if reverse else (bisect_right(firsts, start) or 1) - 1
+        while 0 <= number < len(firsts) and (stop is None or firsts[number] < stop):
+            section = self._cached.get(self._extents[number]) or self._read_section(self._extents[number])
+            block = _last_before(section.firsts, stop) if reverse else (bisect_right(section.firsts, start) or 1) - 1
+            while 0 <= block < len(section.firsts):
+                if stop is not None and section.firsts[block] >= stop:
+                    return rows
+                more = self._block(section.extents[block], True).rows(start, stop, wanted + spare, reverse)
+                if more is not None:
+                    wanted -= len(more[0])
+                    rows = more if rows is None else _joined(rows, more, reverse)
+                if wanted <= 0 or (reverse and section.firsts[block] <= start):
+                    return rows
+                block += step
+            number += step
+        return rows
 
-    def blocks(self, start: bytes, stop: bytes | None, *, reverse: bool) -> Iterator[Rows]:
-        """Yield the blocks that may have keys from `start` to before `stop`."""
-        sections = overlapping(self._firsts or self._read_index(), start, stop, reverse=reverse)
-        section_extents, recent, is_first = self._extents, self._cache.scan_starts, True
-        for number in sections:
-            # Only the first section is cached: a short range then costs one read, and a long scan evicts little.
-            if number == sections[0]:
-                _, index = self._sections[number] or self._cache_section(number)
+    def source(self, start: bytes, stop: bytes | None, *, reverse: bool) -> Iterator[Rows]:
+        """Yield the rows from `start` to before `stop` in groups. Only the place where it begins may be cached."""
+        read_bytes = group_end = 0
+        for number in overlapping(self._firsts or self._read_index(), start, stop, reverse=reverse):
+            extent, rows = self._extents[number], None
+            if read_bytes or self._is_obsolete:
+                section = _Section(self._read(extent))
             else:
-                _, index = _SECTION.decode(self._read(section_extents, number))
-            firsts, extents = _INDEX.decode(index)
-            for block in overlapping(firsts, start, stop, reverse=reverse):
-                if (rows := recent.get((self, number, block))) is None:
-                    rows = _BLOCK.decode(content := self._read(extents, block))
-                    if is_first and len(content) <= _RECENT_BLOCK_BYTES_MAX:
-                        if len(recent) == self._cache.scan_starts_max:
-                            del recent[next(iter(recent))]
-                        recent[self, number, block] = rows
-                elif is_first:
-                    recent[self, number, block] = recent.pop((self, number, block))
-                is_first = False
+                section = self._cached.get(extent) or self._read_section(extent)
+            for at in overlapping(section.firsts, start, stop, reverse=reverse):
+                extent = section.extents[at]
+                block = Block(self._read(extent)) if read_bytes or self._is_obsolete else self._block(extent, True)
+                read_bytes += _EXTENT.unpack(extent)[1]
+                if more := block.rows(start, stop, _ALL_ROWS, reverse):
+                    rows = more if rows is None else _joined(rows, more, reverse)
+                    if read_bytes >= group_end:
+                        yield rows
+                        rows, group_end = None, read_bytes + min(read_bytes // 4, _GROUP_BYTES)
+            if rows is not None:
                 yield rows
 
     def _read_index(self) -> list[bytes]:
-        self._firsts, self._extents = _INDEX.decode(self._read(self.info.index, 0))
-        self._sections = [None] * len(self._firsts)
+        self._firsts, self._extents = _decode_index(self._read(self.info.index))
         return self._firsts
 
-    def _cache_section(self, number: int) -> "tuple[array[int], bytes]":
-        bloom, index = _SECTION.decode(self._read(self._extents, number))
-        self._cache.charge(self, len(bloom) + len(index) + _SECTION_OVERHEAD_BYTES)
-        section = self._sections[number] = array("Q", bloom), index
+    def _read_section(self, extent: bytes) -> _Section:
+        content = self._read(extent)
+        section = _Section(content)
+        size = len(content) + _INDEX_ENTRY_OVERHEAD_BYTES * len(section.firsts) + _SECTION_OVERHEAD_BYTES
+        self._cached.add(extent, section, size, True)
         return section
 
-    def _read(self, extents: bytes, number: int) -> bytes:
-        offset, size, expected = _EXTENT.unpack_from(extents, number * _EXTENT.size)
+    def _block(self, extent: bytes, may_cache: bool) -> Block:
+        # A recent block doesn't count as used again: consecutive pages of one scan share their blocks.
+        recent, place = self._recent.blocks, (self.info.name, extent)
+        block = recent.get(place)
+        if block is None and may_cache:
+            block = self._cached.get(extent)
+        if block is not None:
+            return block
+        block = Block(self._read(extent))
+        # Only a second read caches a block, so paging through a table or draining a queue takes no memory.
+        if may_cache and self._cached.cache.has_ghost(extent, True):
+            self._cached.add(extent, block, block.memory_bytes, False)
+        if block.memory_bytes <= _RECENT_BLOCK_BYTES_MAX:
+            recent[place] = block
+            if len(recent) > self._recent.count_max:
+                del recent[next(iter(recent))]
+        return block
+
+    def _read(self, extent: bytes) -> bytes:
+        offset, size, expected = _EXTENT.unpack(extent)
         try:
             content = self._files.read(self.info.name, offset, size)
         except KeyError:
@@ -285,13 +308,25 @@ class Sstable:
             raise DamagedFile(f"{sentence(error)} {_RESTORE}") from error
         if len(content) != size or crc32(content) != expected:
             raise DamagedFile(f"The file {self.info.name} is damaged at byte {offset}. {_RESTORE}")
-        return content
+        return content if type(content) is bytes else bytes(content)
 
 
 _RESTORE: Final = "No wrong value was served. Restore this partition from a replica or a backup."
 
 
-def overlapping(firsts: Sequence[bytes], start: bytes, stop: bytes | None, *, reverse: bool) -> range:
+def _last_before(firsts: list[bytes], stop: bytes | None) -> int:
+    return (len(firsts) if stop is None else bisect_left(firsts, stop)) - 1
+
+
+def _joined(rows: Rows, more: Rows, reverse: bool) -> Rows:
+    """Join the rows that a scan has read with its next ones, in place."""
+    low, high = (more, rows) if reverse else (rows, more)
+    low[0].extend(high[0])
+    low[1].extend(high[1])
+    return low
+
+
+def overlapping(firsts: list[bytes], start: bytes, stop: bytes | None, *, reverse: bool) -> range:
     """Return the indexes of the files or blocks, given by first key, that may overlap `start <= key < stop`."""
     end = len(firsts) if stop is None else bisect_left(firsts, stop)
     numbers = range(max(bisect_right(firsts, start) - 1, 0), end)

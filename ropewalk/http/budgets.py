@@ -81,7 +81,9 @@ class Budgets:
     def __init__(self, connections_max: int = limits.CONNECTIONS_MAX) -> None:
         files = open_files_max()
         connections_max = _setting("ROPEWALK_CONNECTIONS", connections_max, most=1_000_000)
-        self.connections_max = min(connections_max, max(files - limits.FILES_KEPT, files // 4))
+        # The stores keep more files open under a higher limit: up to half of this.
+        kept = max(limits.FILES_KEPT, files // 8)
+        self.connections_max = min(connections_max, max(files - kept, files // 4))
         self.bytes_max = _setting("ROPEWALK_BUFFER_MB", limits.BUFFERED_BYTES_MAX >> 20, most=1_000_000) << 20
         self._limited = _setting("ROPEWALK_LIMITED_PERCENT", limits.LIMITED_PERCENT, most=100) / 100
         self.accounts: dict[Hashable, _Account] = {}

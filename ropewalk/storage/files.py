@@ -15,13 +15,14 @@ from collections.abc import Iterator, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import ClassVar
-from weakref import WeakValueDictionary
+from weakref import WeakValueDictionary, finalize
 
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, reason_of
 from ropewalk.host.folders import make_folder, sync_path
 from ropewalk.storage.checksums import sums_of
+from ropewalk.storage.descriptors import DESCRIPTORS
 from ropewalk.storage.segment_store import Blob, CheckedSegmentStore, Checks, Sums
 
 _SNAPSHOT = re.compile(r"(\d{20})\.snapshot")
@@ -79,6 +80,7 @@ class FolderLock:
     def __init__(self, folder: Path) -> None:
         with usable(folder):
             self._take(folder)
+        self._folder = folder.absolute()
 
     def share_with_forks(self) -> None:
         """Let processes that are forked from now on take this lock too. It holds until the last has ended."""
@@ -102,7 +104,8 @@ class FolderLock:
             os.write(self._descriptor, str(os.getpid()).encode())
 
     def release(self) -> None:
-        """Release the lock."""
+        """Release the lock, and close the files that were read under it."""
+        DESCRIPTORS.close_under(self._folder)
         self._shared.discard(self._descriptor)
         os.close(self._descriptor)
 
@@ -167,6 +170,9 @@ class FileSegmentStore(CheckedSegmentStore):
         self._folder = opened(folder)
         with usable(folder):
             (folder / _SCRATCH_TABLE).unlink(missing_ok=True)
+        self._real_folder = os.path.realpath(folder)
+        DESCRIPTORS.close_under(self._real_folder)
+        finalize(self, DESCRIPTORS.close_under, self._real_folder)
         self._open: WeakValueDictionary[str, Blob] = WeakValueDictionary()
         self._checks: dict[str, Checks] = {}
         self._unsynced: dict[str, Sums] = {}
@@ -202,13 +208,9 @@ class FileSegmentStore(CheckedSegmentStore):
         return blob
 
     def read_range(self, name: str, start: int, size: int) -> bytes:
-        """Read a part of a blob without verifying it. Unlike a map, this holds no memory and no open file."""
+        """Read a part of a blob without verifying it. Unlike a map, this holds no memory."""
         try:
-            descriptor = os.open(f"{self._folder}/{name}{_SUFFIX}", os.O_RDONLY)
-            try:
-                return os.pread(descriptor, size, start)
-            finally:
-                os.close(descriptor)
+            return DESCRIPTORS.read(f"{self._real_folder}/{name}{_SUFFIX}", start, size)
         except FileNotFoundError:
             raise KeyError(name) from None
         except OSError as error:
@@ -269,6 +271,7 @@ class FileSegmentStore(CheckedSegmentStore):
         return self._unsynced.pop(name)
 
     def _forget(self, name: str) -> None:
+        DESCRIPTORS.close(f"{self._real_folder}/{name}{_SUFFIX}")
         self._open.pop(name, None)
         self._checks.pop(name, None)
         self._unsynced.pop(name, None)

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, Protocol, runtime_checkable
 
+from ropewalk.storage.descriptors import DESCRIPTORS
 from ropewalk.storage.files import usable
 
 _DROPPED: Final = ".dropped"
@@ -62,6 +63,7 @@ def replica_folder(folder: Path, service: str, partition: int) -> Path:
 def delete_replica_folder(folder: Path) -> None:
     """Delete a replica's folder. It is renamed first, so that a crash leaves no snapshot without its files."""
     dropped = folder.with_name(f"{_DROPPED}-{folder.name}")
+    DESCRIPTORS.close_under(folder)
     with usable(folder.parent):
         shutil.rmtree(dropped, ignore_errors=True)
         if folder.exists():

@@ -14,13 +14,15 @@ Checked by: ropewalk.testing.conformance.ports on every engine; tests/storage/te
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, MutableMapping
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
 import msgspec
 
 from ropewalk.core.codec import Checksum
 from ropewalk.core.ordered_store import OrderedStore, StoreSizes
+from ropewalk.core.sstable import Files
 from ropewalk.errors import Damaged
+from ropewalk.storage.cache_budget import process_cache
 from ropewalk.storage.checksums import PIECE_BYTES, SUM_BYTES, sums_of
 
 _PART_BYTES: Final = 1_048_576
@@ -187,7 +189,7 @@ def checks_of(shelf: SegmentStore, name: str) -> Checks:
 
 def open_store(shelf: SegmentStore, name: str, sizes: StoreSizes | None = None) -> OrderedStore:
     """Return an empty ordered store that keeps its files in a segment store. Save and load it with the machine."""
-    return OrderedStore(_StoreFiles(shelf), name, sizes)
+    return OrderedStore(cast(Files, _StoreFiles(shelf)), name, sizes, process_cache())
 
 
 class _StoreFiles:
@@ -195,14 +197,12 @@ class _StoreFiles:
 
     def __init__(self, shelf: SegmentStore) -> None:
         self._shelf = shelf
-        self._read_range: Callable[[str, int, int], bytes] | None = getattr(shelf, "read_range", None)
+        self.read: Callable[[str, int, int], bytes] = getattr(shelf, "read_range", self._read_view)
 
     def put(self, name: str, content: bytes) -> None:
         self._shelf.put(name, content)
 
-    def read(self, name: str, start: int, size: int) -> bytes:
-        if self._read_range is not None:
-            return self._read_range(name, start, size)
+    def _read_view(self, name: str, start: int, size: int) -> bytes:
         return bytes(open_blob(self._shelf, name).view[start : start + size])
 
     def names(self) -> list[str]:

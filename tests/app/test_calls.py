@@ -137,6 +137,7 @@ def test_a_failed_read_is_not_hidden_by_code_that_catches_it(tmp_path, monkeypat
             store.save("rows").finished()
             assert await asked.call("ada")
             store._cached_rows.clear()
+            store._recent.blocks.clear()
             monkeypatch.setattr(store._files, "read", unreadable)
             with pytest.raises(RopewalkError, match="is missing"):
                 await asked.using(deadline_s=0.05).call("ada")

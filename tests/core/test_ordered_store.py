@@ -18,6 +18,7 @@ TINY = StoreSizes(
     block_bytes=30,
     runs_merged=3,
     step_bytes=1,
+    recent_blocks=2,
     row_cache_bytes=9_000,
 )
 
@@ -156,10 +157,10 @@ def test_expired_values_are_gone():
     assert len(list(store.items())) == 50
 
 
-def test_the_cache_of_indexes_stays_within_its_limit():
+def test_the_cache_stays_within_its_limit():
     store = filled(Disk(), 2_000)
     assert all(store.get(b"%05d" % number) for number in range(2_000))
-    assert 0 < store._cache.size <= TINY.cache_bytes
+    assert 0 < store._cache.size <= TINY.cache_bytes + TINY.row_cache_bytes
 
 
 def test_no_changed_byte_of_a_file_is_served():
@@ -330,7 +331,7 @@ def test_skipping_deleted_and_expired_ranges_hides_no_row(seed):
         model |= written
         store.expired = b"b" if seed % 2 else b""
         start, stop = chance.choice([b"", chance.choice(keys)]), chance.choice([None, chance.choice(keys)])
-        limit, step = chance.choice([1, 500]), chance.choice([1, -1])
+        limit, step = chance.choice([1, 7, 100, 500]), chance.choice([1, -1])
         live = sorted(row for row in model.items() if start <= row[0] < (stop or b"z") and row[1] > store.expired)
         assert store.page(start, stop, limit=limit, reverse=step < 0) == live[::step][:limit]
 

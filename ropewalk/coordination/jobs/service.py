@@ -58,8 +58,8 @@ QUEUE_FEEDERS: Final = ExtensionKey[Sequence[Callable[[Node], Coroutine[object, 
 )
 """Functions that enqueue jobs from other logs. They run on the node that leads the queue."""
 
-_SIZES: Final = StoreSizes(recent_blocks=16, compacted_per_byte=2)
-"""A backlog is read from disk in the order of its keys. Compacting it must not take much from the rate of jobs."""
+_SIZES: Final = StoreSizes(compacted_per_byte=2)
+"""Compacting a backlog must not take much from the rate of jobs."""
 
 _BUSY_LOAD: Final = 0.75
 """The `Linger.load` from which a leader leaves jobs to others: about 60% of a core."""

@@ -10,7 +10,7 @@ from typing import Final
 from ropewalk.core import OrderedStore, StoreSizes
 from ropewalk.storage import SegmentStore, open_store
 
-_SIZES: Final = StoreSizes(memtable_bytes=4 * 1_048_576, inline_bytes=262_144, cache_bytes=16 * 1_048_576)
+_SIZES: Final = StoreSizes(memtable_bytes=4 * 1_048_576, inline_bytes=262_144)
 """The memtable is small, because a snapshot flushes it without a pause."""
 
 _NUMBER_BYTES: Final = 8
