@@ -3,6 +3,7 @@
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_Check, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from cpython.object cimport Py_GT, Py_LT, PyObject_RichCompareBool
 from libc.limits cimport UINT_MAX
 from libc.string cimport memcmp
 
@@ -18,7 +19,7 @@ cdef inline int _compare_memory(const char* memory, Py_ssize_t size, key) noexce
 cdef inline int _compare(one, other) except -2:
     if PyBytes_Check(one) and PyBytes_Check(other):
         return _compare_memory(PyBytes_AS_STRING(one), PyBytes_GET_SIZE(one), other)
-    return (one > other) - (one < other)
+    return 1 if PyObject_RichCompareBool(one, other, Py_GT) else -PyObject_RichCompareBool(one, other, Py_LT)
 
 
 cdef inline Py_ssize_t _bisect(list keys, key, int below) except -1:
