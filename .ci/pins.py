@@ -13,8 +13,8 @@ import tomllib
 from pathlib import Path
 
 ROOT = Path(__file__).parents[1]
-BUILD = ("editables", "hatchling")
-"""What an editable install runs."""
+BUILD = ("editables", "hatchling", "swagger-ui-bundle")
+"""The build dependencies of an editable install without extensions."""
 
 
 def pins(extras: list[str]) -> str:

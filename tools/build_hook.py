@@ -1,4 +1,4 @@
-"""The build hook: it adds the compiled modules and the stubs of old module paths to the wheel.
+"""The build hook: it adds the compiled modules, Swagger UI and the stubs of old module paths to the wheel.
 
 If compiling fails, the wheel is pure Python. `ROPEWALK_COMPILED=1` makes that an error, and `0` compiles nothing.
 
@@ -7,11 +7,16 @@ Checked by: tests/test_package.py, tests/test_extensions.py
 
 import os
 import sys
+from importlib.metadata import distribution
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, Final
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+_SWAGGER_UI: Final = "swagger-ui-bundle"
+_SWAGGER_UI_FILES: Final = ("LICENSE", "swagger-ui.css", "swagger-ui-bundle.js", "favicon-32x32.png")
+"""The part that `/docs` needs. The whole package and its dependencies would add 9 MB to an install."""
 
 
 class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
@@ -28,6 +33,7 @@ class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
         folder = Path(self._folder.name)
         if version == "editable":
             self._compile(Path(self.root))
+            build_data["dependencies"].append(_SWAGGER_UI)
             return
         if files := self._compile(folder):
             build_data.update(pure_python=False, infer_tag=True)
@@ -36,6 +42,9 @@ class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(text, encoding="utf-8")
         build_data["force_include"].update({str(file): os.path.relpath(file, folder) for file in files})
+        for each in distribution(_SWAGGER_UI).files or ():
+            if each.name in _SWAGGER_UI_FILES:
+                build_data["force_include"][str(each.locate())] = f"ropewalk/http/swagger-ui/{each.name}"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Remove the temporary folder."""

@@ -6,12 +6,12 @@ Checked by: tests/http/test_edge.py
 import html
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
+from pathlib import Path
 from typing import Final
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import FileResponse, RedirectResponse, Response
-from swagger_ui_bundle import swagger_ui_path
 
 from ropewalk.http.openapi import Document
 from ropewalk.http.public_urls import proxied_url_of, service_url
@@ -108,8 +108,18 @@ def _page(path: str, content: bytes, *, media: str) -> Operation:
     return Operation(method="GET", path=path, summary="", handler=handle, needs="public")
 
 
+@cache
+def _files_folder() -> Path:
+    """Return the wheel's copy of Swagger UI (tools/build_hook.py), or in a clone the package that it comes from."""
+    if (copy := Path(__file__).with_name("swagger-ui")).is_dir():
+        return copy
+    from swagger_ui_bundle import swagger_ui_path
+
+    return Path(swagger_ui_path)
+
+
 def _file(name: str) -> Operation:
     async def handle(_: ServiceHandle, __: Request) -> Response:
-        return FileResponse(swagger_ui_path / name)
+        return FileResponse(_files_folder() / name)
 
     return Operation(method="GET", path=f"/docs/{name}", summary="", handler=handle, needs="public")
