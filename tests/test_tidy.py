@@ -26,7 +26,7 @@ ROOT = Path(__file__).parents[1]
 FOLDERS = ("ropewalk", "tests", "benchmarks", "examples", "tools")
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ".sql", ".json", ".html", ".css", ".js", ".svg", ".yaml", ".yml", ""}
 TEXT_SUFFIXES |= {".pxd", ".pyx"}
-NOT_OURS = {"__pycache__", "_compiled", "build", "dist", "demo-data", "bench-results"}
+NOT_OURS = {"__pycache__", "_compiled", "swagger-ui", "build", "dist", "demo-data", "bench-results"}
 
 
 def our_files(folder: Path = ROOT) -> Iterator[Path]:

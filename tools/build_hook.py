@@ -6,6 +6,7 @@ Checked by: tests/test_package.py, tests/test_extensions.py
 """
 
 import os
+import shutil
 import sys
 from importlib.metadata import distribution
 from pathlib import Path
@@ -14,7 +15,6 @@ from typing import Any, Final
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-_SWAGGER_UI: Final = "swagger-ui-bundle"
 _SWAGGER_UI_FILES: Final = ("LICENSE", "swagger-ui.css", "swagger-ui-bundle.js", "favicon-32x32.png")
 """The part that `/docs` needs. The whole package and its dependencies would add 9 MB to an install."""
 
@@ -23,7 +23,7 @@ class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
     """Writes the wheel's generated files into a temporary folder, and includes them."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Generate the files. An editable install's package is the source tree, so it is compiled in place."""
+        """Generate the files. An editable install's package is the source tree, so they go there."""
         # These modules need none of Ropewalk's dependencies, which aren't installed yet.
         sys.path.insert(0, self.root)
         from ropewalk.compat import MODULES, NAMES
@@ -33,18 +33,16 @@ class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
         folder = Path(self._folder.name)
         if version == "editable":
             self._compile(Path(self.root))
-            build_data["dependencies"].append(_SWAGGER_UI)
+            _copy_swagger_ui(Path(self.root))
             return
         if files := self._compile(folder):
             build_data.update(pure_python=False, infer_tag=True)
+        files += _copy_swagger_ui(folder)
         for path, text in stubs(MODULES, NAMES).items():
             files.append(file := folder / path)
             file.parent.mkdir(parents=True, exist_ok=True)
             file.write_text(text, encoding="utf-8")
         build_data["force_include"].update({str(file): os.path.relpath(file, folder) for file in files})
-        for each in distribution(_SWAGGER_UI).files or ():
-            if each.name in _SWAGGER_UI_FILES:
-                build_data["force_include"][str(each.locate())] = f"ropewalk/http/swagger-ui/{each.name}"
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         """Remove the temporary folder."""
@@ -65,3 +63,10 @@ class BuildHook(BuildHookInterface):  # type: ignore[type-arg]
                 raise
             self.app.display_warning(f"Ropewalk will run as plain Python, which is slower. {error}")
             return []
+
+
+def _copy_swagger_ui(root: Path) -> list[Path]:
+    target = root / "ropewalk" / "http" / "swagger-ui"
+    target.mkdir(parents=True, exist_ok=True)
+    files = [each for each in distribution("swagger-ui-bundle").files or () if each.name in _SWAGGER_UI_FILES]
+    return [shutil.copyfile(each.locate(), target / each.name) for each in files]
