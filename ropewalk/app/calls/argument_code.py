@@ -24,6 +24,9 @@ _SHORT_DECIMAL: Final = re.compile(rb'"?-?[\d.]{1,16}"?')
 
 _LONG_NUMBER: Final = re.compile(rb"[\d.]{17}")
 
+_READ_IN_PLACE: Final = (str, int, bool, float)
+"""Types whose decoder takes a part of the JSON without a copy."""
+
 _PARSER: Final = """
 def parse(json, is_canonical=False):
     if len(json) > 2 * NESTING_MAX and json.count(b"[") + json.count(b"{{") > NESTING_MAX:
@@ -47,7 +50,7 @@ def parser_of(codecs: Mapping[str, Codec], required: Collection[str]) -> Argumen
         names[f"load_{number}"], raw = codec.load, f"given.a{number}"
         lines += [
             "if True:" if name in required else f"if {raw}:",
-            f" values[{name!r}] = load_{number}(bytes({raw}))",
+            f" values[{name!r}] = load_{number}({raw if codec.type in _READ_IN_PLACE else f'bytes({raw})'})",
         ]
         if codec.has_decimals:
             lines += [f" if not is_short({raw}):", f"  if has_long({raw}): return None", f"  check(values[{name!r}])"]

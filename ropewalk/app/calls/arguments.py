@@ -73,6 +73,10 @@ class Arguments:
         self._has_only_data = not self._has_classes and all(
             each.is_plain and not each.is_ambiguous for each in self._codecs.values()
         )
+        self._exact_types = [
+            (name, each.type if each.type in (str, int, bool) else None) for name, each in self._codecs.items()
+        ]
+        """The parameters, each with its type if all values of that are valid, and JSON gives them back."""
 
     @cached_property
     def parse_usual(self) -> ArgumentParser:
@@ -133,6 +137,11 @@ class Arguments:
         self, arguments: Mapping[str, Any], *, is_stored: bool, enqueuer: Transaction | None = None
     ) -> tuple[bytes, dict[str, Any]]:
         """Do as `accept` does for a Python caller's values."""
+        if self._exact_types == [*zip(arguments, map(type, arguments.values()), strict=True)]:
+            try:
+                return _SORTED.encode(arguments), dict(arguments)
+            except INVALID:
+                pass
         if self._has_only_data:
             try:
                 sent = {name: Raw(self._codecs[name].dump(value)) for name, value in arguments.items()}

@@ -341,13 +341,9 @@ class Function(Generic[P, R]):
         """Return the call for the arguments of an earlier one."""
         return self._call_with(json, self.arguments_in(json))
 
-    def _call_with(self, canonical: bytes, arguments: dict[str, Any], *, is_enqueued: bool = False) -> Call:
+    def _call_with(self, canonical: bytes, arguments: dict[str, Any]) -> Call:
         is_small = len(canonical) <= _PENDING_BYTES_MAX
-        if (
-            is_small
-            and not is_enqueued
-            and (self.arguments.is_plain or IMMUTABLE.issuperset(map(type, arguments.values())))
-        ):
+        if is_small and (self.arguments.is_plain or IMMUTABLE.issuperset(map(type, arguments.values()))):
             # Retries, and calls that another node runs, leave their arguments behind.
             if len(self._pending) >= _PENDING_CALLS_MAX:
                 self._pending.clear()
@@ -497,7 +493,9 @@ class Function(Generic[P, R]):
             except TypeError as error:
                 raise TypeError(f"{self.name}(): {error}") from None
         encoded = self.arguments.encode(values, is_stored=is_enqueued or self.may_be_async, enqueuer=CURRENT.get())
-        return self._call_with(encoded[0], encoded[1], is_enqueued=is_enqueued)
+        if is_enqueued:
+            return Call(self.name, encoded[0], "" if self.partition_by is None else self.partition_key(encoded[1]))
+        return self._call_with(*encoded)
 
     def _transaction_for(self, method: str, action: str) -> Transaction:
         """Return the calling command's transaction. Raises AppUsageError in a query, and in a separate app."""
@@ -628,10 +626,11 @@ class Command(Function[P, R]):
         With `using(key=…)`, nothing is added while a run with that key waits.
         """
         transaction = self._transaction_for("enqueue", "enqueue commands")
-        self._check_options("`enqueue`", "key", "after", "at")
         options = self._options
+        if options is not _DEFAULTS and options != Options(options.key, options.after, options.at):
+            self._check_options("`enqueue`", "key", "after", "at")
         call = self._call_of(args, kwargs, is_enqueued=True)
-        seed = next_seed(transaction, self.app_name, call, self.arguments)
+        seed = next_seed(transaction, self.app_name, call, self.arguments) if transaction.seed else b""
         if self.app_name not in ("", transaction.place.service):
             call = Call(call.name, call.arguments, call.partition_key or self.routing_rule.key_of(call.arguments))
             due_ns = queue.due_ns_for(transaction, options.after or options.at)

@@ -449,8 +449,10 @@ class AppEvaluation:
 
     def note_enqueued(self, key: bytes) -> None:
         """Take note that this record adds a row to the queue."""
-        self._first_enqueued = min(self._first_enqueued or key, key)
-        self._queue_start = min(self._queue_start or key, key)
+        if not b"" < self._first_enqueued < key:
+            self._first_enqueued = key
+        if not b"" < self._queue_start < key:
+            self._queue_start = key
 
     def _fail(self, step: Step, index: int, name: str, error: BaseException, letter: bytes = b"") -> None:
         failure = Failure(

@@ -23,7 +23,7 @@ from ropewalk.app.rows.index_code import entries_encoder, key_encoder
 from ropewalk.app.rows.index_inputs import fields_read
 from ropewalk.app.rows.legacy import CONVERTS, collected_differences
 from ropewalk.app.rows.plan import TablePlan
-from ropewalk.app.store.keys import InvalidKey, bounded, descending, encode_key, field_names
+from ropewalk.app.store.keys import ENCODERS, InvalidKey, bounded, descending, encode_key, field_names
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, Backfill, IndexSchema, TableSchema, prefix_of
 from ropewalk.app.store.version_store import VersionStore
 from ropewalk.core.codec import checksum
@@ -97,10 +97,11 @@ class IndexDefinition(msgspec.Struct, eq=False, dict=True):
 
     def prefix(self, values: Sequence[object], *, computed: int = 0) -> bytes:
         """Encode the first values of a lookup, of which `computed` are results of `key`. Raises InvalidKey."""
-        return b"".join(
-            descending(encode_key(value)) if self.is_descending(at) else encode_key(value)
-            for at, value in enumerate(values, -computed)
-        )
+        prefix, fields = b"", self.fields
+        for at, value in enumerate(values, -computed):
+            encoded = ENCODERS[type(value)](value)
+            prefix += descending(encoded) if 0 <= at < len(fields) and fields[at][1] else encoded
+        return prefix
 
     def is_descending(self, at: int) -> bool:
         """Return True if there is a field at this place, and it sorts in reverse."""

@@ -25,7 +25,7 @@ class _Index(Protocol):
 
 def key_encoder(key: Sequence[str]) -> Callable[[Any], bytes]:
     """Return the function that encodes a row's key. It raises InvalidKey."""
-    encoded = " + ".join(f"ENCODERS[type(v := {field_of_row(name)})](v)" for name in key)
+    encoded = " + ".join(_encoded(field_of_row(name)) for name in key)
     return define(f"def key_of(row):\n return {_bounded(encoded)}", _names([]))
 
 
@@ -49,12 +49,16 @@ def entries_encoder(
             parts, present = ["b''.join(map(encode_key, computed))"], ["None not in computed"]
         for at, (name, is_descending) in enumerate(index.fields):
             lines.append(f"  v{at} = {field_of_row(name)}")
-            parts.append(f"{'descending' * is_descending}(ENCODERS[type(v{at})](v{at}))")
+            parts.append(f"{'descending' * is_descending}({_encoded(f'v{at}')})")
             present.append(f"v{at} is not None")
         entry = f"entries[{number}] = {prefix!r} + {_bounded(' + '.join(parts))}{' + key' * (not index.is_unique)}"
         lines.append(f"  if {' and '.join(present)}: {entry}" if index.omits_none else f"  {entry}")
     lines += [f" entries += element_encoders[{at}](row, key)" for at in range(len(element_encoders))]
     return define("\n".join([*lines, " return entries"]), _names(indexes) | {"element_encoders": element_encoders})
+
+
+def _encoded(value: str) -> str:
+    return f"(encode_integer(v) if type(v := {value}) is int else ENCODERS[type(v)](v))"
 
 
 def _bounded(encoded: str) -> str:
@@ -65,4 +69,4 @@ def _names(indexes: Sequence[_Index]) -> dict[str, object]:
     names: dict[str, object] = {each.__name__: each for each in (bounded, descending, encode_key)}
     for number, index in enumerate(indexes):
         names |= {f"where_{number}": index.where, f"key_{number}": index.key}
-    return names | {"ENCODERS": ENCODERS}
+    return names | {"ENCODERS": ENCODERS, "encode_integer": ENCODERS[int]}

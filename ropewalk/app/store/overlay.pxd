@@ -1,15 +1,17 @@
 cimport cython
 
+from ropewalk.core.memtable cimport Memtable
+
 
 cdef class Overlay:
     cdef public object below
     cdef public dict writes
-    cdef object _memtable
+    cdef Memtable _memtable
 
     @cython.locals(layer=Overlay)
     cpdef get(self, key)
 
-    cdef _sorted(self)
+    cpdef Memtable _sorted(self)
 
 
 @cython.final

@@ -20,6 +20,9 @@ _PAGE_ROWS_MAX: Final = 1_024
 _PAGE_BYTES: Final = 1_048_576
 """The size that a page of large rows aims at, judging by the page before it."""
 
+_FEW_WRITES: Final = 32
+"""Up to this many writes in a range are merged with one page of the store below."""
+
 
 class Readable(Protocol):
     """The reads of `core.ordered_store.OrderedStore`."""
@@ -57,9 +60,13 @@ class Overlay:
         self, start: bytes = b"", stop: bytes | None = None, *, limit: int, reverse: bool = False
     ) -> list[tuple[bytes, bytes]]:
         """Return the first `limit` rows with `start <= key < stop`; with `reverse` the last, descending."""
-        if not self.writes or not self._sorted().has_keys(start, stop):
-            return self.below.page(start, stop, limit=limit, reverse=reverse)
-        return self._empty_ranges().page(partial(self._merged, limit), start, stop, limit=limit, reverse=reverse)
+        layer = self
+        while not layer.writes or not layer._sorted().has_keys(start, stop):
+            below = layer.below
+            if type(below) is not Overlay and type(below) is not CommandOverlay:
+                return below.page(start, stop, limit=limit, reverse=reverse)
+            layer = below
+        return layer._page_with_writes(start, stop, limit, reverse)
 
     def restore(self, before: Mapping[bytes, bytes | None]) -> None:
         """Set writes back to their earlier values, where None stands for no write."""
@@ -75,9 +82,17 @@ class Overlay:
             self._memtable = Memtable(self.writes)
         return self._memtable
 
-    def _empty_ranges(self) -> EmptyRanges:
-        # Any key may be assigned in `writes`, so no range is known to stay empty.
-        return EmptyRanges()
+    def _page_with_writes(
+        self, start: bytes, stop: bytes | None, limit: int, reverse: bool
+    ) -> list[tuple[bytes, bytes]]:
+        keys, values = self._sorted().between(start, stop, _FEW_WRITES + 1, reverse) or ([], [])
+        if len(keys) > _FEW_WRITES:
+            # Any key may be assigned in `writes`, so no range is known to stay empty.
+            return EmptyRanges().page(partial(self._merged, limit), start, stop, limit=limit, reverse=reverse)
+        # Each deletion hides at most one row.
+        rows = dict(self.below.page(start, stop, limit=limit + values.count(b""), reverse=reverse))
+        rows.update(zip(keys, values, strict=True))
+        return sorted([row for row in rows.items() if row[1]], reverse=reverse)[:limit]
 
     def _merged(self, first: int, start: bytes, stop: bytes | None, *, reverse: bool) -> Iterator[Rows]:
         below = map(_ascending, pages(self.below, start, stop, first=first, reverse=reverse))
@@ -119,10 +134,12 @@ class CommandOverlay(Overlay):
         finally:
             self._loops.pop(undo, None)
 
-    def _empty_ranges(self) -> EmptyRanges:
+    def _page_with_writes(
+        self, start: bytes, stop: bytes | None, limit: int, reverse: bool
+    ) -> list[tuple[bytes, bytes]]:
         if self._empty is None:
             self._empty = EmptyRanges()
-        return self._empty
+        return self._empty.page(partial(self._merged, limit), start, stop, limit=limit, reverse=reverse)
 
 
 def pages(

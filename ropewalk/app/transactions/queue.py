@@ -14,7 +14,7 @@ Checked by: tests/app/test_queue.py
 import re
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
-from typing import Final, cast
+from typing import Final
 
 import msgspec
 
@@ -99,15 +99,16 @@ def enqueue(
     transaction.enqueued += 1
     place, due = transaction.place, b"" if row_key else due_ns_for(transaction, when).to_bytes(8)
     row_key = row_key or (
-        QUEUE + due + cast(bytes, transaction.id) + transaction.enqueued.to_bytes(4) + place.partition.to_bytes(2)
+        QUEUE + due + (transaction.id or b"") + transaction.enqueued.to_bytes(4) + place.partition.to_bytes(2)
     )
-    id_ = f"{row_key[1:].hex()}.{call.partition_key}".rstrip(".")
     if is_inherited:
         id_ = f"{row_key[1:].hex()}-{hash_of(call.partition_key):016x}"
         transaction.inherited_bytes += len(call.partition_key)
+    else:
+        id_ = f"{row_key[1:].hex()}.{call.partition_key}".rstrip(".")
     if marker:
         transaction.store.writes[marker] = id_.encode()
-    seed = seed or checksum(row_key, transaction.time_ns.to_bytes(8))
+    seed = seed or checksum(row_key + transaction.time_ns.to_bytes(8))
     call = SeededCall(call.name, call.arguments, call.partition_key, seed)
     _write(
         transaction,
@@ -122,8 +123,9 @@ def enqueue(
 def due_ns_for(transaction: Transaction, when: timedelta | datetime | None) -> int:
     """Return the due time of a command that is enqueued with a delay or for a time."""
     due_ns = transaction.now_ns()
-    if when is not None:
-        due_ns = nanoseconds(when - EPOCH) if isinstance(when, datetime) else due_ns + nanoseconds(when)
+    if when is None:
+        return due_ns
+    due_ns = nanoseconds(when - EPOCH) if isinstance(when, datetime) else due_ns + nanoseconds(when)
     # The past counts as now, so that a queue is never read behind its start.
     return min(max(due_ns, transaction.time_ns), _DUE_MAX_NS)
 
@@ -226,8 +228,9 @@ def moment_of(time_ns: int) -> datetime:
     return EPOCH + timedelta(microseconds=time_ns // 1_000)
 
 
+@lru_cache(64)
 def nanoseconds(duration: timedelta) -> int:
-    """Return a duration in nanoseconds."""
+    """Return a duration in nanoseconds. An app has few different delays."""
     return duration // _MICROSECOND * 1_000
 
 

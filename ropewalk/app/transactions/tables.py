@@ -30,7 +30,7 @@ from ropewalk.app.rows.ranges import (
     lookup_prefix,
 )
 from ropewalk.app.rows.sql_constraints import remove_implied_indexes
-from ropewalk.app.store.keys import END, InvalidKey, encode_key, field_names
+from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, field_names
 from ropewalk.app.store.overlay import CommandOverlay, pages
 from ropewalk.app.transactions.expired_rows import expired_keys, is_expired
 from ropewalk.app.transactions.history import Version, read_versions
@@ -100,9 +100,12 @@ class Table(Generic[R]):
     def find(self, *prefix: object) -> "Rows[R]":
         """Return the rows whose first key fields have these values, in the order of their keys."""
         definition = self.definition
-        _check_count(prefix, len(definition.key), f"The key of {definition.name}")
+        if len(prefix) > self._key_fields:
+            _check_count(prefix, self._key_fields, f"The key of {definition.name}")
+        start = b""
         try:
-            start = b"".join(map(encode_key, prefix))
+            for each in prefix:
+                start += ENCODERS[type(each)](each)
         except InvalidKey as error:
             refuse_key(definition, error)
         bounds = None if self._types.include(prefix) else lambda _: _range_of(self._prefix(prefix))

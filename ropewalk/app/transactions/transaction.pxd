@@ -6,6 +6,7 @@ from ropewalk.app.store.overlay cimport CommandOverlay
 
 cdef Py_ssize_t _ROW_OVERHEAD_BYTES, _JSON_AT
 cdef unsigned char _MARK_BYTE, _TAG_START
+cdef object _encode_integer
 cdef int _FLUSH, _PUT, _COMMIT
 
 
@@ -43,7 +44,9 @@ cdef class Transaction:
     @cython.locals(plan=TablePlan, json=bytes)
     cpdef TrackedRow _read(self, table, bytes key, bytes stored)
 
-    @cython.locals(plan=TablePlan, tracked=TrackedRow, changes=list, json=bytes, is_valid=bint, is_settled=bint, keeps_entries=bint)
+    @cython.locals(
+        plan=TablePlan, tracked=TrackedRow, changes=list, json=bytes, is_valid=bint, is_settled=bint, keeps_entries=bint
+    )
     cdef _write(self, table, rows, int stage)
 
     @cython.locals(plan=TablePlan, tracked=TrackedRow, writes=dict, json=bytes, entries=list, added=Py_ssize_t)

@@ -2,7 +2,7 @@
 
 A row that is read is decoded once, and is the function's own copy. `commit` compares each with its snapshot (see
 `rows.plan`). It encodes and validates those that differ, and writes them with their index entries. A row that is
-added, or whose entries change before a lookup in an index, is written at once, so that the function sees it. It may
+added, or is changed before a lookup in an index, is written at once, so that the function sees it. It may
 be invalid until `commit`. A query drops the rows that it no longer refers to, after checking that they are unchanged.
 
 Promise:    a function's writes are all in `store.writes`, and nowhere else, so dropping the transaction undoes it.
@@ -42,10 +42,11 @@ _READ_BYTES_UNCHECKED: Final = 1_048_576
 
 _ROW_OVERHEAD_BYTES: Final = 200
 
-# Compiled code has these as C values.
+# Compiled code has these as C variables.
 _JSON_AT: Final = GENERATION_BYTES
 _MARK_BYTE: Final = MARK[0]
 _TAG_START: Final = TAG_START
+_encode_integer: Final = ENCODERS[int]
 
 _FLUSH, _PUT, _COMMIT = range(3)
 """The stages at which rows are written."""
@@ -182,7 +183,7 @@ class Transaction:
         encoded = b""
         try:
             for each in key:
-                encoded += ENCODERS[type(each)](each)
+                encoded += _encode_integer(each) if type(each) is int else ENCODERS[type(each)](each)
         except InvalidKey as error:
             refuse_key(table.definition, error)
         return encoded
@@ -280,7 +281,7 @@ class Transaction:
         return True
 
     def flush(self, table: StoredTable) -> None:
-        """Bring a table's indexes up to date. Raises Refuse if two rows have the same unique value."""
+        """Write a table's changed rows provisionally. Raises Refuse if two rows have the same unique value."""
         if self.id is None or (rows := self._rows.get(table)) is None:
             return
         if len(rows) <= FEW_ROWS:
@@ -466,7 +467,7 @@ class Transaction:
         return json
 
     def _write(self, table: StoredTable, rows: Iterable[TrackedRow], stage: int) -> None:
-        """Write the rows that differ from their last write, with their index entries, all or none."""
+        """Write the rows that differ from their last write, and all or none of their index entries."""
         plan = table.plan
         changes: list[_Change] = []
         for tracked in rows:
@@ -480,8 +481,6 @@ class Transaction:
             if outcome == UNCHANGED and is_settled:
                 continue
             keeps_entries = outcome == SAME_ENTRIES and tracked.is_valid and not tracked.legacy
-            if keeps_entries and stage == _FLUSH:
-                continue
             json = None if plan.dump_valid is None else plan.dump_valid(row)
             is_valid = json is not None and len(json) <= ROW_BYTES_MAX
             if json is None:
@@ -497,7 +496,7 @@ class Transaction:
                 # Validators assign their results to the function's row.
                 keeps_entries = keeps_entries and plan.compare(tracked.row, tracked.snapshot) != CHANGED
             if keeps_entries and is_valid:
-                # `put` has one row, and a commit that fails is dropped whole. So this needn't wait for other rows.
+                # No index depends on this write, so it may stay if another row is refused.
                 stored = plan.generation + (self._encoded(table, row) if plan.encoding else json)
                 self.store.writes[plan.prefix + tracked.key] = stored
                 tracked.json, tracked.snapshot = json, snapshot
