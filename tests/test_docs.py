@@ -33,7 +33,7 @@ from ropewalk.host.system import free_ports
 from tests.programs import PROGRAMS
 from tests.requirements import require
 from tools.reference.measured import HEADLINES
-from tools.reference.pages import filled_readme, pages
+from tools.reference.pages import GENERATED, filled_readme, pages
 
 pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
@@ -266,7 +266,7 @@ def test_the_path_of_an_apps_author_is_short_and_never_names_the_service_class()
 
 def test_the_generated_reference_is_fresh() -> None:
     folder = ROOT / "docs" / "reference"
-    written = {path.name: path.read_text() for path in folder.glob("*.md")}
+    written = {path.name: text for path in folder.glob("*.md") if (text := path.read_text()).startswith(GENERATED)}
     generated = pages()
     stale = [name for name in sorted({*written, *generated}) if written.get(name) != generated.get(name)]
     assert stale == [], "run `make reference`"

@@ -222,7 +222,8 @@ def _errors_over_http() -> str:
 def _promises() -> str:
     parts = [
         (
-            "# Guarantees\n\nThe guarantees of the public API and of the systems' state machines, and where each "
+            "# Promises of each module\n\n"
+            "The guarantees of the public API and of the systems' state machines, and where each "
             "ends. A module's docstring names the tests that check it. Internal modules state theirs there too.\n"
         )
     ]

@@ -3,6 +3,7 @@
 navigation       from the headings and links of docs/index.md
 Python API       a page for each public package, from its `__all__`, in three parts by audience
 links to code    a file is offered for download; a folder's name stays as text
+file names       the name after a code block's language becomes its caption
 """
 
 import importlib
@@ -22,6 +23,7 @@ from tools.reference.public_api import PUBLIC_MODULES, public_packages
 _INDEX: Final = Path("docs/index.md")
 _API: Final = Path("build/api")
 _LINK: Final = re.compile(r"\[([^\]]+)\]\(([^)\s#]+)(?:#[^)]*)?\)")
+_NAMED_FENCE: Final = re.compile(r"^```(\w+) (\S+)$", re.MULTILINE)
 _REDIRECT: Final = '<!doctype html><meta http-equiv="refresh" content="0; url=README.html"><title>Ropewalk</title>\n'
 
 _TOP: Final = "ropewalk"
@@ -47,6 +49,7 @@ def _adapt_page(app: Sphinx, name: str, source: list[str]) -> None:
     root = Path(app.srcdir)
     folder = (root / name).parent
     source[0] = _LINK.sub(lambda link: link[1] if (folder / link[2]).is_dir() else link[0], source[0])
+    source[0] = _NAMED_FENCE.sub(r"```{code-block} \1\n:caption: '`\2`'\n", source[0])
     if name == app.config.root_doc:
         source[0] += "".join(_navigation(root))
 
