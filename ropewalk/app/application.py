@@ -831,7 +831,8 @@ class App:
         return with_partitions(self._bare, partitions)
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
-        store = open_store(shelf, "app", StoreSizes(caches_rows=True))
+        # Apps mostly read single rows, and each that isn't cached costs the checksum of a whole block.
+        store = open_store(shelf, "app", StoreSizes(block_bytes=4_096, caches_rows=True))
         return AppMachine(self.code, store, place, now_ns=now_ns)
 
     async def _check_start(

@@ -41,9 +41,6 @@ ANSWER_BYTES_MAX: Final = 16 * 1_048_576
 PAGE_ROWS_MAX: Final = 10_000
 """Rows in one page."""
 
-ROW_CACHE_BYTES: Final = 32 * 1_048_576
-"""Memory for the rows that one partition has read from its files. It is emptied when it is full."""
-
 ENQUEUED_AT_ONCE: Final = 256
 """Enqueued commands that run in one record, so that callers are served in between."""
 

@@ -253,10 +253,10 @@ class OrderedStore:
                 if stop is not None and start >= stop:
                     return rows
                 memtables = self._memtables() if self._flushes else [self._memtable]
-                keys, values = short_scan(memtables, self._runs, start, stop, limit, reverse)
+                keys, values, may_have_more = short_scan(memtables, self._runs, start, stop, limit, reverse)
                 if keys:
                     rows = self._empty.live_rows(keys, values, start, stop, reverse, self.expired)
-                if len(keys) < limit or len(rows) >= limit:
+                if not may_have_more or len(rows) >= limit:
                     return rows[:limit]
                 # Too many were tombstones.
                 if rows:

@@ -76,25 +76,29 @@ def find(runs: list[SortedRun], key: bytes, reads_blocks: bool) -> bytes | None:
 
 def short_scan(
     memtables: list[Memtable], runs: list[SortedRun], start: bytes, stop: bytes | None, limit: int, reverse: bool
-) -> Rows:
-    """Return a range's first rows and tombstones, or with `reverse` its last. Fewer than `limit` are all that it has.
+) -> tuple[list[bytes], list[bytes], bool]:
+    """Return a range's first keys and values, or with `reverse` its last, and whether it may have more.
 
-    Memtables and runs are given newest first. Each that fills the limit narrows the range for the others. Keys tend
-    to ascend with time, so a forward scan asks the oldest first, and a reverse scan the newest.
+    Tombstones are included. Memtables and runs are given newest first. Each that fills the limit narrows the range
+    for the others. Keys tend to ascend with time, so a forward scan asks the oldest first, a reverse scan the newest.
     """
     parts, in_memory, count, is_narrowed = [], len(memtables), len(memtables) + len(runs), False
     for step in range(count):
         number = step if reverse else count - 1 - step
         if number < in_memory:
-            memtable = memtables[number]
-            rows = memtable.between(start, stop, limit + _SPARE_ROWS, reverse)
+            memtable, wanted = memtables[number], limit + _SPARE_ROWS
+            rows = memtable.between(start, stop, wanted, reverse)
         else:
-            run = runs[number - in_memory]
-            rows = run._rows(start, stop, limit, reverse)
+            run, wanted = runs[number - in_memory], limit
+            rows = run._rows(start, stop, wanted, reverse)
+            if rows is not None and limit <= len(rows[0]) < limit + _SPARE_ROWS and not all(rows[1]):
+                # The few tombstones at the head of a queue must not end the range before its first row.
+                wanted += _SPARE_ROWS
+                rows = run._rows(start, stop, wanted, reverse)
         if rows is not None:
             parts.append(rows)
             keys = rows[0]
-            if len(keys) >= limit:
+            if len(keys) >= wanted:
                 start, stop = (keys[0], stop) if reverse else (start, keys[-1] + b"\0")
                 is_narrowed = True
     if reverse:
@@ -102,5 +106,5 @@ def short_scan(
     keys, values = merge_rows(parts)
     if is_narrowed and len(parts) > 1:
         first, end = bisect_left(keys, start), len(keys) if stop is None else bisect_left(keys, stop)
-        return keys[first:end], values[first:end]
-    return keys, values
+        keys, values = keys[first:end], values[first:end]
+    return keys, values, is_narrowed

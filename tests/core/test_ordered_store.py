@@ -319,6 +319,32 @@ def test_tombstones_of_flushed_rows_are_read_once(reverse):
     assert calls_of_first(store, reverse=reverse) < 3 * young
 
 
+@pytest.mark.parametrize("reverse", [False, True])
+def test_the_head_of_a_queue_is_found_without_a_merge_of_all_runs(reverse):
+    store = OrderedStore(Disk(), sizes=StoreSizes(inline_bytes=0))
+    keys = sorted((b"%03d" % number for number in range(300)), reverse=reverse)
+    store.put_all([each for key in keys for each in (key, b"row")])
+    store._scan = lambda *_, **__: pytest.fail("The page needed a long scan.")
+    for number, key in enumerate(keys[:40]):
+        if number % 7 == 0:
+            store.save("rows").finished()
+        assert store.page(b"0", b"9", limit=1, reverse=reverse) == [(key, b"row")]
+        store.delete(key)
+
+
+def test_a_compaction_or_snapshot_that_is_under_way_never_revives_a_cached_value():
+    chance, store, model = random.Random(0), OrderedStore(Disk(), sizes=TINY), {}
+    saving = iter(())
+    for step in range(2_000):
+        key = b"%d" % chance.randrange(25)
+        assert store.get(key) == (model.get(key) or None)
+        if chance.random() < 0.4:
+            model[key] = chance.choice([b"", b"%d" % step])
+            store.put(key, model[key])
+        if next(saving, None) is None and step % 10 == 0:
+            saving = iter(store.save("rows").later.get("rows", ()))
+
+
 @pytest.mark.parametrize("seed", range(4))
 def test_skipping_deleted_and_expired_ranges_hides_no_row(seed):
     chance, model = random.Random(seed), {}

@@ -8,7 +8,6 @@ import re
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
-from functools import partial
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory, mkdtemp
@@ -118,7 +117,7 @@ def small_stores(app: App) -> Iterator[None]:
 
     with (
         TemporaryDirectory() as folder,
-        patch("ropewalk.app.application.StoreSizes", partial(StoreSizes, **SMALL)),
+        patch("ropewalk.app.application.StoreSizes", lambda **sizes: StoreSizes(**sizes | SMALL)),
         patch.multiple(
             "ropewalk.app.testing", OrderedStore=new_store, check_together=lambda *_: None, forbidding_io=nullcontext
         ),
