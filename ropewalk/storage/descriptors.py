@@ -11,7 +11,6 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable
 from contextlib import suppress
-from pathlib import Path
 from time import monotonic
 from typing import Final
 
@@ -34,7 +33,7 @@ class _Descriptor:
 
 
 class DescriptorPool:
-    """Open files by absolute path. The oldest makes room, and each is opened again after `reopen_after_s`."""
+    """Open files by resolved path. The oldest makes room, and each is opened again after `reopen_after_s`."""
 
     def __init__(self, reopen_after_s: float = 1.0) -> None:
         self._reopen_after_s = reopen_after_s
@@ -51,9 +50,9 @@ class DescriptorPool:
         """Close a file, if it is open."""
         self._open.pop(path, None)
 
-    def close_under(self, folder: Path | str) -> None:
-        """Close the files in a folder and its subfolders."""
-        prefix = os.path.join(os.path.realpath(folder), "")
+    def close_under(self, folder: str) -> None:
+        """Close the files in a folder, given by its resolved path, and in its subfolders."""
+        prefix = f"{folder}/"
         for path in list(self._open):
             if path.startswith(prefix):
                 self.close(path)

@@ -80,7 +80,7 @@ class FolderLock:
     def __init__(self, folder: Path) -> None:
         with usable(folder):
             self._take(folder)
-        self._folder = folder.absolute()
+        self._real_folder = os.path.realpath(folder)
 
     def share_with_forks(self) -> None:
         """Let processes that are forked from now on take this lock too. It holds until the last has ended."""
@@ -105,7 +105,7 @@ class FolderLock:
 
     def release(self) -> None:
         """Release the lock, and close the files that were read under it."""
-        DESCRIPTORS.close_under(self._folder)
+        DESCRIPTORS.close_under(self._real_folder)
         self._shared.discard(self._descriptor)
         os.close(self._descriptor)
 
@@ -252,7 +252,8 @@ class FileSegmentStore(CheckedSegmentStore):
         return len(blob.view)
 
     def table(self) -> MutableMapping[str, bytes]:
-        from ropewalk.compat.scratch_table import SqliteTable
+        with answering(self._folder):
+            from ropewalk.compat.scratch_table import SqliteTable
 
         return SqliteTable(self._folder / _SCRATCH_TABLE)
 

@@ -63,7 +63,7 @@ def replica_folder(folder: Path, service: str, partition: int) -> Path:
 def delete_replica_folder(folder: Path) -> None:
     """Delete a replica's folder. It is renamed first, so that a crash leaves no snapshot without its files."""
     dropped = folder.with_name(f"{_DROPPED}-{folder.name}")
-    DESCRIPTORS.close_under(folder)
+    DESCRIPTORS.close_under(str(folder.resolve()))
     with usable(folder.parent):
         shutil.rmtree(dropped, ignore_errors=True)
         if folder.exists():
