@@ -19,17 +19,24 @@ from ropewalk.core.codec import checksum
 class IndexBatch:
     """One step's rows. Each write goes to `copies` partitions, and no further row begins after `ends_s`.
 
-    `is_plain` if no entry depends on other rows. `size` counts the bytes that are read and written.
+    It has done `rows` rows before the key `start`, and has read and written `size` bytes. If it `is_plain`, no entry
+    depends on other rows, and all are collected in `writes`.
     """
 
-    def __init__(self, table: StoredTable, *, copies: int, ends_s: float) -> None:
+    def __init__(self, table: StoredTable, start: bytes, *, copies: int, ends_s: float) -> None:
         self.indexes = {each.prefix: each for each in table.indexes if not each.is_ready}
         definitions = [each.definition for each in self.indexes.values()]
         schema = replace(table.schema, indexes={each.name: table.schema.indexes[each.name] for each in definitions})
         self._entries_of = StoredTable(replace(table.definition, indexes=definitions), schema).entries_of
         self._table, self._copies, self._ends_s = table, copies, ends_s
         self.is_plain = not (table.schema.is_replicated or any(each.omits_none for each in definitions))
-        self.size = 0
+        self.start, self.rows, self.size = start, 0, 0
+        self.writes: dict[bytes, bytes] = {}
+
+    @property
+    def is_full(self) -> bool:
+        """True if its rows have used up a record's bytes or time."""
+        return self.rows > 0 and (self.size >= RECORD_RESULT_BYTES or monotonic() >= self._ends_s)
 
     def encode(self, page: Sequence[tuple[bytes, bytes]], encoded: list[tuple[bytes, list[bytes | None]]]) -> None:
         """Append each row's key and entries, until the step is full or a row must be rewritten.

@@ -353,19 +353,16 @@ def _step(
     obstacles, size = list(backfill.obstacles), 0
     # Unless an earlier pass has met obstacles, the ready indexes have all rows.
     if not (backfill.migrates or backfill.has_passed):
-        batch = IndexBatch(table, copies=copies, ends_s=began_s + RECORD_RUN_S)
+        batch = IndexBatch(table, backfill.start, copies=copies, ends_s=began_s + RECORD_RUN_S)
         is_cheap = batch.is_plain and not (takes_locks or table.codec.has_user_code)
-        rows_left = INDEX_BUILD_ROWS if is_cheap else max(1, BACKFILL_ROWS // copies)
-        while page := store.page(
-            table.prefix + backfill.start, table.prefix + END, limit=min(rows_left, BACKFILL_ROWS)
-        ):
-            if count := _index_page(table, batch, page, store, obstacles, timeout_s):
-                start, size, rows_left = page[count - 1][0][PREFIX_BYTES:] + b"\0", batch.size, rows_left - count
-                backfill = replace(backfill, start=start, obstacles=obstacles, done=backfill.done + count)
-                if not rows_left or size >= RECORD_RESULT_BYTES or is_slow():
-                    return replace(table.schema, backfill=backfill)
-            if count < len(page):
-                break
+        rows_max = INDEX_BUILD_ROWS if is_cheap else max(1, BACKFILL_ROWS // copies)
+        is_full = _index_rows(table, batch, rows_max, store, obstacles, timeout_s)
+        # Sorted once here, the keys are cheaper to insert into the memtables.
+        store.writes.update({entry: batch.writes[entry] for entry in sorted(batch.writes)})
+        backfill = replace(backfill, start=batch.start, obstacles=obstacles, done=backfill.done + batch.rows)
+        if is_full:
+            return replace(table.schema, backfill=backfill)
+        size = batch.size
     page = store.page(table.prefix + backfill.start, table.prefix + END, limit=BACKFILL_ROWS + 1)
     for count, (stored_key, stored) in enumerate(page):
         key = stored_key[len(table.prefix) :]
@@ -391,6 +388,20 @@ def _step(
     return replace(table.schema, indexes=_finished(table.schema.indexes, obstacles), backfill=after)
 
 
+def _index_rows(
+    table: StoredTable, batch: IndexBatch, rows_max: int, store: Overlay, obstacles: list[Obstacle], timeout_s: float
+) -> bool:
+    """Index rows until one must be rewritten or has failed, or the table ends. Return True if the step is full."""
+    while batch.rows < rows_max and not batch.is_full:
+        limit = min(rows_max - batch.rows, BACKFILL_ROWS)
+        page = store.page(table.prefix + batch.start, table.prefix + END, limit=limit)
+        if count := _index_page(table, batch, page, store, obstacles, timeout_s):
+            batch.start, batch.rows = page[count - 1][0][PREFIX_BYTES:] + b"\0", batch.rows + count
+        if count < limit:
+            return batch.is_full
+    return True
+
+
 def _index_page(
     table: StoredTable,
     batch: IndexBatch,
@@ -410,7 +421,7 @@ def _index_page(
     except BaseException as error:  # noqa: BLE001 - whatever the app's functions and validators raise
         failed = [_unreadable(table, key[PREFIX_BYTES:], stored, error) for key, stored in page[len(encoded) :][:1]]
     if batch.is_plain:
-        store.writes.update({entry: key for key, entries in encoded for entry in entries if entry})
+        batch.writes.update({entry: key for key, entries in encoded for entry in entries if entry})
     else:
         for (key, entries), (_, stored) in zip(encoded, page, strict=False):
             by_index = [(batch.indexes[each[:PREFIX_BYTES]], each) for each in entries if each]
