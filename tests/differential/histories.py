@@ -44,6 +44,7 @@ SMALL = {
     "step_bytes": 500,
     "runs_merged": 3,
 }
+SMALL_CACHE = {"cache_bytes": 10_000, "row_cache_bytes": 10_000}
 
 
 def history(seed: int, calls: int) -> Iterator[str]:
@@ -52,7 +53,10 @@ def history(seed: int, calls: int) -> Iterator[str]:
     app = wholesale.app if is_tpcc else untidy.build(seed, 1)
     steps = list(tpcc_steps(seed, calls) if is_tpcc else untidy_steps(seed, calls, partitions))
     before: dict[str, bytes] = {}
-    with small_stores(app), app.test(now=untidy.NOW, partitions=partitions) as test:
+    with (
+        small_stores(app, SMALL if seed % 3 else SMALL | SMALL_CACHE),
+        app.test(now=untidy.NOW, partitions=partitions) as test,
+    ):
         for number, step in enumerate(steps, 1):
             if isinstance(step, App):
                 test.restart(app := step)
@@ -109,7 +113,7 @@ def stored(test: AppTest) -> Iterator[tuple[str, bytes]]:
 
 
 @contextmanager
-def small_stores(app: App) -> Iterator[None]:
+def small_stores(app: App, sizes: dict[str, Any]) -> Iterator[None]:
     """Give `app.test` a server's stores, with tiny memtables and files. It no longer reads all rows after a call."""
 
     def new_store() -> OrderedStore:
@@ -117,7 +121,7 @@ def small_stores(app: App) -> Iterator[None]:
 
     with (
         TemporaryDirectory() as folder,
-        patch("ropewalk.app.application.StoreSizes", lambda **sizes: StoreSizes(**sizes | SMALL)),
+        patch("ropewalk.app.application.StoreSizes", lambda **usual: StoreSizes(**usual | sizes)),
         patch.multiple(
             "ropewalk.app.testing", OrderedStore=new_store, check_together=lambda *_: None, forbidding_io=nullcontext
         ),
