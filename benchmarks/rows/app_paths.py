@@ -5,21 +5,20 @@ when the store has begun to flush and write checkpoints. Processor time is the m
 """
 
 import asyncio
-import time
+import subprocess
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from datetime import date
-from decimal import Decimal
-from itertools import islice, takewhile
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from random import Random
 from statistics import median
-from typing import Any
 
 import msgspec
 
 from benchmarks import credits
-from benchmarks.driving import Call, drive
+from benchmarks.commits import ROOT, baseline_tree
+from benchmarks.credits_client import CUSTOMERS, commands, send
 from benchmarks.environment import processor_s
 from benchmarks.measures import PROCESSOR, Measure, Result, Setting
 from benchmarks.python_calls import calls_per_request
@@ -28,7 +27,6 @@ from benchmarks.rows.scaling import running_cluster
 from benchmarks.serving import CONNECTIONS, Served, served
 
 _APP = "benchmarks.credits:app"
-_CUSTOMERS = 10_000
 _WARM_UP_COMMANDS = 60_000
 _LONE_S = 1.0
 
@@ -45,23 +43,42 @@ def run_served(setting: Setting) -> Result:
 
 def run_connected(setting: Setting) -> Result:
     """Measure tasks that share one `app.connect`."""
-    calls = (_call(*command) for command in _commands())
-
-    async def send(url: str, seconds: float, callers: int) -> Done:
-        async with credits.app.connect(url):
-            await drive(islice(calls, 2 * callers), callers=callers, work_per_call=1)
-            until = time.monotonic() + seconds
-            done = await drive(takewhile(lambda _: time.monotonic() < until, calls), callers=callers, work_per_call=1)
-        p50_us, p99_us = (round(done.percentile_ms(percent) * 1e3) for percent in (50, 99))
-        return Done(done.work, round(done.seconds * 1e6), 0, p50_us, p99_us)
-
     with _server(setting, "ropewalk") as server:
         _warm_up(setting, server)
 
         def load(seconds: float, callers: int) -> Done:
-            return asyncio.run(send(server.url, seconds, callers))
+            done = asyncio.run(send(server.url, seconds, callers))
+            p50_us, p99_us = (round(done.percentile_ms(percent) * 1e3) for percent in (50, 99))
+            return Done(done.work, round(done.seconds * 1e6), 0, p50_us, p99_us)
 
         return _measured(setting, "app through app.connect", load, [server.process.pid])
+
+
+def run_baseline(setting: Setting) -> Result:
+    """Measure both ways to call against release 0.4.0, in turn. Each server gets the client of its own release."""
+    seconds, servers, measures = setting.scale.seconds, dict[Path, Served](), []
+
+    def over_http(tree: Path) -> float:
+        return _wrk([servers[tree]])(seconds, CONNECTIONS).per_second
+
+    def connected(tree: Path) -> float:
+        client = [sys.executable, "-m", "benchmarks.credits_client", servers[tree].url]
+        return float(subprocess.check_output([*client, str(seconds), str(CONNECTIONS)], cwd=tree))
+
+    with ExitStack() as stack, ThreadPoolExecutor() as pool:
+        for number, tree in enumerate([baseline_tree(), ROOT]):
+            command = ["ropewalk", "serve", _APP, "--engine", f"sqlite:{setting.folder / str(number)}"]
+            servers[tree] = stack.enter_context(served(command, cwd=tree))
+            _register(servers[tree])
+        silent = msgspec.structs.replace(setting, tell=lambda _: None)
+        list(pool.map(lambda server: _warm_up(silent, server), servers.values()))
+        for way, rate_of in {"over HTTP": over_http, "through app.connect": connected}.items():
+            setting.tell(way)
+            rounds = [[*map(rate_of, servers)] for _ in range(setting.scale.rounds)]
+            old, new = map(median, zip(*rounds, strict=True))
+            name, details = f"app {way}, against release 0.4.0", {"commands/s": new, "baseline's commands/s": old}
+            measures.append(Measure(name, "times", new / old, must=1.3, aim=2, details=details))
+    return Result(measures)
 
 
 def run_cluster(setting: Setting) -> Result:
@@ -108,7 +125,7 @@ def run_costs(setting: Setting) -> Result:
 def run_calls(setting: Setting) -> Result:
     """Count the Python calls of `ropewalk serve` for each command."""
     counter = setting.folder / "calls"
-    requests = (("POST", f"/commands/{name}", msgspec.json.encode(body)) for name, body in _commands())
+    requests = (("POST", f"/commands/{name}", msgspec.json.encode(body)) for name, body in commands(Random(1)))
     with _server(setting, "benchmarks.python_calls", counter) as server:
         calls = calls_per_request(server.url, server.process.pid, counter, requests)
     return Result([Measure("app over HTTP: Python calls for each command", "calls", calls, more_is_better=False)])
@@ -122,7 +139,7 @@ def _server(setting: Setting, *program: object) -> Iterator[Served]:
 
 
 def _register(server: Served) -> None:
-    for first in range(0, _CUSTOMERS, 50):
+    for first in range(0, CUSTOMERS, 50):
         server.post("/commands/register", {"first": first, "count": 50})
 
 
@@ -133,27 +150,13 @@ def _warm_up(setting: Setting, server: Served) -> None:
     setting.tell("warmed up")
 
 
-def _commands() -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the commands of `credits.lua`."""
-    random = Random(1)
-    while True:
-        source, target, payer = (f"c{random.randrange(_CUSTOMERS)}" for _ in range(3))
-        slot = random.randbytes(8).hex()
-        yield "move", {"source": source, "target": target, "amount": Decimal("1.50")}
-        yield "hold", {"customer": payer, "day": date(2027, 4, 1), "slot": slot, "price": Decimal("2.00")}
-
-
-def _call(name: str, arguments: dict[str, Any]) -> Call:
-    return lambda: getattr(credits, name).call(**arguments)
-
-
 def _wrk(servers: Sequence[Served]) -> _Load:
     """Return a load that is spread over the servers. Its latencies are those of the slowest server."""
 
     def load(seconds: float, callers: int) -> Done:
         def send(number: int) -> Done:
             share = (callers + number) // len(servers)
-            return servers[number].load("credits.lua", seconds, {"customers": _CUSTOMERS}, connections=share)
+            return servers[number].load("credits.lua", seconds, {"customers": CUSTOMERS}, connections=share)
 
         with ThreadPoolExecutor() as pool:
             parts = list(pool.map(send, range(len(servers))))

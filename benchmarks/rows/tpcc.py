@@ -3,20 +3,27 @@
 Both have the same two warehouses at the specification's size: 1.1 million rows. wrk sends the mix over 64 connections
 without think times, to each server in turn. The specification has ten terminals for each warehouse, so rows are more
 contended here, which costs only the peer. Every write is synced. The faster of one and two workers counts.
+
+The checkout and release 0.4.0 each load the rows once, and their servers get copies. Caches are warmed.
 """
 
+import os
+import shutil
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from functools import partial
+from itertools import islice, product
 from pathlib import Path
 from random import Random
-from statistics import median
+from statistics import fmean
+from typing import NamedTuple
 
 import msgspec
 import psycopg
 
+from benchmarks.commits import baseline_tree, compile_tree
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
@@ -29,32 +36,91 @@ from ropewalk.app import Table
 
 _SIZE = Size(warehouses=2)
 _PEER = ("uvicorn", "--log-level", "warning", "--no-access-log", "benchmarks.wholesale_postgresql:api")
+_MODULE = "benchmarks.warmed_wholesale"
+_CACHE_MB = "1024"
+_PREWARM = (
+    "SELECT pg_prewarm(oid) FROM pg_class WHERE relnamespace = 'public'::regnamespace AND relkind IN ('r', 'i')"
+)
 _CALLS_PER_SECOND = 5_000
 """Calls that are generated for each second of a round. A faster server gets them again, under new keys."""
 
 _TABLE_NAMES = {table.definition: name for name, table in vars(tables).items() if isinstance(table, Table)}
 
 
+class _Variant(NamedTuple):
+    """A way to run our server."""
+
+    env: dict[str, str]
+    is_baseline: bool = False
+
+
+_OURS, _UNCOMPILED, _DEFAULT = "two warehouses", "uncompiled", "with the default cache"
+_BASELINE, _AS_RELEASED = "release 0.4.0", "release 0.4.0 with its own small cache"
+_POSTGRESQL = "FastAPI, asyncpg and PostgreSQL 15"
+_VARIANTS = {
+    _BASELINE: _Variant({"BENCH_BASELINE_CACHE_MB": _CACHE_MB}, is_baseline=True),
+    _AS_RELEASED: _Variant({}, is_baseline=True),
+    _UNCOMPILED: _Variant({"ROPEWALK_COMPILED": "0", "ROPEWALK_CACHE_MB": _CACHE_MB}),
+    _DEFAULT: _Variant({"ROPEWALK_COMPILED": "1"}),
+    _OURS: _Variant({"ROPEWALK_COMPILED": "1", "ROPEWALK_CACHE_MB": _CACHE_MB}),
+}
+_RATIOS = (
+    (_OURS, _POSTGRESQL, 1, 2),
+    (_DEFAULT, _POSTGRESQL, None, None),
+    (_OURS, _BASELINE, 2.5, 4),
+    (_UNCOMPILED, _BASELINE, 1.6, 2),
+    (_OURS, _AS_RELEASED, 2.5, 4),
+    (_UNCOMPILED, _AS_RELEASED, 1.6, 2),
+    (_DEFAULT, _AS_RELEASED, None, None),
+)
+"""The two sides of each figure, its must and its aim."""
+
+
 def run(setting: Setting) -> Result:
     """Measure transactions a second, and then check the consistency conditions on both sides."""
     scale, calls, random = setting.scale, setting.folder / "calls", Random(1)
-    size, seconds = Size(_SIZE.warehouses, scale.count(_SIZE.customers), scale.count(_SIZE.items)), 2 * scale.seconds
+    size = Size(_SIZE.warehouses, scale.count(_SIZE.customers), scale.count(_SIZE.items))
     programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
-    with populated(setting, size, programs, workers=(1, 2)) as (servers, database):
-        rounds = []
-        for number in range(scale.rounds + 1):
+    compile_tree(ROOT)
+    with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
+        baseline = baseline_tree()
+        loaded = {baseline: setting.folder / "baseline", ROOT: setting.folder / "current"}
+        with serving(loaded[baseline], baseline) as old, serving(loaded[ROOT]) as new:
+            loading = pool.map(partial(populate, size=size), [old, new])
+            peers, database = stack.enter_context(populated_peers(setting, size, programs, workers=(1, 2)))
+            list(loading)
+        setting.tell("copying and warming")
+        servers, warming = {}, []
+        for number, (name, variant) in enumerate(_VARIANTS.items()):
+            tree = baseline if variant.is_baseline else ROOT
+            copy = shutil.copytree(loaded[tree], setting.folder / str(number))
+            servers[name] = stack.enter_context(serving(copy, tree, variant.env))
+            # The first round fills a small cache.
+            if name != _AS_RELEASED:
+                warming.append(pool.submit(_warm, servers[name], size))
+        for each in warming:
+            each.result()
+        os.sync()
+        rounds, everyone = [], [*servers.values(), *peers]
+        for number, seconds in enumerate([scale.seconds, *[2 * scale.seconds] * scale.rounds]):
             setting.tell(f"round {number}")
             _write_calls(calls, random, size, seconds)
-            rounds.append([server.load("wholesale.lua", seconds, {"calls": calls}).per_second for server in servers])
+            rounds.append([server.load("wholesale.lua", seconds, {"calls": calls}).per_second for server in everyone])
+        peaks_mb = {name: server.peak_mb() for name, server in servers.items()}
         setting.tell("checking the consistency conditions")
-        servers[0].post("/queries/audit", {})
+        audit = pool.submit(servers[_OURS].post, "/queries/audit", {})
         if broken := database.execute("TABLE broken_conditions").fetchall():
             raise AssertionError(f"The peer breaks the conditions {broken}.")
-    rate, *peers = map(median, zip(*rounds[1:], strict=True))
-    name = "app derived from TPC-C, two warehouses, against FastAPI, asyncpg and PostgreSQL 15"
-    details = {"transactions/s": rate, "peer's transactions/s": max(peers)}
-    note = f"{size.items:,} items, {size.customers:,} customers a district"
-    return Result([Measure(name, "times", rate / max(peers), must=3, aim=5, details=details, note=note)])
+        audit.result()
+    # A median could leave out the round with a flush.
+    means = [*map(fmean, zip(*rounds[1:], strict=True))]
+    rates = dict(zip(servers, means, strict=False)) | {_POSTGRESQL: max(means[len(servers) :])}
+    measures, note = [], f"{size.items:,} items, {size.customers:,} customers a district"
+    for ours, other, must, aim in _RATIOS:
+        name, ratio = f"app derived from TPC-C, {ours}, against {other}", rates[ours] / rates[other]
+        details = {"transactions/s": rates[ours], "peer's transactions/s": rates[other], "peak MB": peaks_mb[ours]}
+        measures.append(Measure(name, "times", ratio, must=must, aim=aim, details=details, note=note))
+    return Result(measures)
 
 
 def run_partitions(setting: Setting) -> Result:
@@ -62,16 +128,12 @@ def run_partitions(setting: Setting) -> Result:
     scale, calls, random = setting.scale, setting.folder / "calls", Random(1)
     size = Size(4, scale.count(_SIZE.customers), scale.count(_SIZE.items))
 
-    def populate(server: Served) -> None:
-        for part in range(len(population.parts(size))):
-            server.post("/commands/populate", {"size": size, "part": part})
-
     with ExitStack() as stack, ThreadPoolExecutor() as pool:
         serve = ["ropewalk", "serve", "examples.wholesale:app", "--partitions"]
         commands = [[*serve, count, "--engine", f"sqlite:{setting.folder / str(count)}"] for count in (1, 4)]
         servers = [stack.enter_context(served(command)) for command in commands]
         setting.tell("loading")
-        list(pool.map(populate, servers))
+        list(pool.map(partial(populate, size=size), servers))
         prepare = partial(_write_calls, calls, random, size, scale.seconds)
         (one_rate, one_us), (four_rate, four_us) = in_turn(setting, [(each, calls) for each in servers], prepare)
         setting.tell("checking the consistency conditions")
@@ -92,31 +154,55 @@ def path_of(name: str) -> str:
     return f"/queries/{name}" if name in ("order_status", "stock_level") else f"/commands/{name}"
 
 
+def serving(folder: Path, tree: Path = ROOT, env: Mapping[str, str] = {}) -> AbstractContextManager[Served]:
+    """Run our server with the source in `tree`."""
+    return served(["ropewalk", "serve", f"{_MODULE}:app", "--engine", f"sqlite:{folder}"], cwd=tree, env=env)
+
+
+def populate(server: Served, size: Size) -> None:
+    """Store the initial rows in our server."""
+    for part in range(len(population.parts(size))):
+        server.post("/commands/populate", {"size": size, "part": part})
+
+
+def _warm(server: Served, size: Size) -> None:
+    """Read the tables in which transactions look up random rows."""
+    houses, items, buyers = (range(1, count + 1) for count in (size.warehouses, size.items, size.customers))
+    keys: dict[str, Iterator[object]] = {
+        "customers": product(houses, tables.DISTRICTS, buyers),
+        "stocks": product(houses, items),
+        "items": iter(items),
+    }
+    for table, left in keys.items():
+        while some := list(islice(left, 500)):
+            if server.post("/queries/warm", {"table": table, "keys": some})["answer"] != len(some):
+                raise AssertionError(f"The table {table} lacks rows.")
+
+
 @contextmanager
-def populated(
+def populated_peers(
     setting: Setting, size: Size, programs: Path, *, workers: tuple[int, ...]
 ) -> Iterator[tuple[list[Served], psycopg.Connection]]:
-    """Run our server, and a peer for each number of workers. Yield them in that order, with the peers' database."""
+    """Run a peer for each number of workers. Yield them with their database, which is warm."""
     folder = setting.folder / "pg"
     folder.mkdir()
     setting.folder.chmod(0o755)
     with ExitStack() as stack:
         # Else PostgreSQL plans the statements that have arrays or ranges again at each call.
-        stack.enter_context(
-            postgresql.server(folder, programs, {"plan_cache_mode": "force_generic_plan", "jit": "off"})
-        )
+        settings = {"plan_cache_mode": "force_generic_plan", "jit": "off", "shared_buffers": f"{_CACHE_MB}MB"}
+        stack.enter_context(postgresql.server(folder, programs, settings))
         database = stack.enter_context(psycopg.connect(address(folder), autocommit=True))
         database.execute((ROOT / "benchmarks" / "wholesale.sql").read_text())
         env = {"BENCH_HOST": str(folder), "BENCH_USER": USER}
-        ours = ["ropewalk", "serve", "examples.wholesale:app", "--engine", f"sqlite:{setting.folder / 'app'}"]
-        commands = [ours, *([*_PEER, "--workers", count] for count in workers)]
+        commands = [[*_PEER, "--workers", count] for count in workers]
         servers = [stack.enter_context(served(command, env=env)) for command in commands]
         for part in range(count := len(population.parts(size))):
             if part % 200 == 0:
                 setting.tell(f"loading part {part:,} of {count:,}")
-            servers[0].post("/commands/populate", {"size": size, "part": part})
             _copy(database, population.rows_of(size, part))
         database.execute("VACUUM ANALYZE " + ", ".join(_TABLE_NAMES.values()))
+        database.execute("CREATE EXTENSION pg_prewarm")
+        database.execute(_PREWARM)
         database.execute("CHECKPOINT")
         yield servers, database
 

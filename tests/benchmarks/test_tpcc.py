@@ -10,7 +10,7 @@ from random import Random
 import pytest
 
 from benchmarks.measures import QUICK, Setting
-from benchmarks.rows.tpcc import path_of, populated
+from benchmarks.rows.tpcc import path_of, populate, populated_peers, serving
 from examples.wholesale import app, population, transactions
 from examples.wholesale.workload import Size, last_name, random_call
 from ropewalk.advice.measurement.postgresql import installed
@@ -35,9 +35,12 @@ def test_the_app_and_its_peer_give_the_same_answers():
     calls.insert(0, ("new_order", {"warehouse": 1, "district": 1, "customer": 1, "lines": lines}))
     with (
         tempfile.TemporaryDirectory() as folder,
-        populated(Setting(QUICK, Path(folder), print), size, installed(), workers=(1,)) as (servers, database),
+        serving(Path(folder) / "app") as server,
+        populated_peers(Setting(QUICK, Path(folder), print), size, installed(), workers=(1,)) as ([peer], database),
         httpx.Client() as client,
     ):
+        populate(server, size)
+        servers = server, peer
         # The last twenty are retries.
         for key, (name, body) in [*enumerate(calls), *enumerate(calls[:20])]:
             headers = {"Idempotency-Key": f'"{key}"'}

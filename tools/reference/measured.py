@@ -26,7 +26,7 @@ class Subject(NamedTuple):
 SUBJECTS: Final = (
     Subject(
         "Apps and services",
-        "app app-served app-connect app-calls app-pages app-live counters workers access "
+        "app app-served app-connect app-baseline app-calls app-pages app-live counters workers access "
         "archive-cost archive-lag archive-memory "
         "repair mirror-lag mirror-sum mirror-memory subscriber-backlog no-subscribers "
         "keyed messages webhooks locks overload",
@@ -41,7 +41,16 @@ SUBJECTS: Final = (
         "`examples/wholesale` has the five transactions and their mix. Its peer runs each as one PostgreSQL "
         "function. Both begin with two warehouses (1.1 million rows), and the consistency conditions are checked at "
         "the end. The 64 callers have no think times, so rows are more contended than the specification intends, "
-        "which costs only the peer. The figures can't be compared with published TPC-C results.",
+        "which costs only the peer. The figures can't be compared with published TPC-C results. Each server "
+        "has a warmed cache of 1 GiB unless its line says otherwise. A rate is the mean of all rounds.",
+    ),
+    Subject(
+        "Bulk work",
+        "bulk index-build app-memory",
+        "An embedded app and Python's `sqlite3` have the same rows of 200 bytes, and make the same Python objects. "
+        "An import commits 1,000 rows at a time, and a query makes 100 random point reads. These are single runs. "
+        "The app reads after a restart. Memory is that of `ropewalk serve` "
+        "after lookups of two million rows, of which a tenth are changed.",
     ),
     Subject(
         "An app on several partitions",
