@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import repeat
 from types import SimpleNamespace
 
 import pytest
@@ -43,6 +44,10 @@ def catch_once(rows):
 def scan(rows):
     while True:
         list(rows.all())
+
+
+def look_up_without_bytecode(rows):
+    any(map(rows.get, repeat(7)))
 
 
 def block(_):
@@ -84,12 +89,12 @@ def check_interrupted(work):
     assert len(s.runs) <= 2, "the retry gets the stored refusal"
 
 
-@pytest.mark.parametrize("work", [loop, catch_exceptions, catch_once, scan, block, backtrack])
+@pytest.mark.parametrize("work", [loop, catch_exceptions, catch_once, scan, look_up_without_bytecode, block, backtrack])
 def test_a_timeout_changes_nothing_names_the_line_and_is_not_retried(work):
     check_interrupted(work)
 
 
-@pytest.mark.parametrize("work", [loop, catch_exceptions, catch_once, scan])
+@pytest.mark.parametrize("work", [loop, catch_exceptions, catch_once, scan, look_up_without_bytecode])
 def test_a_function_is_interrupted_in_another_thread_too(work):
     with ThreadPoolExecutor(1) as thread:
         thread.submit(check_interrupted, work).result()
