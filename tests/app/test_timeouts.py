@@ -89,7 +89,9 @@ def check_interrupted(work):
     assert len(s.runs) <= 2, "the retry gets the stored refusal"
 
 
-@pytest.mark.parametrize("work", [loop, catch_exceptions, catch_once, scan, look_up_without_bytecode, block, backtrack])
+@pytest.mark.parametrize(
+    "work", [loop, catch_exceptions, catch_once, scan, look_up_without_bytecode, block, backtrack]
+)
 def test_a_timeout_changes_nothing_names_the_line_and_is_not_retried(work):
     check_interrupted(work)
 

@@ -73,10 +73,9 @@ class Arguments:
         self._has_only_data = not self._has_classes and all(
             each.is_plain and not each.is_ambiguous for each in self._codecs.values()
         )
-        self._exact_types = [
-            (name, each.type if each.type in (str, int, bool) else None) for name, each in self._codecs.items()
-        ]
-        """The parameters, each with its type if all values of that are valid, and JSON gives them back."""
+        types = [each.type if each.type in (str, int, bool) else None for each in self._codecs.values()]
+        self._exact_types = [*self._codecs, *types]
+        """The parameters' names, and then each one's type if all its values are valid and JSON gives them back."""
 
     @cached_property
     def parse_usual(self) -> ArgumentParser:
@@ -137,7 +136,7 @@ class Arguments:
         self, arguments: Mapping[str, Any], *, is_stored: bool, enqueuer: Transaction | None = None
     ) -> tuple[bytes, dict[str, Any]]:
         """Do as `accept` does for a Python caller's values."""
-        if self._exact_types == [*zip(arguments, map(type, arguments.values()), strict=True)]:
+        if self._exact_types == [*arguments, *map(type, arguments.values())]:
             try:
                 return _SORTED.encode(arguments), dict(arguments)
             except INVALID:

@@ -487,7 +487,10 @@ class Function(Generic[P, R]):
 
     def _call_of(self, args: tuple[Any, ...], kwargs: Mapping[str, Any], *, is_enqueued: bool = False) -> Call:
         values = dict(zip(self._positional, args, strict=False), **kwargs)
-        if len(values) != len(args) + len(kwargs) or not self._required <= values.keys() <= self._parameters:
+        is_complete = not kwargs and len(values) == len(self._parameters)
+        if len(values) != len(args) + len(kwargs) or not (
+            is_complete or self._required <= values.keys() <= self._parameters
+        ):
             try:
                 self.signature.bind(*args, **kwargs)
             except TypeError as error:

@@ -156,6 +156,8 @@ def _bounds_test(cls: Any, bounds: Mapping[str, Any], number: int, names: dict[s
             bound = Decimal((0, (1,), -bound))
         elif kind == "max_digits" and (bound := bound - bounds.get("decimal_places", bound)) <= 0:
             raise _Unchecked
+        elif cls is Decimal and kind != "max_digits":
+            bound = Decimal(bound)
         names[f"{kind}_{number}"] = bound
         holds += f" and {_BOUNDS[kind].format(f'{kind}_{number}')}"
     return holds

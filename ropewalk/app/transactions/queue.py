@@ -14,6 +14,7 @@ Checked by: tests/app/test_queue.py
 import re
 from datetime import UTC, datetime, timedelta
 from functools import lru_cache
+from hashlib import blake2b
 from typing import Final
 
 import msgspec
@@ -108,7 +109,7 @@ def enqueue(
         id_ = f"{row_key[1:].hex()}.{call.partition_key}".rstrip(".")
     if marker:
         transaction.store.writes[marker] = id_.encode()
-    seed = seed or checksum(row_key + transaction.time_ns.to_bytes(8))
+    seed = seed or blake2b(row_key + transaction.time_ns.to_bytes(8), digest_size=16).digest()
     call = SeededCall(call.name, call.arguments, call.partition_key, seed)
     _write(
         transaction,

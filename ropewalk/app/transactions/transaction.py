@@ -77,6 +77,14 @@ class Transaction:
     A query has no `id`.
     """
 
+    # With this many attributes, CPython would give each instance a full dict, and stop specializing their use.
+    __slots__ = (
+        *("store", "tables", "place", "time_ns", "line", "id", "caller", "call", "view", "events", "sent"),
+        *("enqueued", "first_enqueued", "has_ended", "origins", "reason", "migrated", "seed", "seeded_calls"),
+        *("home_key", "inherited_bytes", "expired_ns", "_replaced", "_rows", "_detectors", "_read_bytes"),
+        *("_check_at_bytes", "_writes", "_check_at_writes", "_failure"),
+    )
+
     def __init__(
         self,
         store: CommandOverlay,
