@@ -2,6 +2,7 @@
 
 import cProfile
 from collections import deque
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, timezone
 from decimal import Decimal
 from functools import cached_property
@@ -112,6 +113,27 @@ def test_only_changed_rows_are_encoded_and_each_once(kind, partitions):
         run(lambda: runs.append(cProfile.Profile()) or runs[-1].runcall(work))
     calls = {getattr(each.code, "co_name", ""): each.callcount for each in runs[-1].getstats()}
     assert [calls.get(name, 0) for name in ("dump_valid", "dump", "validated")] == [2, 0, 0]
+
+
+def test_an_index_follows_a_field_that_a_hook_passes_to_a_nested_object():
+    line = row_type("dataclass", "Line", price=int)
+
+    @dataclass
+    class Order:
+        id: int
+        discount: int
+        first: line
+
+        def __post_init__(self):
+            self.first._net = self.first.price - self.discount
+
+    app, table, run = app_of(Order)
+    by_net, counts = table.index(name="net", key=lambda row: row.first._net), []
+    with app.test():
+        run(lambda: table.add(Order(1, 0, line(price=10))))
+        run(lambda: setattr(table[1], "discount", 3))
+        run(lambda: counts.extend(by_net.find(net).count() for net in (10, 7)))
+    assert counts == [0, 1]
 
 
 class Person:

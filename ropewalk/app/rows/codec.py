@@ -99,6 +99,11 @@ class RowCodec:
             if self._parse is None or self._form.row_class.is_model:
                 self.read_untagged = self._form.compiled_reader() or self._parse
 
+    @cached_property
+    def scalar_fields(self) -> set[str]:
+        """The fields of a row that are declared with immutable types."""
+        return {name for name, form in self._forms.record(self._form.cls).fields.items() if is_scalar(form)}
+
     def _dump(self, value: Any) -> bytes:
         try:
             return _encode(self._form.encode(value)) + MARK

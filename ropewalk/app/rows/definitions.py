@@ -236,6 +236,9 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
         for function in [each for index in self.indexes for each in (index.key, index.where) if each is not None]:
             if (inputs := fields_read(function, self.row_type, field_names(self.row_type) or ())) is None:
                 return None
+            # A hook may give a nested object an attribute that depends on another field, such as its parent.
+            if self.codec.has_user_code and not self.codec.scalar_fields.issuperset(inputs):
+                return None
             names |= inputs
         return names
 

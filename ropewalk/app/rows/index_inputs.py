@@ -35,7 +35,7 @@ def _attributes_read(function: object) -> set[str] | None:
     """Return the attributes that a function loads from its first parameter, or None if that has any other use."""
     if type(function) is not FunctionType or not (code := function.__code__).co_argcount:
         return None
-    row, attributes = code.co_varnames[0], set()
+    row, attributes = code.co_varnames[0], set[str]()
     if row in code.co_cellvars or not _REFLECTION.isdisjoint(code.co_names):
         return None
     for instruction, following in pairwise(dis.get_instructions(code)):
