@@ -61,14 +61,14 @@ lowest:  ## every test with the oldest dependencies that pyproject.toml allows
 	.venv-lowest/bin/python -m pip install --quiet --disable-pip-version-check -c .venv-lowest/lowest.txt --editable '.[dev]'
 	.venv-lowest/bin/python -m pytest -q -n 2 $(TEST)
 
-# Without the extras' upper bounds too, to learn when one can be raised.
+# Without the extras' upper bounds too, to learn when one can be raised. Unoptimized extensions build sooner.
 newest:  ## the quick tests with the newest release of every dependency
 	$(PYTHON) -m venv --clear .venv-newest
 	$(PYTHON) -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["dev"], sep="\n")' \
 		| sed 's/,<[0-9.]*//' > .venv-newest/newest.txt
 	$(NEWEST_INSTALL) --upgrade --upgrade-strategy eager -r .venv-newest/newest.txt
 	ROPEWALK_COMPILED=0 $(NEWEST_INSTALL) --no-deps --no-build-isolation --editable .
-	@$(call compile,.venv-newest/bin)
+	@CFLAGS=-O0 $(call compile,.venv-newest/bin)
 	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(TEST)
 
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
