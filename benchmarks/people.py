@@ -125,7 +125,8 @@ async def _index(folder: str, rows: int, partitions: int) -> None:
 
     async with app.open(f"sqlite:{folder}", partitions=partitions):
         # The first steps may run while the app opens.
-        with _timed("index build", rows - sum(table.backfill.done for table in tables() if table.backfill)):
+        done = sum(table.backfill.done for table in tables() if table.backfill)
+        with _timed("index build", max(1, rows - done - rows * ready_partitions() // partitions)):
             while ready_partitions() < partitions:  # A lookup would wait too, but with growing pauses.
                 await asyncio.sleep(0.005)
         check(await indexed_rows.using(deadline_s=_DEADLINE_S).call(), rows)
