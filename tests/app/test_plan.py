@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from pydantic import BaseModel
 
-from ropewalk import App
+from ropewalk import App, Refuse
 from ropewalk.app import AppUsageError
 from ropewalk.app.rows.index_inputs import fields_read
 from ropewalk.app.transactions.transaction import current
@@ -77,6 +77,28 @@ def test_a_change_in_place_is_stored_after_a_read_and_after_an_insert(kind, numb
                 run(lambda: edit(table[1]), is_query=True)
         run(lambda: edit(table[1]))
         assert [str(row.value) for row in test.rows(table)] == [str(expected.value)] * 2
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_integer_that_could_not_be_read_back_is_refused(kind):
+    cls, lowest = row_type(kind, "Row", id=int, value=int, values=list[int], text=str), 1 - 10**4_299
+    app, table, run = app_of(cls)
+    fields = {"id": 1, "value": lowest, "values": [10**4_300 - 1], "text": "1" * 5_000}
+
+    @app.command
+    def take(value: int) -> None: ...
+
+    def enqueue():
+        with pytest.raises(Refuse, match="invalid_argument"):
+            take.enqueue(lowest - 1)
+
+    with app.test() as test:
+        run(lambda: table.add(cls(**fields)))
+        for change in {"value": lowest - 1}, {"values": [lowest - 1]}:
+            with pytest.raises(Refuse, match="limit of 4300 characters"):
+                run(lambda change=change: table.put(cls(**fields | change | {"text": ""})))
+        run(enqueue)
+        assert test.rows(table) == [cls(**fields)]
 
 
 def test_a_change_of_a_model_s_extra_field_is_stored():

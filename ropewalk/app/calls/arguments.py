@@ -25,7 +25,7 @@ from ropewalk.app.calls.member_order import ORDER, in_order
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import NESTING_MAX
 from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of
-from ropewalk.app.rows.forms import check_limits, contents, same
+from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
 from ropewalk.app.rows.ignored import warn_of_private_attributes
 from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows, marks_of
@@ -138,7 +138,8 @@ class Arguments:
         """Do as `accept` does for a Python caller's values."""
         if self._exact_types == [*arguments, *map(type, arguments.values())]:
             try:
-                return _SORTED.encode(arguments), dict(arguments)
+                if len(short := _SORTED.encode(arguments)) <= INTEGER_LENGTH_MAX:
+                    return short, dict(arguments)
             except INVALID:
                 pass
         if self._has_only_data:

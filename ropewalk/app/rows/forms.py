@@ -31,6 +31,12 @@ NATIVE: Final[frozenset[type]] = frozenset((str, int, bool, type(None)))
 
 SCALARS: Final = NATIVE | {float, Decimal, bytes, date, datetime, time, timedelta, UUID}
 
+INTEGER_LENGTH_MAX: Final = 4_300
+"""Characters of the longest integer that msgspec reads. It counts the sign only then, so it writes longer ones."""
+
+_INTEGER_MIN: Final[int] = 1 - 10 ** (INTEGER_LENGTH_MAX - 1)
+_INTEGER_MAX: Final[int] = 10**INTEGER_LENGTH_MAX - 1
+
 
 class WrongType(ValueError):
     """A value, or its JSON, is not of a form's type."""
@@ -339,6 +345,9 @@ def check_limits(value: Any, depth: int = 0) -> None:
             raise ValueError("A number must be finite, not NaN or infinity")
         if isinstance(value, Decimal) and abs(value.adjusted()) > DECIMAL_EXPONENT_MAX:
             raise ValueError(f"The exponent of a Decimal is over the limit of {DECIMAL_EXPONENT_MAX}")
+    elif isinstance(value, int):
+        if not _INTEGER_MIN <= value <= _INTEGER_MAX:
+            raise ValueError(f"An integer is longer than the limit of {INTEGER_LENGTH_MAX} characters")
     elif (inner := contents(value)) is not None:
         if depth >= NESTING_MAX:
             raise ValueError(f"A value is nested deeper than the limit of {NESTING_MAX} levels")

@@ -18,7 +18,7 @@ from uuid import UUID
 import msgspec
 
 from ropewalk.app.limits import DECIMAL_EXPONENT_MAX
-from ropewalk.app.rows.forms import NATIVE, SCALARS, ChoiceForm, ClockForm, Form, OptionalForm
+from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, NATIVE, SCALARS, ChoiceForm, ClockForm, Form, OptionalForm
 from ropewalk.app.rows.generated_code import define, field_of_row
 from ropewalk.app.rows.records import RecordForm
 
@@ -47,6 +47,9 @@ _DEPTH_MAX: Final = 6
 
 _MINUTE: Final = timedelta(minutes=1)
 
+_DIGITS_TO_ZEROS: Final = bytes.maketrans(b"-123456789", b"0" * 10)
+_LONG_INTEGER: Final = b"0" * (INTEGER_LENGTH_MAX + 1)
+
 _ENCODER: Final = """
 def dump(row):
     if type(row) is cls:
@@ -61,7 +64,9 @@ _CHECKING_ENCODER: Final = """
 def dump_valid(row):
     try:
         if {}:
-            return encode({}) + mark
+            json = encode({}) + mark
+            if len(json) <= length_max or not may_have_long_integer(json):
+                return json
     except (AttributeError, TypeError, ValueError):
         pass
     return None
@@ -95,6 +100,7 @@ def encoder_of(form: RecordForm, general: Callable[[Any], bytes], mark: bytes) -
 def checking_encoder_of(form: RecordForm, mark: bytes) -> Callable[[Any], bytes | None] | None:
     """Return an encoder of most valid rows, or None unless the class has only scalars, lists, classes and bounds."""
     names = {"mark": mark, "encode": msgspec.json.Encoder().encode}
+    names |= {"length_max": INTEGER_LENGTH_MAX, "may_have_long_integer": _may_have_long_integer}
     try:
         test = _record_test(form, names, 0)
     except _Unchecked:
@@ -180,6 +186,10 @@ def _data(form: Form, value: str, names: dict[str, Any]) -> str:
         inner = f"v{number}" if value == "row" else field_of_row(name, value)
         members.append(f"{form.row_class.stored_names[name]!r}: {_data(field, inner, names)}")
     return f"{{{', '.join(members)}}}"
+
+
+def _may_have_long_integer(json: bytes) -> bool:
+    return _LONG_INTEGER in json.translate(_DIGITS_TO_ZEROS)
 
 
 def _has_plain_offset(value: datetime) -> bool:
