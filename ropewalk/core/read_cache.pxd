@@ -8,6 +8,11 @@ cdef class _Queue:
     cdef long long units, removed
 
 @cython.final
+cdef class _KeyIndex:
+    cdef dict entries
+    cdef Py_ssize_t peak
+
+@cython.final
 cdef class ReadCache:
     cdef _Queue _probation, _main
     cdef object _ghosts
@@ -22,7 +27,7 @@ cdef class ReadCache:
 @cython.final
 cdef class CacheTable:
     cdef readonly ReadCache cache
-    cdef dict _entries
+    cdef _KeyIndex _index
 
     cpdef get(self, key)
     @cython.locals(cache=ReadCache, queue=_Queue, units=Py_ssize_t)
@@ -30,5 +35,5 @@ cdef class CacheTable:
     @cython.locals(queue=_Queue, at=Py_ssize_t, units=Py_ssize_t)
     cpdef update(self, list keys, list values)
 
-@cython.locals(queue=_Queue, table=dict, units=Py_ssize_t)
+@cython.locals(queue=_Queue, index=_KeyIndex, units=Py_ssize_t, count=Py_ssize_t)
 cdef _remove(entry)

@@ -46,8 +46,16 @@ class _Queue:
         self.units = self.removed = 0
 
 
+class _KeyIndex:
+    """A table's entries by key, and the most that this dict has held."""
+
+    def __init__(self) -> None:
+        self.entries: dict[bytes, _Entry] = {}
+        self.peak = 0
+
+
 class _Entry(msgspec.Struct, gc=False, eq=False):
-    table: dict[bytes, "_Entry"]
+    index: _KeyIndex
     key: bytes
     value: Any
     units: int
@@ -119,18 +127,17 @@ class ReadCache:
 class CacheTable:
     """One owner's entries in a cache. They are removed when the table is freed."""
 
-    __slots__ = ("_entries", "cache")
+    __slots__ = ("_index", "cache")
 
     def __init__(self, cache: ReadCache) -> None:
-        self.cache = cache
-        self._entries: dict[bytes, _Entry] = {}
+        self.cache, self._index = cache, _KeyIndex()
 
     def __del__(self) -> None:
         self.clear()
 
     def get(self, key: bytes) -> Any:
         """Return a key's value, or None."""
-        entry = self._entries.get(key)
+        entry = self._index.entries.get(key)
         if entry is None:
             self.cache.misses += 1
             return None
@@ -143,15 +150,15 @@ class CacheTable:
         cache, units = self.cache, (len(key) + size + _ENTRY_BYTES) // _UNIT_BYTES
         if units * _PROBATION_SHARE <= cache._units_max and cache._make_room(units):
             queue = cache._main if trusts_ghost and cache.has_ghost(key, False) else cache._probation
-            entry = _Entry(self._entries, key, value, units, queue, False)
-            if key not in self._entries:
-                self._entries[key] = entry
+            entry = _Entry(self._index, key, value, units, queue, False)
+            if key not in self._index.entries:
+                self._index.entries[key] = entry
                 queue.units += units
                 queue.entries.append(entry)
 
     def update(self, keys: list[bytes], values: list[bytes]) -> None:
         """Replace the values of the keys that are cached. An empty value removes its key."""
-        entries = self._entries
+        entries = self._index.entries
         for at in range(len(keys) if entries else 0):
             entry = entries.get(keys[at])
             if entry is None:
@@ -166,23 +173,28 @@ class CacheTable:
 
     def clear(self) -> None:
         """Remove all entries."""
-        for entry in list(self._entries.values()):
+        for entry in list(self._index.entries.values()):
             _remove(entry)
 
 
 def _remove(entry: _Entry) -> None:
     """Take an entry out of its table, and leave it blank in its queue."""
-    queue, table, key, units = entry.queue, entry.table, entry.key, entry.units
+    queue, index, key, units = entry.queue, entry.index, entry.key, entry.units
     if not units:
         return
-    del table[key]
+    del index.entries[key]
     entry.key, entry.units = b"", 0
     queue.units -= units
     queue.removed += 1
     entry.value = None
-    if not table:
-        # A dict keeps its slots otherwise.
-        table.clear()
+    count = len(index.entries)
+    if count >= index.peak:
+        index.peak = count + 1
+    elif 2 * count < index.peak:
+        # A dict keeps the slots of deleted keys. The copy uses no call, so no other thread runs before it is in use.
+        smaller: dict[bytes, _Entry] = {}
+        smaller |= index.entries
+        index.entries, index.peak = smaller, count
     if 4 * queue.removed > len(queue.entries):
         kept: deque[_Entry] = deque()
         entries, queue.entries, queue.removed = queue.entries, kept, 0

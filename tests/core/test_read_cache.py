@@ -129,3 +129,20 @@ def test_threads_that_evict_each_other_read_their_own_values_and_keep_the_count(
         sys.setswitchinterval(interval_s)
     assert cache.evictions
     assert cache.size == 0
+
+
+def test_tables_that_filled_the_cache_in_turn_keep_no_memory_for_their_evicted_entries():
+    cache = ReadCache(300_000)
+    tables = [CacheTable(cache) for _ in range(16)]
+    tracemalloc.start()
+    try:
+        for table in tables:
+            table.add(b"in use", b"row", 3, False)
+            table.get(b"in use")
+            for key in KEYS[:1_000]:
+                table.add(key, b"row", 3, False)
+        used = tracemalloc.get_traced_memory()[0]
+    finally:
+        tracemalloc.stop()
+    assert used <= 300_000
+    assert [table.get(b"in use") for table in tables] == [b"row"] * 16
