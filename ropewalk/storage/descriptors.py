@@ -19,7 +19,7 @@ from ropewalk.host.open_files import open_files_max
 _RESERVED, _LIMIT_SHARE = 256, 16
 """Open files take a sixteenth of the descriptor limit beyond the first 256. Connections and logs need the rest."""
 
-_OPEN_MIN, _OPEN_MAX = 2, 4_096
+_OPEN_MAX: Final = 4_096
 
 
 class _Descriptor:
@@ -64,9 +64,9 @@ class DescriptorPool:
 
     def _reopen(self, path: str) -> _Descriptor:
         self.close(path)
-        count_max = max(_OPEN_MIN, min((open_files_max() - _RESERVED) // _LIMIT_SHARE, _OPEN_MAX))
+        count_max = min((open_files_max() - _RESERVED) // _LIMIT_SHARE, _OPEN_MAX)
         with suppress(KeyError):
-            while len(self._open) >= count_max:
+            while self._open and len(self._open) >= count_max:
                 self._open.popitem(last=False)
         try:
             number = os.open(path, os.O_RDONLY)
@@ -75,7 +75,9 @@ class DescriptorPool:
                 raise
             self.close_all()
             number = os.open(path, os.O_RDONLY)
-        descriptor = self._open[path] = _Descriptor(number, monotonic() + self._reopen_after_s)
+        descriptor = _Descriptor(number, monotonic() + self._reopen_after_s)
+        if count_max > 0:
+            self._open[path] = descriptor
         return descriptor
 
 

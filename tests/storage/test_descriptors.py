@@ -43,6 +43,12 @@ def test_a_file_is_closed_with_its_blob_replica_or_engine(tmp_path, end):
         lock.release()
 
 
+def test_no_file_stays_open_under_a_low_limit(tmp_path, monkeypatch):
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (256, 256))
+    shelf = read_once(tmp_path, 3)
+    assert (shelf.read_range("0", 0, 99), open_blobs(tmp_path)) == (b"secret", 0)
+
+
 def test_open_files_take_a_small_share_of_the_limit(tmp_path):
     limits = resource.getrlimit(resource.RLIMIT_NOFILE)
     DESCRIPTORS.close_all()
