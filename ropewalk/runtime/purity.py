@@ -33,6 +33,7 @@ from ropewalk.core.schema_fingerprint import is_immutable
 from ropewalk.core.state import InMemory
 from ropewalk.errors import described
 from ropewalk.runtime.shifted_clocks import SHIFT_S, shifted_clocks
+from ropewalk.storage import descriptors
 
 Kind = Literal["clock", "random", "in place"]
 
@@ -128,6 +129,9 @@ class PurityCheck:
 
     def _note_call(self, frame: FrameType, event: str, function: Any) -> None:
         if event != "c_call" or function.__name__ not in _NAMES or (kind := _kind_of(function)) is None:
+            return
+        if frame.f_globals is vars(descriptors):
+            # Reading a value on disk checks the age of an open file.
             return
         stack = list(_stack_from(frame))
         user = _user_frame(stack)

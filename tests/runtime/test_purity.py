@@ -20,6 +20,7 @@ import pytest
 from ropewalk import Applied, At, Entry, Service, open_engine, open_node
 from ropewalk.errors import NotDeterministic, RopewalkError
 from ropewalk.runtime.shifted_clocks import SHIFT_S, shifted_clocks
+from ropewalk.storage.files import FileSegmentStore
 from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import Passed, Violation
 
@@ -124,6 +125,13 @@ def test_logging_the_time_and_a_seeded_generator_are_no_mistakes(caplog: pytest.
     assert found_in(service_of(log_and_draw)) == ""
     assert len([record for record in caplog.records if record.name == __name__]) == 2
     assert isinstance(run_own(service_of(log_and_draw), 0), Passed)
+
+
+def test_an_apply_that_reads_stored_files_is_called_once(tmp_path: Any) -> None:
+    shelf, reads = FileSegmentStore(tmp_path), list[bytes]()
+    shelf.put("rows", b"row")
+    assert found_in(storing(lambda: reads.append(shelf.read_range("rows", 0, 3)))) == ""
+    assert reads == [b"row", b"row"]
 
 
 def test_only_a_node_that_checks_looks_at_apply(tmp_path: Any) -> None:
