@@ -21,7 +21,7 @@ import httpx
 import msgspec
 
 from ropewalk.cli.launcher import launch
-from ropewalk.cli.nodes import access_of, client_of, words_of
+from ropewalk.cli.nodes import access_of, client_of, local_node_words
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
 from ropewalk.cli_toolkit.options import stacked
@@ -60,8 +60,8 @@ def sited(command: F) -> F:
             raise click.UsageError("Each site has its own URL. Leave out --public-url, or start each with --site.")
         if options.get("archive"):
             raise click.UsageError("Each site has its own archive. Leave out --archive, or start each with --site.")
-        words = words_of(click.get_current_context(), but=_REPLACED)(0)
         with reporting():
+            words = local_node_words(click.get_current_context(), sites, but=_REPLACED)(0)
             access = access_of(options)
             asyncio.run(
                 _run(words, sites, options["engine"], access, port=options["port"], as_json=options["as_json"])

@@ -33,6 +33,7 @@ from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.host.system import free_ports
 from ropewalk.http.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
 from ropewalk.net.security.access_folder import AccessFolder
+from ropewalk.storage.cache_budget import resolve_cache_mb
 
 if TYPE_CHECKING:
     from ropewalk.storage.nats.local_servers import LocalServers
@@ -69,8 +70,8 @@ def clustered(command: F) -> F:
             raise click.UsageError("--nodes brings its own NATS servers. Leave out --engine, or --nodes.")
         if options.get("machine"):
             raise click.UsageError("--nodes runs all nodes on this machine. Leave out --machine, or --nodes.")
-        words = words_of(context)
         with reporting():
+            words = local_node_words(context, nodes)
             access, port = access_of(options), cast(int, options["port"])
             asyncio.run(_run(words, folder, nodes, access, port=port, as_json=bool(options["as_json"])))
         return None
@@ -140,6 +141,17 @@ def words_of(context: click.Context, *, but: Collection[str] = _REPLACED) -> Cal
         return found
 
     return words
+
+
+def local_node_words(
+    context: click.Context, nodes: int, *, but: Collection[str] = _REPLACED
+) -> Callable[[int], list[str]]:
+    """Return the arguments of nodes that share this machine's memory. Raises Rejected for an invalid cache size."""
+    if "cache_mb" not in context.params:
+        return words_of(context, but=but)
+    cache_mb = resolve_cache_mb(context.params["cache_mb"], workers=nodes * context.params["workers"])
+    words = words_of(context, but={*but, "cache_mb"})
+    return lambda number: [*words(number), "--cache-mb", str(cache_mb)]
 
 
 async def _run(

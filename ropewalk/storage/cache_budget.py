@@ -37,7 +37,12 @@ def process_cache() -> ReadCache:
 
 
 def set_cache_budget(cache_mb: int | None = None, *, workers: int = 1) -> None:
-    """Size this process's cache: by the argument, else by ROPEWALK_CACHE_MB, else by the memory for each worker.
+    """Size this process's cache as `resolve_cache_mb` says."""
+    _CACHE.resize(resolve_cache_mb(cache_mb, workers=workers) * _MB)
+
+
+def resolve_cache_mb(cache_mb: int | None, *, workers: int) -> int:
+    """Return the argument, else ROPEWALK_CACHE_MB, else the default for so many workers on this machine.
 
     Raises Rejected for an invalid size.
     """
@@ -49,7 +54,7 @@ def set_cache_budget(cache_mb: int | None = None, *, workers: int = 1) -> None:
         given = default_cache_mb(memory_bytes_max(), workers)
     if type(given) is not int or not 1 <= given <= CACHE_MB_MAX:
         raise Rejected(f"Invalid {name} {given!r}. Use a whole number of megabytes from 1 to {CACHE_MB_MAX}.")
-    _CACHE.resize(given * _MB)
+    return given
 
 
 def default_cache_mb(memory_bytes: int | None, workers: int) -> int:

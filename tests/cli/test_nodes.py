@@ -18,7 +18,8 @@ import pytest
 
 from ropewalk import open_node
 from ropewalk.cli.main import main
-from ropewalk.cli.nodes import words_of
+from ropewalk.cli.nodes import local_node_words, words_of
+from ropewalk.cli.serve import serve
 from ropewalk.cli.supervisor import Running, keep_running
 from ropewalk.cli.up import up
 from ropewalk.storage.memory import MemoryEngine
@@ -157,6 +158,20 @@ def test_each_node_is_started_with_the_options_of_the_command() -> None:
         up.commands["logistics"].make_context("logistics", ["--nodes", "3", *given], parent=above) as context,
     ):
         assert sorted(words_of(context)(1)) == sorted(["up", "logistics", *given])
+
+
+@pytest.mark.parametrize(
+    ("given", "variable", "expected"),
+    [([], "", "200"), (["--workers", "2"], "", "100"), ([], "30", "30"), (["--cache-mb", "900"], "30", "900")],
+)
+def test_local_nodes_divide_only_the_default_cache_budget(
+    given: list[str], variable: str, expected: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("ropewalk.storage.cache_budget.memory_bytes_max", lambda: 4 * 10**9)
+    monkeypatch.setenv("ROPEWALK_CACHE_MB", variable)
+    with serve.make_context("serve", [SERVICE, *given]) as context:
+        words = local_node_words(context, 5)(0)
+    assert words[words.index("--cache-mb") + 1 :] == [expected]
 
 
 def test_a_command_that_is_stopped_before_a_node_starts_does_not_wait_for_it(tmp_path: Path) -> None:
