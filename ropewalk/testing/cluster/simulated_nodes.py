@@ -202,9 +202,12 @@ class _RpcTransport:
                 answering.remove(own)
 
     async def _ask(self, node: int, handler: Handler, request: bytes) -> bytes:
+        async def respond() -> bytes:
+            return await handler(request)
+
         await self._cluster.network.carry(self._node, node)
         # What has arrived is answered, though nobody waits for it any more.
-        answer: bytes = await asyncio.shield(self._cluster.tasks.create_task(handler(request)))
+        answer: bytes = await asyncio.shield(self._cluster.tasks.create_task(respond()))
         await self._cluster.network.carry(node, self._node)
         return answer
 
