@@ -51,6 +51,9 @@ _ALWAYS_PROTECTED: Final = (
     "logging",
     "importlib",
     "_frozen_importlib",
+    # The garbage collector runs their callbacks, and would swallow the exception.
+    "weakref",
+    "_weakrefset",
     "bdb",
     "pydevd",
     "_pydev",

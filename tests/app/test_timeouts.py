@@ -1,6 +1,7 @@
 """`timeout_s` interrupts commands and queries."""
 
 import asyncio
+import gc
 import re
 import threading
 import time
@@ -18,6 +19,14 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.app.execution import evaluation
 from ropewalk.host import watchdog
 from ropewalk.host.watchdog import Interrupted, Watch
+
+
+@pytest.fixture(autouse=True)
+def without_collections():
+    """Collecting the garbage of earlier tests can take longer than the limits here."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 @dataclass
