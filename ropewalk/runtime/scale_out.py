@@ -26,12 +26,13 @@ class CommandScaling(msgspec.Struct, frozen=True):
     bounds: Mapping[int, float]
 
     def bound(self, processes: int) -> float:
-        """Interpolate the bounds. Beyond the largest measured number, each process is assumed to add as much."""
+        """Interpolate the bounds. Beyond the largest measured number, the last gain for each process continues."""
         points = [(1, 1.0), *sorted(self.bounds.items())]
         for (few, low), (many, high) in pairwise(points):
             if processes <= many:
                 return low + (high - low) * (processes - few) / (many - few)
-        return points[-1][1] * processes / points[-1][0]
+        (few, low), (many, high) = points[-2:]
+        return high + max(0.0, high - low) * (processes - many) / (many - few)
 
     @property
     def overhead(self) -> float:

@@ -32,7 +32,7 @@ COSTS = ScaleOutCosts(
 
 @pytest.mark.parametrize(
     ("partitions", "processes", "share", "capacity"),
-    [(1, 8, 1, 1), (4, 4, 0, 2.5), (16, 16, 0, 9), (2, 8, 0.5, 0.75), (4, 1, 0, 1), (4, 1, 1, 0.4)],
+    [(1, 8, 1, 1), (4, 4, 0, 2.5), (16, 16, 0, 8.5), (2, 8, 0.5, 0.75), (4, 1, 0, 1), (4, 1, 1, 0.4)],
 )
 def test_capacity_follows_the_leaders_and_the_commands_that_span_partitions(partitions, processes, share, capacity):
     assert COSTS.capacity(partitions=partitions, processes=processes, spanning_share=share) == pytest.approx(capacity)

@@ -168,10 +168,14 @@ HEADLINES: Final = {
         "an app over HTTP, against FastAPI with PostgreSQL"
     ),
     "app: inside FastAPI, against FastAPI, asyncpg and PostgreSQL 15": "the same app inside FastAPI",
-    "app derived from TPC-C, two warehouses, against FastAPI, asyncpg and PostgreSQL 15": (
+    "app derived from TPC-C, with the default cache, against FastAPI, asyncpg and PostgreSQL 15": (
         "large transactions (derived from TPC-C), against FastAPI with PostgreSQL"
     ),
-    "two workers against one, four partitions": "two worker processes, against one",
+    "app derived from TPC-C, two warehouses, against FastAPI, asyncpg and PostgreSQL 15": (
+        "the same, with a cache as large as PostgreSQL's"
+    ),
+    "an app's real rate with two workers, against one": "an app on two worker processes, against one",
+    "two workers against one, four partitions": "a counter on two worker processes, against one",
     "a counter over HTTP with ids, 64 connections, against FastAPI, asyncpg and PostgreSQL 15": (
         "a counter over HTTP, against FastAPI with PostgreSQL"
     ),
