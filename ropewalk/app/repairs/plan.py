@@ -224,7 +224,7 @@ class RepairPlan:
 
     def begin(self) -> None:
         """Give the repair its id, and save the plan."""
-        self.state.id = f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{secrets.token_hex(3)}"
+        self.state.id = new_repair_id(datetime.now(UTC))
         self._database.execute("UPDATE given SET code = NULL WHERE code = 'exists'")
         self._save()
 
@@ -326,3 +326,8 @@ def _fitting(rows: Iterable[Any], *, size_at: int) -> list[Any]:
             break
         fitting.append(row)
     return fitting
+
+
+def new_repair_id(moment: datetime) -> str:
+    """Return an id that sorts by time. Without its `T`, the console would mask one in ten as a card number."""
+    return f"{moment:%Y%m%dT%H%M%S}-{secrets.token_hex(3)}"
