@@ -27,7 +27,7 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX
 from ropewalk.net.resilience.outcomes import Unreachable
-from ropewalk.net.rpc import RpcTransport
+from ropewalk.net.rpc import ConnectedRpcTransport, RpcTransport
 from ropewalk.net.rpc_connection import resolve
 from ropewalk.observability.traces import continued, headers_of
 from ropewalk.runtime import leader_protocol as wire
@@ -93,7 +93,9 @@ class RpcServer:
         Close the yielded stack when another process leads. New requests are refused from then on.
         """
         name = self._partition.log_name
-        async with switchboard.answering(wire.own_name(name, self._id), self._begin):
+        # Other transports may pass a handler's result to `create_task`, which takes no future.
+        handler = self._begin if isinstance(switchboard, ConnectedRpcTransport) else self.answer
+        async with switchboard.answering(wire.own_name(name, self._id), handler):
             async with AsyncExitStack() as term:
                 await term.enter_async_context(switchboard.answering(name, self.answer))
                 term.callback(self._note_deposed)
