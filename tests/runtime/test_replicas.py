@@ -93,6 +93,29 @@ def test_a_node_that_starts_while_the_log_s_servers_hold_an_election_leads_after
     run_virtual(scenario())
 
 
+def test_a_deposed_leader_forgets_its_refused_append(monkeypatch: pytest.MonkeyPatch) -> None:
+    append, refusals = CommonLog.append, []
+
+    async def append_or_refuse(log: CommonLog, payload: bytes) -> Position:
+        if refusals:
+            raise refusals[0]
+        return await append(log, payload)
+
+    async def scenario() -> None:
+        async with two_nodes() as (first, second):
+            old, new = (each.replicas[each.partition_of("visits")] for each in (first, second))
+            refusals.append(NotAccepted("The stream has no leader."))
+            with pytest.raises(NotAccepted):
+                await add(first)
+            assert old.write_failure is refusals.pop()
+            await new.take_lead()
+            await until(lambda: not old.leads)
+            assert old.write_failure is None
+
+    monkeypatch.setattr(CommonLog, "append", append_or_refuse)
+    run_virtual(scenario())
+
+
 def test_a_replica_knows_every_event_that_callers_may_have_heard_of() -> None:
     async def body(first: Node, second: Node) -> None:
         partition = second.partition_of("visits")

@@ -473,7 +473,9 @@ class LocalPartition(PartitionLifecycle):
     @property
     def write_failure(self) -> RopewalkError | None:
         """The error that currently prevents writes to the log, or None."""
-        return self._leader.writer.failure
+        writer = self._leader.writer
+        # A follower makes no further append that would clear its last failure.
+        return None if not self.leads and writer.has_log_advanced else writer.failure
 
     @property
     def clock_behind_s(self) -> float:

@@ -94,10 +94,16 @@ class Writer:
         self._now_ns = now_ns
         self._row_bytes = partition.machine.row_bytes if isinstance(partition.machine, Tabular) else 0
         self.failure: RopewalkError | None = None
+        self._drafted_at = partition.head
         self._perhaps_there: Draft | None = None
         """The last record whose append had an unknown outcome."""
         self.refused: Draft | None = None
         """The last refused record that has left orphans. An equal record would make them count."""
+
+    @property
+    def has_log_advanced(self) -> bool:
+        """True if a record has counted since the last draft, so the log took a write after any `failure`."""
+        return self._partition.head != self._drafted_at
 
     def draft(
         self,
@@ -116,6 +122,7 @@ class Writer:
         """
         requests, callers = split_callers(requests)
         follows, confirmed, results = self._partition.head, START, self._partition.results.unnoted
+        self._drafted_at = follows
         if behind:
             confirmed = follows.position
             follows = Head(Position(self._partition.read_through + len(behind)), behind[-1].checksum)
