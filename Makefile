@@ -73,9 +73,13 @@ newest:  ## the quick tests with the newest release of every dependency
 
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
 EXAMPLE_TESTS := tests/systems/test_story.py tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
+# All slow tests of apps would take CI too near its limit. These start servers, and read what earlier releases stored.
+APP_TESTS := tests/app/test_earlier_rows.py tests/app/test_running.py tests/app/test_web.py
 
-newest-python: $(NEWEST_PYTHON) .venv/ready  ## the tests of apps and examples on Python 3.14, with the newest dependencies
-	EARLIER_PYTHON=$(CURDIR)/$(BIN)/python $(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="-m '' -n 4 tests/app $(EXAMPLE_TESTS)"
+newest-python: export EARLIER_PYTHON := $(CURDIR)/$(BIN)/python
+newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=tests/app adds all slow tests
+	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="tests/app $(EXAMPLE_TESTS)"
+	.venv-newest/bin/python -m pytest -q -n 4 --dist worksteal -m slow $(APP_TESTS) $(EXAMPLE_TESTS)
 	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or first-)"
 
 .tools/python3.14/bin/python:
