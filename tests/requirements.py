@@ -21,6 +21,7 @@ from typing import Any, NoReturn, TypeVar
 
 import pytest
 
+from ropewalk.extensions import why_uncompiled
 from ropewalk.testing.cluster.hosts import begin_apart
 from tests.preloaded import Forked
 from tests.programs import NODE_MODULES, PATH, PROGRAMS, advice, is_installed
@@ -55,6 +56,12 @@ def require_namespaces(*, with_delays: bool = False) -> None:
         pytest.skip("network namespaces are not allowed for this user: run the tests as root")
     if with_delays and not os.access("/dev/net/tun", os.R_OK | os.W_OK):
         pytest.skip("this user can't open /dev/net/tun: run the tests as root")
+
+
+def require_extensions() -> None:
+    """Skip the test unless the hot modules run compiled."""
+    if reason := why_uncompiled():
+        pytest.skip(f"needs `make compile`: {reason}")
 
 
 def skip_as_impossible(reason: str) -> NoReturn:

@@ -12,8 +12,8 @@ from zipfile import ZipFile
 
 import pytest
 
-from ropewalk.extensions import FOLDER, MANIFEST, SWITCH, is_compiled, why_uncompiled
-from tests.requirements import require
+from ropewalk.extensions import FOLDER, MANIFEST, SWITCH, is_compiled
+from tests.requirements import require, require_extensions
 
 pytestmark = pytest.mark.slow
 
@@ -70,8 +70,7 @@ def project(built: Path, tmp_path: Path) -> Path:
 
 
 def test_ci_runs_this_clone_compiled() -> None:
-    if why_uncompiled():
-        pytest.skip(f"needs `make compile`: {why_uncompiled()}")
+    require_extensions()
     modules = [".".join(path.relative_to(ROOT).with_suffix("").parts) for path in ROOT.glob("ropewalk/**/*.pxd")]
     assert [name for name in modules if not is_compiled(name)] == []
 

@@ -12,10 +12,10 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory, mkdtemp
 from typing import Any
-from unittest.mock import patch
 
 import click
 import msgspec
+import pytest
 
 import ropewalk
 from examples import wholesale
@@ -119,14 +119,13 @@ def small_stores(app: App, sizes: dict[str, Any]) -> Iterator[None]:
     def new_store() -> OrderedStore:
         return app._machine(FileSegmentStore(Path(mkdtemp(dir=folder))), PartitionId(app.name)).store
 
-    with (
-        TemporaryDirectory() as folder,
-        patch("ropewalk.app.application.StoreSizes", lambda **usual: StoreSizes(**usual | sizes)),
-        patch.multiple(
-            "ropewalk.app.testing", OrderedStore=new_store, check_together=lambda *_: None, forbidding_io=nullcontext
-        ),
-        patch.multiple(AppMachine, check=lambda _: None, check_invariants=lambda *_, **__: None),
-    ):
+    with TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ropewalk.app.application.StoreSizes", lambda **usual: StoreSizes(**usual | sizes))
+        patch.setattr("ropewalk.app.testing.OrderedStore", new_store)
+        patch.setattr("ropewalk.app.testing.check_together", lambda *_: None)
+        patch.setattr("ropewalk.app.testing.forbidding_io", nullcontext)
+        patch.setattr(AppMachine, "check", lambda _: None)
+        patch.setattr(AppMachine, "check_invariants", lambda *_, **__: None)
         yield
         assert any(Path(folder).rglob("app-*")), "No memtable was flushed."
 
