@@ -468,10 +468,13 @@ def test_a_repair_restores_both_checkpoints_also_by_another_node(cluster: Cluste
             await damage(archive.store, content)
             assert f"the blob {content.decode()!r}" in await archive.find_damage()
             uploader = CheckpointUploader(Checkpoints(a), a, archive, log_name="books/0", take_over_s=0.01)
+            damaged = (await archive.catalog()).entries
             running = tasks.create_task(uploader.run())
             wait = Wait()
-            while archive.has_damage(catalog := await archive.catalog()) or catalog.positions != [3, 4]:
+            # A slow read can return the old catalog after the archive has forgotten its indexes, and so its damage.
+            while (catalog := await archive.catalog()).entries == damaged or catalog.positions != [3, 4]:
                 await wait.pause()
+            assert not archive.has_damage(catalog)
             running.cancel()
             assert await blobs_at(a, 3) == {"old": b"old", "shared": b"shared"}
             assert await blobs_at(a, 4) == {"new": b"new", "shared": b"shared"}
