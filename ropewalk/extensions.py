@@ -39,7 +39,7 @@ def install_extensions() -> None:
 
 
 def wants_compiled() -> bool | None:
-    """Return the choice in `ROPEWALK_COMPILED`, or None if there is none."""
+    """Return the choice in `ROPEWALK_COMPILED`, or None if the variable is not set."""
     value = os.environ.get(SWITCH, "")
     if value not in ("", "0", "1"):
         raise ImportError(f"Invalid {SWITCH}={value!r}. Use 0 for plain Python, or 1 for compiled modules.")

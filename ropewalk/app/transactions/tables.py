@@ -223,7 +223,7 @@ class Table(Generic[R]):
         return transaction, table, transaction.encode_key(table, key)
 
     def _visible(self, key: object, row: R | None) -> R | None:
-        """Return the row of a lookup unless it has expired. If there is none, try the key in its fields' types."""
+        """Return the row of a lookup unless it has expired. After a miss, try the key in its fields' types."""
         converted = self._converted(key) if row is None else b""
         if row is None and not converted:
             return None
