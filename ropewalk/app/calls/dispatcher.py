@@ -2,26 +2,30 @@
 
     one call                 `send`
     independent commands     a `runtime.dispatch.Dispatch` with `rerouting_of`
-    ordered commands         `reroute`, with an attempt that sends all that remain
+    ordered commands         `send_ordered`
 
 Promise:    a rerouted command keeps its request id, caller, priority and deadline.
-Checked by: tests/app/partitions/test_rerouting.py, tests/app/test_calls.py
+Checked by: tests/app/partitions/test_rerouting.py, tests/app/test_calls.py, tests/app/test_import.py
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar, cast
+from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
 import msgspec
 
 from ropewalk.app.calls.functions import Command, Function, Options
-from ropewalk.app.calls.rerouting import Rerouter
+from ropewalk.app.calls.rerouting import Rerouter, ask_map_version
 from ropewalk.app.messages import CALLS, KEY_REUSED, REROUTE, Call, encode_query
+from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import Request
+from ropewalk.core.partitioning import partition_of
 from ropewalk.core.vector_clock import VectorClock
+from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.dispatch import Rerouting
 from ropewalk.runtime.handles import Answers, PartitionHandle, ServiceHandle
@@ -30,6 +34,31 @@ from ropewalk.runtime.placed_partition import level_at
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 
 T = TypeVar("T")
+
+
+class OrderedCall(NamedTuple):
+    """A command of an ordered batch, with its idempotency `key`."""
+
+    place: int
+    key: bytes
+    command: Function[Any, Any]
+    call: Call
+
+
+class OrderedBatch(Protocol):
+    """The keeper of an ordered batch's request ids and results."""
+
+    def remaining(self) -> Sequence[OrderedCall]:
+        """Return the calls that have no result yet, in order."""
+        ...
+
+    async def request_ids(self, partition: PartitionHandle, calls: Sequence[OrderedCall]) -> list[tuple[bytes, bool]]:
+        """Return each call's request id, and whether it has taken effect in a partition."""
+        ...
+
+    async def run_at(self, partition: PartitionHandle, calls: Sequence[OrderedCall]) -> None:
+        """Run calls in order, until the partition reroutes one."""
+        ...
 
 
 def partition_for(node: ServiceHandle, function: Function[Any, Any], call: Call) -> PartitionHandle:
@@ -66,6 +95,19 @@ async def send(
     if answers.replies[0] == REROUTE:
         partition, answers = await _resend({call.name: function}, node, request, ends_s, options.priority)
     return answers.replies[0] or KEY_REUSED, partition.token(answers.position)
+
+
+async def send_ordered(node: Node, batch: OrderedBatch, *, deadline_s: float) -> None:
+    """Run a batch in the home of all batches, and its partition-local commands in their own partitions.
+
+    A split reroutes all remaining calls together, so they stay in order.
+    """
+    ends_s, has_batch_key = asyncio.get_running_loop().time() + deadline_s, True
+    if len(node.partitions) == 1 and batch.remaining():
+        # It may split at any time. But to an earlier release, the batch key makes a retry another command.
+        has_batch_key = await ask_map_version(node.partitions[0], deadline_s=deadline_s, on_leader=True) is not None
+    if not await _send_remaining(node, batch, has_batch_key=has_batch_key):
+        await reroute(node, ends_s, lambda _: _send_remaining(node, batch, has_batch_key=True))
 
 
 async def read_once(
@@ -117,6 +159,41 @@ async def _resend(
         return None if answers.replies[0] == REROUTE else (partition, answers)
 
     return await reroute(node, ends_s, attempt)
+
+
+async def _send_remaining(node: Node, batch: OrderedBatch, *, has_batch_key: bool) -> bool | None:
+    """Send the calls without a result to their homes. Return True, or None if some must be rerouted."""
+    running = [
+        batch.run_at(node.partitions[number], [*map(_with_batch_key, calls)] if has_batch_key else calls)
+        for number, calls in (await _by_home(node, batch)).items()
+        if calls
+    ]
+    if errors := [each for each in await asyncio.gather(*running, return_exceptions=True) if each is not None]:
+        raise next((each for each in errors if not isinstance(each, NotAccepted | Rejected)), errors[0])
+    return None if batch.remaining() else True
+
+
+async def _by_home(node: Node, batch: OrderedBatch) -> dict[int, list[OrderedCall]]:
+    """Group calls by home. One that took effect by its own rule, as in 0.3.0, goes there for its reply."""
+    partitioning = node.partitioning
+    shared, routed, hinted = partition_of(BATCH_KEY, partitioning), defaultdict(list), defaultdict(list)
+    for entry in batch.remaining():
+        own = entry.command.home_of(entry.call, partitioning)
+        routed[number := own if entry.command.is_partition_local else shared].append(entry)
+        if own != number:
+            hinted[own].append(entry)
+    for number, candidates in hinted.items():
+        ids = await batch.request_ids(node.partitions[number], candidates)
+        if repeats := {each.place: each for each, (_, is_repeat) in zip(candidates, ids, strict=True) if is_repeat}:
+            routed[shared] = [each for each in routed[shared] if each.place not in repeats]
+            routed[number].extend(repeats.values())
+    return routed
+
+
+def _with_batch_key(entry: OrderedCall) -> OrderedCall:
+    if entry.command.is_partition_local:
+        return entry
+    return entry._replace(call=Call(entry.call.name, entry.call.arguments, BATCH_KEY))
 
 
 def _with_key(function: Function[Any, Any], call: Call) -> Call:

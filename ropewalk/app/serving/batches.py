@@ -14,34 +14,29 @@ Not given:  atomicity of the batch; the place in the order of a command that rai
 Checked by: tests/app/test_import.py
 """
 
-import asyncio
 import os
-from collections import defaultdict
 from collections.abc import Sequence
 from itertools import count
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
 from ropewalk.app import messages
-from ropewalk.app.calls.dispatcher import reroute
+from ropewalk.app.calls.dispatcher import OrderedCall, send_ordered
 from ropewalk.app.calls.functions import Function
-from ropewalk.app.calls.rerouting import ask_map_version
 from ropewalk.app.errors import Refuse
 from ropewalk.app.messages import KEY_REUSED
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.field_schemas import row_schema, with_formats
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.serving.revalidation import check_exported
-from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import BATCH_BYTES_MAX
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, Request
-from ropewalk.core.partitioning import partition_of
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.http.authorization import check_permission, count_batch, verified_caller
@@ -213,15 +208,8 @@ async def request_ids_of(
     return await _REQUEST_IDS.of(partition, scoped, deadline_s=deadline_s_of(http), on_leader=True)
 
 
-class _Entry(NamedTuple):
-    place: int
-    key: bytes
-    command: Function[Any, Any]
-    call: messages.Call
-
-
 class _Batch:
-    """The commands of one request, and their results by place."""
+    """The `OrderedBatch` of one request, and its results by place."""
 
     def __init__(self, node: Node, http: HttpRequest) -> None:
         self._node, self._http = node, http
@@ -230,8 +218,7 @@ class _Batch:
         self._request_id, self._priority = request_id_of(http), priority_of(http)
         if self._request_id == NO_ID:
             self._request_id = os.urandom(16)
-        self._entries: list[_Entry] = []
-        self._has_batch_key = True
+        self._entries: list[OrderedCall] = []
         self._unanswered: dict[int, Request] = {}
         """The requests whose replies an error has hidden, by place. They keep their ids when they are rerouted."""
         self._repeats: set[int] = set()
@@ -253,18 +240,11 @@ class _Batch:
             self._settle(place, messages.refusal(refusal))
             return
         key = checksum(self._keys, given.key.encode()) if given.key else self._request_id + place.to_bytes(4)
-        self._entries.append(_Entry(place, key, command, call))
+        self._entries.append(OrderedCall(place, key, command, call))
 
     async def run(self) -> None:
-        entries, partitions, left_s = self._entries, self._node.partitions, deadline_s_of(self._http)
-        ends_s = asyncio.get_running_loop().time() + left_s
-        if entries and len(partitions) == 1:
-            # It may split at any time. But to an earlier release, the batch key makes a retry another command.
-            self._has_batch_key = await ask_map_version(partitions[0], deadline_s=left_s, on_leader=True) is not None
         try:
-            if await self._run_remaining() is None:
-                self._has_batch_key = True
-                await reroute(self._node, ends_s, lambda _: self._run_remaining())
+            await send_ordered(self._node, self, deadline_s=deadline_s_of(self._http))
         except (NotAccepted, Rejected) as error:
             if self._has_written:
                 raise OutcomeUnknown(
@@ -272,52 +252,21 @@ class _Batch:
                 ) from error
             raise
 
-    async def _run_remaining(self) -> VectorClock | None:
-        """Send the commands without a result to their homes. Return the token, or None if some must be rerouted."""
-        entries = [each for each in self._entries if each.place not in self.results]
-        running = [
-            self._run_at(self._node.partitions[number], own)
-            for number, own in (await self._by_home(entries)).items()
-            if own
-        ]
-        errors = [each for each in await asyncio.gather(*running, return_exceptions=True) if each is not None]
-        if errors:
-            raise next((each for each in errors if not isinstance(each, NotAccepted | Rejected)), errors[0])
-        return self.token if self.results.keys() >= {each.place for each in entries} else None
+    def remaining(self) -> list[OrderedCall]:
+        return [each for each in self._entries if each.place not in self.results]
 
-    async def _by_home(self, entries: Sequence[_Entry]) -> dict[int, list[_Entry]]:
-        """Group commands by home. One that took effect by its own rule, as in 0.3.0, goes there for its reply."""
-        partitioning = self._node.partitioning
-        shared, routed, hinted = partition_of(BATCH_KEY, partitioning), defaultdict(list), defaultdict(list)
-        for entry in entries:
-            own = entry.command.home_of(entry.call, partitioning)
-            routed[number := own if entry.command.is_partition_local else shared].append(entry)
-            if own != number:
-                hinted[own].append(entry)
-        for number, candidates in hinted.items():
-            keys = [each.key for each in candidates]
-            ids = await _REQUEST_IDS.of(
-                self._node.partitions[number], keys, deadline_s=deadline_s_of(self._http), on_leader=True
-            )
-            if repeats := {
-                each.place: each for each, (_, is_repeat) in zip(candidates, ids, strict=True) if is_repeat
-            }:
-                routed[shared] = [each for each in routed[shared] if each.place not in repeats]
-                routed[number].extend(repeats.values())
-        return routed
-
-    async def _run_at(self, partition: PartitionHandle, entries: Sequence[_Entry]) -> None:
+    async def request_ids(self, partition: PartitionHandle, calls: Sequence[OrderedCall]) -> list[tuple[bytes, bool]]:
         # A follower may lack recent replies, or still be dormant.
-        keys = [each.key for each in entries]
-        ids = await _REQUEST_IDS.of(partition, keys, deadline_s=deadline_s_of(self._http), on_leader=True)
-        waiting = []
-        for (place, _, command, call), (request_id, is_repeat) in zip(entries, ids, strict=True):
+        keys = [each.key for each in calls]
+        return await _REQUEST_IDS.of(partition, keys, deadline_s=deadline_s_of(self._http), on_leader=True)
+
+    async def run_at(self, partition: PartitionHandle, calls: Sequence[OrderedCall]) -> None:
+        ids, waiting = await self.request_ids(partition, calls), []
+        for (place, _, _, call), (request_id, is_repeat) in zip(calls, ids, strict=True):
             if (request := self._unanswered.get(place)) is None:
                 if is_repeat:
                     self._repeats.add(place)
-                key = BATCH_KEY if self._has_batch_key and not command.is_partition_local else call.partition_key
-                encoded = msgspec.msgpack.encode(messages.Call(call.name, call.arguments, key))
-                request = attributed(Request(request_id, encoded), self._caller)
+                request = attributed(Request(request_id, msgspec.msgpack.encode(call)), self._caller)
             waiting.append((place, request))
         await self._submit(partition, waiting)
 
