@@ -3,12 +3,16 @@
 The messages of one turn of the event loop leave in one write, whichever partitions they are for. A request needs no
 task, future or timer: its response goes to a callback, and one timer watches the earliest deadline.
 
+A peer that stops reading, such as a frozen process, fills the write buffer. Further requests then wait outside it,
+and are dropped unsent at their deadlines. Responses need no limit of their own: a frozen peer asks for no more.
+
 Promise:    each request's callback runs once: with the response, at its deadline, or as soon as the connection ends.
 Checked by: tests/net/test_rpc_connection.py, tests/storage/nats/test_direct_rpc.py
 """
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from itertools import count
@@ -24,6 +28,12 @@ LOG = logging.getLogger("ropewalk")
 _EXPIRY_STEP_S: Final = 0.05
 """Overdue requests whose deadlines are this close expire together. Later ones get their own `IoTimer` extensions."""
 
+BUFFER_BYTES_MAX: Final = 8 * 1_048_576
+"""The size from which the write buffer is full. The messages of one turn may exceed it."""
+
+_STALL_S: Final = 1.0
+"""How long a buffer stays full before that counts as a stall, and not as a burst."""
+
 RpcOutcome = bytes | OutcomeUnknown | None
 """A response, the reason why none came, or None if the peer does not serve the name."""
 
@@ -31,16 +41,20 @@ RpcOutcome = bytes | OutcomeUnknown | None
 class RpcConnection(asyncio.Protocol):
     """The buffers and pending requests of a connection. A subclass adds the wire format.
 
-    It `is_open` while it accepts requests, and `has_ended` is set once it is lost.
+    It `is_open` while it accepts requests, and `has_ended` is set once it is lost. While it `is_stalled`, the peer
+    is not reading, and callers should refuse new work.
     """
 
     def __init__(self) -> None:
-        self.is_open = False
+        self.is_open = self.is_stalled = False
         self.has_ended = asyncio.Event()
         self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport
         self._unread = bytearray()
         self._unwritten: list[bytes] = []
+        self._backlog: OrderedDict[int, tuple[str, bytes]] = OrderedDict()
+        self._stall_timer: IoTimer | None = None
+        """Present while the write buffer is full."""
         self._numbers = count()
         self._pending: dict[int, tuple[float, Callable[[RpcOutcome], object]]] = {}
         self._timer: IoTimer | None = None
@@ -67,7 +81,10 @@ class RpcConnection(asyncio.Protocol):
         elif ends_s < self._due_s:
             self._set_timer(ends_s)
         RPC_COUNTS.requests += 1
-        self.write_request(number, name, request)
+        if self._stall_timer is None and not self._backlog:
+            self.write_request(number, name, request)
+        else:
+            self._backlog[number] = name, request
         return number
 
     async def ask(self, name: str, request: bytes, *, deadline_s: float) -> bytes | None:
@@ -88,6 +105,7 @@ class RpcConnection(asyncio.Protocol):
     def settle(self, number: int, outcome: RpcOutcome) -> None:
         """End a request, unless it has ended."""
         if (pending := self._pending.pop(number, None)) is not None:
+            self._backlog.pop(number, None)
             pending[1](outcome)
             if not (self.is_open or self._pending):
                 self.close()
@@ -105,8 +123,18 @@ class RpcConnection(asyncio.Protocol):
         self._transport.close()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Keep the transport."""
+        """Keep the transport, and limit its buffer."""
         self._transport = cast(asyncio.Transport, transport)
+        self._transport.set_write_buffer_limits(BUFFER_BYTES_MAX, BUFFER_BYTES_MAX // 2)
+
+    def pause_writing(self) -> None:
+        """Hold back further requests."""
+        self._stall_timer = self._stall_timer or IoTimer(_STALL_S, self._note_stall)
+
+    def resume_writing(self) -> None:
+        """Send the requests that were held back."""
+        self._end_stall()
+        self._loop.call_soon(self._write_backlog)
 
     def data_received(self, data: bytes) -> None:
         """Handle the messages that are now complete."""
@@ -119,7 +147,22 @@ class RpcConnection(asyncio.Protocol):
         self.is_open = False
         self.has_ended.set()
         self._set_timer(inf)
+        self._end_stall()
         self._fail_pending()
+
+    def _note_stall(self) -> None:
+        self.is_stalled = True
+
+    def _end_stall(self) -> None:
+        if self._stall_timer is not None:
+            self._stall_timer.cancel()
+        self._stall_timer, self.is_stalled = None, False
+
+    def _write_backlog(self) -> None:
+        while self._backlog and self._stall_timer is None:
+            number, (name, request) = self._backlog.popitem(last=False)
+            self.write_request(number, name, request)
+            self._flush()
 
     def _fail_pending(self) -> None:
         for number in [*self._pending]:

@@ -150,6 +150,7 @@ class RemotePartition:
         priority: Priority = DEFAULT_PRIORITY,
     ) -> Answers:
         """Write requests into one record, and return their replies once it is committed and applied."""
+        self._refuse_if_stalled()
         [context] = contexts_of([trace.get_current_span()])
         if not self._leader:
             await self._ask(wire.Ping(), type(None), wait_s=deadline_s)
@@ -175,7 +176,7 @@ class RemotePartition:
         `on_outcomes` later gets the requests' `numbers` and outcomes. Only an RPC without a connection needs a task.
         """
         leader, is_traced = self._leader, trace.get_current_span() is not trace.INVALID_SPAN
-        if self._takes_each != leader or deadline_s < _ATTEMPT_S + _HOP_S or is_traced:
+        if self._takes_each != leader or deadline_s < _ATTEMPT_S + _HOP_S or is_traced or self._is_stalled():
             return False
         is_large = len(requests) > BATCH_REQUESTS_MAX or sum(map(len, map(_COMMAND, requests))) > BATCH_BYTES_MAX
         if is_large and (half := len(requests) // 2):
@@ -224,6 +225,19 @@ class RemotePartition:
     def _retry(self, question: wire.Submit, sent: bytes | RopewalkError, left_s: float) -> Awaitable[Answers]:
         return self._ask(question, Answers, wait_s=left_s, sent=sent)
 
+    def _is_stalled(self) -> bool:
+        if self._connected is None:
+            return False
+        connection = self._connected.connection_to(wire.own_name(self._log_name, self._leader))
+        return connection is not None and connection.is_stalled and connection.is_open
+
+    def _refuse_if_stalled(self) -> None:
+        if self._is_stalled():
+            raise NotAccepted(
+                f"The process that leads {self._log_name} has stopped reading requests. This one was not sent.",
+                retry_after_s=1.0,
+            )
+
     def _new_id(self) -> bytes:
         return self._id_prefix + next(self._numbers).to_bytes(wire.NUMBER_BYTES)
 
@@ -231,6 +245,7 @@ class RemotePartition:
         self, query: bytes, *, level: ReadLevel = STRONG, deadline_s: float = DEADLINE_DEFAULT_S
     ) -> ReadAnswer:
         """Answer an encoded query from a state that satisfies `level`."""
+        self._refuse_if_stalled()
         request = wire.Read(query, self._level(level), deadline_s, self._new_id())
         return await self._ask(request, ReadAnswer, wait_s=deadline_s)
 

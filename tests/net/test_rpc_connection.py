@@ -1,14 +1,18 @@
 """An RPC connection shares writes and one timer among its requests, and ends each of them once."""
 
 import asyncio
+import socket
 from contextlib import AsyncExitStack
 
 import pytest
 
-from ropewalk.errors import OutcomeUnknown
-from ropewalk.net.unix_rpc import UnixRpc, connect_rpc
+from ropewalk.core.machine import NO_ID, Request
+from ropewalk.errors import NotAccepted, OutcomeUnknown
+from ropewalk.net.rpc_connection import BUFFER_BYTES_MAX
+from ropewalk.net.unix_rpc import UnixConnection, UnixRpc, connect_rpc
 from ropewalk.net.unix_sockets import connect_unix
 from ropewalk.observability.metrics import REGISTRY
+from ropewalk.runtime.remote_partition import RemotePartition
 from tests.waiting import until
 
 pytestmark = pytest.mark.anyio
@@ -57,6 +61,33 @@ async def test_a_request_ends_at_its_own_deadline_or_with_the_connection(tmp_pat
     connection.call("a", b"", 3_600, patient.append)
     await until(lambda: len(patient) == 2)
     assert [*map(type, patient + hasty)] == [OutcomeUnknown] * 4
+
+
+@pytest.mark.slow
+async def test_a_frozen_peer_gets_a_bounded_buffer_and_new_calls_are_refused_until_it_reads():
+    loop, (near, far), rpc, received = asyncio.get_running_loop(), socket.socketpair(), UnixRpc(), []
+    transport, connection = await loop.create_unix_connection(UnixConnection, sock=near)
+    rpc.connection, large = connection, bytes(BUFFER_BYTES_MAX // 4)
+    for _ in range(12):
+        with pytest.raises(OutcomeUnknown):
+            await connection.ask("expired", large, deadline_s=0.001)
+    assert transport.get_write_buffer_size() < BUFFER_BYTES_MAX + 2 * len(large)
+    for name in "abcdefgh":
+        connection.call(name, large, 3_600, lambda _: None)
+    await until(lambda: connection.is_stalled)
+    remote = RemotePartition("bank/0", rpc)
+    for call in remote.submit([Request(NO_ID, b"")]), remote.read(b""):
+        with pytest.raises(NotAccepted, match="stopped reading"):
+            await call
+
+    peer = UnixConnection()
+    peer._receive = lambda _, name, __: received.append(name)
+    await loop.create_unix_connection(lambda: peer, sock=far)
+    await until(lambda: "h" in received)
+    assert (received[-8:], connection.is_stalled) == ([*"abcdefgh"], False)
+    assert received.count("expired") <= 6
+    peer.close()
+    await connection.has_ended.wait()
 
 
 async def test_the_frames_are_those_of_earlier_releases(tmp_path):
