@@ -250,7 +250,7 @@ def advise(workload: Workload, profile: Profile) -> Advice:
 def _split_losses(case: Case) -> Iterator[str]:
     """Yield a warning if a few partitions would take fewer writes than one."""
     if share := case.load().spanning_share:
-        capacity = partial(measured_costs().capacity, spanning_share=share)
+        capacity = partial(measured_costs().capacity, spanning_share=share, nodes=case.size.nodes)
         if losing := [count for count in range(2, LARGE_CORES) if capacity(partitions=count, processes=count) < 1]:
             yield (
                 f"{share:.0%} of the writes use two keys, so a split into fewer than {losing[-1] + 1} partitions "

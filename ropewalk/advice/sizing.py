@@ -1,7 +1,7 @@
 """Sizing: the fewest nodes, workers and partitions that carry a load.
 
 The model adds up processor time. Any worker may receive a call, and forwards it unless it has the partition. A write
-is applied on each of its partition's replicas, so it costs the same on nine nodes as on three, apart from forwarding.
+is applied on each of its partition's replicas, and costs at least what the benchmarks measured on clusters.
 A size fits if the average process and the busiest one have room, with one node of a cluster down.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
@@ -61,6 +61,7 @@ ASSUMPTIONS: Final = (
     f"{LOG_MS} ms for a write. A slower measured machine raises these in proportion.",
     "On several processes a write costs as much more as the benchmarks measured on eight workers. So do the stated "
     "shares of writes that span partitions, enqueue an empty job, or start a workflow of two steps.",
+    "On a cluster a write costs more again, as measured on three and six nodes. Larger ones count as six.",
     "Each call is one request. A write's own code takes code_ms, and a read fetches one row. Batches cost far less.",
     f"Capacity grows with workers up to {LARGE_CORES} cores, and with nodes up to {NODES_MAX}. This is extrapolated "
     "from two cores.",
@@ -160,6 +161,12 @@ def utilisation(load: Load, size: Size, profile: Profile) -> float:
     write_ms = REQUEST_MS * slowdown + replicated_ms + background_ms
     write_ms += max(FORWARD_MS * slowdown, overhead_ms) * (1 - 1 / processes)
     write_ms += _spanning_ms(load, profile) * (1 - 1 / size.partitions)
+    if size.copies > 1 and not load.is_site:
+        # The nodes' measured cost includes the followers, but not NATS. It does not apply to slow code either.
+        slow_code_ms = max(0, load.code_ms - app_code_ms(profile))
+        on_workers_ms = write_ms - replicated_ms + apply_ms + load.code_ms - slow_code_ms
+        on_nodes_ms = on_workers_ms / measured_costs().kinds["one_row"].node_efficiency(size.nodes)
+        write_ms = max(write_ms, on_nodes_ms + slow_code_ms + LOG_MS * slowdown)
     read_ms = (REQUEST_MS + FORWARD_MS * (1 - readers / processes)) * slowdown + apply_ms / 2
     busy_ms = load.writes_per_s * write_ms + load.reads_per_s * read_ms + load.merged_per_s * replicated_ms
     return busy_ms / 1e3 / processes

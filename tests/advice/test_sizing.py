@@ -17,7 +17,7 @@ from ropewalk.advice.workload_file import workload_of
 from ropewalk.cli.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
 from tests.advice.workloads import answers, workload
-from tests.runtime.test_scale_out import COSTS
+from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS
 
 PAY = {"name": "pay", "checks": True}
 COUNT = {"name": "count", "merges": True}
@@ -153,6 +153,15 @@ def test_an_outgrown_server_is_sized_with_the_writes_that_span_its_partitions() 
     for reads_per_s in range(0, 10_000, 250):
         case = Case(workload(PAY, server_used=1, growth=5, spanning_share=1, reads_per_s=reads_per_s), TYPICAL)
         assert fits(case.load(), case.size, TYPICAL)
+
+
+def test_the_measured_costs_of_nodes_enlarge_only_clusters(monkeypatch: pytest.MonkeyPatch) -> None:
+    def workers(costs: object, operation: Any) -> int:
+        monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: costs)
+        return Case(workload(operation, writes_per_s=6_000), TYPICAL).size.workers
+
+    assert workers(CLUSTER_COSTS, COUNT) == workers(COSTS, COUNT)
+    assert workers(CLUSTER_COSTS, PAY) > workers(COSTS, PAY)
 
 
 def test_a_slower_machine_needs_more_workers() -> None:

@@ -13,7 +13,7 @@ from ropewalk.app.console.split_advice import ProcessLoad, load_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.host.system import now_ns
 from tests.access.test_console import HTML, consoled
-from tests.runtime.test_scale_out import COSTS
+from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS
 
 
 @pytest.fixture(autouse=True)
@@ -100,6 +100,12 @@ def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, span
 def test_a_split_is_advised_only_where_it_helps(load, verdict, arguments):
     given = advice(**load)
     assert (given.verdict, shlex.split(given.command)[4:]) == (verdict, arguments)
+
+
+def test_the_advice_for_a_cluster_uses_the_costs_of_nodes(monkeypatch):
+    monkeypatch.setattr("ropewalk.app.console.split_advice.measured_costs", lambda: CLUSTER_COSTS)
+    assert advice().reason.startswith("A split would help only if")
+    assert advice(spanning=100).verdict == "spanning"
 
 
 def test_the_advice_says_by_how_much_a_split_would_lower_capacity():

@@ -29,6 +29,15 @@ COSTS = ScaleOutCosts(
 )
 """Fixed ratios, so that tests don't change with each measurement."""
 
+CLUSTER_COSTS = ScaleOutCosts(
+    {
+        **COSTS.kinds,
+        "one_row": CommandScaling(1, {2: 1.5, 8: 4.5}, {3: 0.8, 6: 1.05}),
+        "two_rows": CommandScaling(1, {2: 0.5, 8: 1.4}, {3: 0.4, 6: 0.5}),
+    },
+    spanning_cost=3,
+)
+
 
 @pytest.mark.parametrize(
     ("partitions", "processes", "share", "capacity"),
@@ -36,6 +45,15 @@ COSTS = ScaleOutCosts(
 )
 def test_capacity_follows_the_leaders_and_the_commands_that_span_partitions(partitions, processes, share, capacity):
     assert COSTS.capacity(partitions=partitions, processes=processes, spanning_share=share) == pytest.approx(capacity)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "leaders", "share", "capacity"),
+    [(1, 6, 0, 3.5), (6, 6, 0, 1.05), (6, 6, 1, 0.5), (6, 1, 0, 1), (3, 6, 0, 1.4), (8, 8, 0, 1.35)],
+)
+def test_a_cluster_has_the_capacity_that_was_measured_on_nodes(nodes, leaders, share, capacity):
+    estimate = CLUSTER_COSTS.capacity(partitions=leaders, processes=8, spanning_share=share, nodes=nodes)
+    assert estimate == pytest.approx(capacity)
 
 
 def test_the_ratios_and_their_table_are_fresh():

@@ -30,7 +30,9 @@ def costs_in(results: Path) -> ScaleOutCosts:
         names = {count: f"upper bound of {count} workers against one worker: {words}" for count in (2, 4, 8)}
         bounds = {count: round(measures[name]["value"], 2) for count, name in names.items() if name in measures}
         used_us[kind] = measures[names[8]]["details"]["one_worker_us"]
-        kinds[kind] = CommandScaling(round(used_us[kind] / used_us["one_row"], 2), bounds)
+        names = {count: f"upper bound of {count} nodes against one worker: {words}" for count in (3, 6)}
+        nodes = {count: round(measures[name]["value"], 2) for count, name in names.items() if name in measures}
+        kinds[kind] = CommandScaling(round(used_us[kind] / used_us["one_row"], 2), bounds, nodes)
     return ScaleOutCosts(kinds, round(measures[_SPANNING]["value"], 2))
 
 

@@ -139,8 +139,9 @@ def _advice(
         reason = f"One key has {top.share:.0%} of its calls, and a key can't be divided. Use a finer first key field."
         return SplitAdvice("hot_key", f"{no} {reason}")
     leaders = sum(bool(each.leads) for each in processes)
-    wanted, gain = _smallest_split(count, leaders, max(1, len(spare)), hot.spanning_share)
-    local_gain = _smallest_split(count, leaders, max(1, len(spare)), 0)[1]
+    nodes = len({each.node for each in processes if not each.is_drained})
+    wanted, gain = _smallest_split(count, leaders, max(1, len(spare)), nodes, hot.spanning_share)
+    local_gain = _smallest_split(count, leaders, max(1, len(spare)), nodes, 0)[1]
     if hot.spanning_share and (gain < 1 or gain < _GAIN_MIN <= local_gain):
         if gain < 1:
             no = f"A split would lower capacity, to about {gain:.0%} for small commands. {busy}"
@@ -155,14 +156,16 @@ def _advice(
         reason = f"One key has {top.share:.0%} of its calls. Give it a partition of its own."
         option = "--key=" if key.startswith("-") else "--key "
         return SplitAdvice("split_key", f"{yes} {reason}", f"{split} {option}{shlex.quote(key)}")
+    if gain < _GAIN_MIN:
+        yes = f"A split would help only if the commands' own code is slow. {busy}"
     reason = f"Its calls are spread over many keys, and {spare[0].name} has time."
     reason += f" Small commands would get at most {gain:.1f} times the capacity."
     return SplitAdvice("split", f"{yes} {reason}", f"{split} --partitions {wanted}")
 
 
-def _smallest_split(count: int, leaders: int, spare: int, spanning_share: float) -> tuple[int, float]:
+def _smallest_split(count: int, leaders: int, spare: int, nodes: int, spanning_share: float) -> tuple[int, float]:
     """Double the partitions until that pays or uses all spare processes. Return their number, and the gain."""
-    capacity = partial(measured_costs().capacity, spanning_share=spanning_share)
+    capacity = partial(measured_costs().capacity, spanning_share=spanning_share, nodes=nodes)
     before = capacity(partitions=count, processes=leaders)
     while True:
         count = min(2 * count, PARTITIONS_MAX)

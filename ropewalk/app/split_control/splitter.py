@@ -93,8 +93,8 @@ class AppSplitter:
         down = {each.name for each in node.cluster.silent} - {each.name for each in members}
         warnings += [f"{name} is down, so its disk was not checked." for name in sorted(down)]
         if key is None:
-            processes = sum(not each.drained for each in members)
-            warnings += _capacity_warnings(before.partitions, after.partitions, processes, report.spanning_share)
+            hosts = [each.node or each.name for each in members if not each.drained]
+            warnings += _capacity_warnings(before.partitions, after.partitions, hosts, report.spanning_share)
         if not request.dry_run:
             call = begin_call(partitions=after.partitions, key=key)
             try:
@@ -228,9 +228,11 @@ class AppSplitter:
             raise NotAccepted(f"The partition {log} does not answer. See `ropewalk status`.") from error
 
 
-def _capacity_warnings(before: int, after: int, processes: int, spanning_share: float) -> list[str]:
+def _capacity_warnings(before: int, after: int, hosts: Sequence[str], spanning_share: float) -> list[str]:
+    """Return a warning if a split would lower capacity. `hosts` has the node of each process."""
+    processes, nodes = len(hosts), len(set(hosts))
     old, new = (
-        measured_costs().capacity(partitions=each, processes=processes, spanning_share=spanning_share)
+        measured_costs().capacity(partitions=each, processes=processes, spanning_share=spanning_share, nodes=nodes)
         for each in (before, after)
     )
     if not spanning_share or new / old > 1 - _LOSS_REPORTED:
