@@ -1,6 +1,7 @@
 """An app's workflows: in a test, embedded, over HTTP, and in a worker's process."""
 
 import asyncio
+import gc
 import json
 import shutil
 import subprocess
@@ -8,12 +9,14 @@ import sys
 from contextlib import ExitStack
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
+from weakref import WeakSet
 
 import pytest
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import AppUsageError
 from ropewalk.coordination.workflows.flow import WorkflowUsageError
+from ropewalk.coordination.workflows.replay import Replay
 from ropewalk.errors import Failed, OutcomeUnknown, Rejected
 from tests.app.onboarding import Account, nightly, onboarding
 from tests.app.test_jobs import served
@@ -243,3 +246,24 @@ def test_a_worker_runs_the_workflows_of_a_node_without_work():
                 assert o.limit_of.call_sync("down") is None
             finally:
                 worker.kill()
+
+
+@pytest.mark.slow
+def test_an_ended_run_is_freed_without_the_garbage_collector(monkeypatch):
+    app, alive, take = App("mail"), WeakSet(), Replay.take
+
+    async def send(name: str) -> str:
+        alive.add(asyncio.current_task())
+        return name
+
+    @app.workflow
+    async def greet(flow: Flow, name: str) -> str:
+        alive.update([asyncio.current_task(), asyncio.get_running_loop()])
+        return await flow.do(send, name)
+
+    monkeypatch.setattr(Replay, "take", lambda self, entry: alive.add(self) or take(self, entry))
+    with app.open("memory:"), ExitStack() as stack:
+        gc.disable()
+        stack.callback(gc.enable)
+        assert greet.call_sync("ada") == "ada"
+        until_sync(lambda: not alive)

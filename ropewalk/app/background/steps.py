@@ -185,7 +185,7 @@ class _PlainStep:
         code = cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
         name, codec = self._function.__name__, _result_codec(self._function, code)
         try:
-            signature_of(self._function).bind(*args, **kwargs)
+            _signature(self._function).bind(*args, **kwargs)
             fingerprint = _fingerprint(_without_random(partial(_untyped_json, [dict(enumerate(args)), kwargs])))
         except INVALID as error:
             raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error
@@ -238,6 +238,11 @@ def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
     if is_upgraded:
         run.compares_arguments = False
     return results.decode_whole(json)
+
+
+@lru_cache(4_096)
+def _signature(function: Callable[..., Any]) -> inspect.Signature:
+    return signature_of(function)
 
 
 @lru_cache(4_096)
@@ -307,27 +312,27 @@ def _untyped_json(value: object) -> bytes:
 
 def _without_random(dump: Callable[[], bytes]) -> bytes:
     """Return JSON with null for the parts that differ at each call. A digest of their plain text could reveal it."""
-
-    def common(one: Any, other: Any) -> object:
-        if type(one) is type(other) is dict:
-            return {key: common(each, other[key]) for key, each in one.items() if key in other}
-        if type(one) is type(other) is list:
-            return list(map(common, one, other))
-        return one if one == other else None
-
     first, second = dump(), dump()
-    return first if first == second else to_json(common(msgspec.json.decode(first), msgspec.json.decode(second)))
+    return first if first == second else to_json(_common(msgspec.json.decode(first), msgspec.json.decode(second)))
+
+
+def _common(one: Any, other: Any) -> object:
+    if type(one) is type(other) is dict:
+        return {key: _common(each, other[key]) for key, each in one.items() if key in other}
+    if type(one) is type(other) is list:
+        return list(map(_common, one, other))
+    return one if one == other else None
 
 
 def _fingerprint(json: bytes) -> bytes:
     """Return JSON with its arrays sorted too, since a set's order differs between the processes that replay a run."""
+    return to_json(_ordered(msgspec.json.decode(json)))
 
-    def ordered(value: object) -> object:
-        if isinstance(value, dict):
-            return {key: ordered(each) for key, each in sorted(value.items())}
-        return sorted(map(ordered, value), key=to_json) if isinstance(value, list) else value
 
-    return to_json(ordered(msgspec.json.decode(json)))
+def _ordered(value: object) -> object:
+    if isinstance(value, dict):
+        return {key: _ordered(each) for key, each in sorted(value.items())}
+    return sorted(map(_ordered, value), key=to_json) if isinstance(value, list) else value
 
 
 def _report(error: BaseException) -> None:

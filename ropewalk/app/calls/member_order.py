@@ -14,32 +14,32 @@ ORDER: Final = "$order"
 
 def with_order(arguments: dict[str, Any], layout: Layout) -> dict[str, Any]:
     """Return arguments from which `in_order` restores the order of their keys."""
-    orders, unsorted = [], []
+    orders, is_unsorted = [], False
+    for data, node in _objects(arguments, layout[ROOT], layout):
+        ranks = {name: rank for rank, name in enumerate(sorted(data))}
+        orders.append([ranks[name] for name in data])
+        is_unsorted |= not node.fields and [*data] != [*ranks]
+    return {**arguments, ORDER: orders} if is_unsorted else arguments
 
-    def visit(data: Any, node: LayoutNode) -> None:
-        if type(data) is dict:
-            ranks = {name: rank for rank, name in enumerate(sorted(data))}
-            orders.append([ranks[name] for name in data])
-            if not node.fields and [*data] != [*ranks]:
-                unsorted.append(data)
-            for name, each in data.items():
-                visit(each, layout[node.fields.get(name, node.values)])
-        for each in data if type(data) is list else ():
-            visit(each, layout[node.items])
 
-    visit(arguments, layout[ROOT])
-    return {**arguments, ORDER: orders} if unsorted else arguments
+def _objects(data: Any, node: LayoutNode, layout: Layout) -> Iterator[tuple[dict[str, Any], LayoutNode]]:
+    if type(data) is dict:
+        yield data, node
+        for name, each in data.items():
+            yield from _objects(each, layout[node.fields.get(name, node.values)], layout)
+    for each in data if type(data) is list else ():
+        yield from _objects(each, layout[node.items], layout)
 
 
 def in_order(stored: Any) -> Any:
     """Return a run's stored input as it was given."""
-
-    def visit(data: Any, orders: Iterator[list[int]]) -> Any:
-        if type(data) is dict:
-            names = sorted(data)
-            return {names[rank]: visit(data[names[rank]], orders) for rank in next(orders)}
-        return [visit(each, orders) for each in data] if type(data) is list else data
-
     if type(stored) is not dict or ORDER not in stored:
         return stored
-    return visit({name: each for name, each in stored.items() if name != ORDER}, iter(stored[ORDER]))
+    return _reordered({name: each for name, each in stored.items() if name != ORDER}, iter(stored[ORDER]))
+
+
+def _reordered(data: Any, orders: Iterator[list[int]]) -> Any:
+    if type(data) is dict:
+        names = sorted(data)
+        return {names[rank]: _reordered(data[names[rank]], orders) for rank in next(orders)}
+    return [_reordered(each, orders) for each in data] if type(data) is list else data

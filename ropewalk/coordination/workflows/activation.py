@@ -52,7 +52,7 @@ from ropewalk.coordination.workflows.replay import (
     text_of,
 )
 from ropewalk.coordination.workflows.state import JSON, Entry, State, What
-from ropewalk.coordination.workflows.step_executor import StepExecutor
+from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cancelling
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.errors import Rejected, described
 from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
@@ -209,7 +209,7 @@ class _Run:
         finally:
             self._is_gone = True
             self._workers.close()
-            self._loop.call_soon(self._replay.close)
+            self._loop.call_soon(self._replay.discard)
 
     def notify(self) -> None:
         """Have the journal read again, since it may have new entries."""
@@ -466,7 +466,7 @@ class _Run:
                 return What.REFUSED, self._workflow.stored_refusal(error), text_of(error)[:WORDS_CHARS_MAX]
             except BaseException as error:
                 # The supervisor: whatever a step raises, it may have been done. Some libraries raise no Exception.
-                if _is_cancelled() or isinstance(error, KeyboardInterrupt | GeneratorExit):
+                if is_cancelling() or isinstance(error, KeyboardInterrupt | GeneratorExit):
                     raise
                 why = described(error)
             else:
@@ -595,9 +595,3 @@ def _checked(value: Any, function: Function | Call[Any], step: str) -> bytes:
             f"The result of {step} is not what {function.__name__} is annotated with: {error}"
         ) from error
     return encoded
-
-
-def _is_cancelled() -> bool:
-    """Return True if the current task itself is being cancelled, not just something that it awaits."""
-    task = asyncio.current_task()
-    return task is not None and task.cancelling() > 0

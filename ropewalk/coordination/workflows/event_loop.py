@@ -30,8 +30,11 @@ class _Numbered(asyncio.Task[Any]):
     """A task with a deterministic hash, because `TaskGroup` cancels its tasks in set order."""
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], *, number: int, **options: Any) -> None:
-        self._number = number
+        # asyncio adds each task to one weak set for the process, where the equal numbers of all runs would collide.
+        # A weak reference keeps its first hash, so the task still leaves that set.
+        self._number = object.__hash__(self)
         super().__init__(coroutine, **options)
+        self._number = number
 
     def __hash__(self) -> int:
         return self._number
@@ -45,7 +48,6 @@ class WorkflowEventLoop:
         self._numbers = count()
         self._context = Context()
         self._tasks: set[asyncio.Task[Any]] = set()
-        self._loop = cast(asyncio.AbstractEventLoop, self)
 
     def run(self) -> None:
         """Run ready callbacks until none is left. Raises UnavailableInWorkflow if they never stop."""
@@ -98,6 +100,10 @@ class WorkflowEventLoop:
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """Ignore the error: a branch that is no longer awaited may fail or be abandoned."""
+
+    @property
+    def _loop(self) -> asyncio.AbstractEventLoop:
+        return cast(asyncio.AbstractEventLoop, self)
 
     @property
     def _is_running(self) -> bool:

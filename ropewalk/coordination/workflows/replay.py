@@ -235,6 +235,11 @@ class Replay:
             with suppress(UnavailableInWorkflow, SystemExit):
                 self._turns.close()
 
+    def discard(self) -> None:
+        """Close, and drop the steps. They may refer to this replay, so only the garbage collector would free it."""
+        self.close()
+        self.asked, self.new, self._main = {}, [], None
+
     def to_undo(self) -> Iterator[StepRequest]:
         """Yield the steps that are to be undone, newest first."""
         begun = [ask for ask in self.asked.values() if ask.begun and isinstance(ask.what, Do)]

@@ -84,7 +84,7 @@ class StepExecutor:
         self._is_due = True
 
     async def _work(self) -> None:
-        own = cast("asyncio.Task[object]", asyncio.current_task())
+        # A variable for the task would form a reference cycle with the traceback of its cancellation.
         while True:
             self._is_due = False
             for _ in range(_TOGETHER_MAX):
@@ -95,11 +95,11 @@ class StepExecutor:
                     # In case this step blocks.
                     self._wake()
                 # A step that has waited, or has cancelled its own task, must not take the next one with it.
-                if await _apart(begin()) or own.cancelling():
+                if await _apart(begin()) or is_cancelling():
                     return
             if self._is_due or self._idle is not None:
                 return
-            idle = self._idle = own.get_loop().create_future()
+            idle = self._idle = asyncio.get_running_loop().create_future()
             try:
                 await idle
             except asyncio.CancelledError:
@@ -108,6 +108,12 @@ class StepExecutor:
                     self._is_due = False
                     self._wake()
                 raise
+
+
+def is_cancelling() -> bool:
+    """Return True if the current task itself is being cancelled, not just something that it awaits."""
+    task = asyncio.current_task()
+    return task is not None and task.cancelling() > 0
 
 
 async def _settled(own: "asyncio.Task[object]") -> None:

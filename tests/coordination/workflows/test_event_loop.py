@@ -34,6 +34,18 @@ class Asked:
         return [name for name, _ in self.open]
 
 
+def test_a_task_is_not_compared_with_those_of_other_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    comparisons: list[None] = []
+    first, *others = runs = [Asked() for _ in range(50)]
+    tasks = [first.run(first.ask("a"))]
+    monkeypatch.setattr(type(tasks[0]), "__eq__", lambda one, other: comparisons.append(None) or one is other)
+    tasks += [each.run(each.ask("a")) for each in others]
+    assert not comparisons
+    assert set(map(hash, tasks)) == {0}
+    for each in runs:
+        each.answer()
+
+
 def test_it_runs_until_every_branch_waits() -> None:
     asked = Asked()
 
