@@ -35,6 +35,7 @@ from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.sql_constraints import add_implied_indexes, warn_of_sql_constraints
+from ropewalk.app.serving.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.serving.lifespan import Opening, fewer_collections
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.read_sets import note_clock
@@ -663,6 +664,8 @@ class App:
         partitions: int | None = None,
         together: "Sequence[App | Service]" = (),
         cache_mb: int | None = None,
+        mirror: str | Mapping[str, str] | None = None,
+        mirror_private: bool = False,
         **options: Any,
     ) -> Opening["Node"]:
         """Run the app in this process on an engine, such as "sqlite:data", until the block ends.
@@ -675,19 +678,23 @@ class App:
         `partitions` is the number for new data, by default 1. Existing data knows its own, and refuses another.
         The apps and services in `together` run on the same node, so they can subscribe and enqueue among each other.
         `cache_mb` sizes the cache of stored rows, which all apps of the process share, as ROPEWALK_CACHE_MB does.
+        `mirror` is a database, sqlite:FILE or postgresql://…, that gets this app's tables, or a dict of them by the
+        names of apps. It gets private fields only with `mirror_private`.
         """
         self._check_together(together)
         if cache_mb is None:
             process_cache()  # An invalid variable is reported before anything is stored.
         else:
             set_cache_budget(cache_mb)
-        return Opening(lambda: self._open(engine, together, options, work=work, partitions=partitions))
+        databases = DatabaseOptions(by_app("mirror", mirror, self.name), mirror_private)
+        return Opening(lambda: self._open(engine, together, databases, options, work=work, partitions=partitions))
 
     @asynccontextmanager
     async def _open(
         self,
         engine: str | Engine,
         together: "Sequence[App | Service]",
+        databases: DatabaseOptions,
         options: Mapping[str, Any],
         *,
         work: bool,
@@ -701,8 +708,9 @@ class App:
             if app._connections:
                 raise AppUsageError(f"The app {app.name} is connected to a URL. Use either `connect` or `open`.")
         options, codes = {"check": False, **options}, [each.code for each in apps]
-        others = [Companion(each.service(work=work) if isinstance(each, App) else each) for each in together]
-        service = extend(self.service(work=work, partitions=partitions), companions=others)
+        others = [each.service(work=work) if isinstance(each, App) else each for each in together]
+        service, *others = with_databases([self.service(work=work, partitions=partitions), *others], databases)
+        service = extend(service, companions=[Companion(each) for each in others])
         check_subscriptions([service])
         async with open_worker(service, codes, engine, options, is_mounted=self._is_mounted) as (node, backend):
             with ExitStack() as stack:

@@ -211,8 +211,11 @@ class AppState(StoreMachine):
 
     def results_holding_timers(self, time_ns: int) -> bytes:
         """Return the results of a record that only holds the timers. An earlier hold keeps its time."""
-        writes = [TIMER_HOLD, (self.held_ns or time_ns).to_bytes(8)]
-        return msgspec.msgpack.encode(Results([], writes, [], [], [], [], [], self._queue_start))
+        return self.results_writing(TIMER_HOLD, (self.held_ns or time_ns).to_bytes(8))
+
+    def results_writing(self, key: bytes, value: bytes) -> bytes:
+        """Return the results of a record that only writes one key."""
+        return msgspec.msgpack.encode(Results([], [key, value], [], [], [], [], [], self._queue_start))
 
     def discard_waiters(self) -> None:
         """Forget a leader's decisions. A mere replica has none."""

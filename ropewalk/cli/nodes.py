@@ -13,6 +13,7 @@ Checked by: tests/cli/test_nodes.py
 
 import asyncio
 import functools
+import os
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -28,7 +29,7 @@ from ropewalk.access.service import node_folder
 from ropewalk.cli.launcher import launch, node_engine, node_name
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
-from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.options import SecretText, stacked
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
 from ropewalk.host.system import free_ports
 from ropewalk.http.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
@@ -113,7 +114,8 @@ def client_of(process: Running, access: AccessFolder | None, *, timeout_s: float
 def words_of(context: click.Context, *, but: Collection[str] = _REPLACED) -> Callable[[int], list[str]]:
     """Return a function that rebuilds this command's arguments for a given node number.
 
-    Options named in `but` are omitted: by default, those that `--nodes` sets itself.
+    Options named in `but` are omitted: by default, those that `--nodes` sets itself. Secrets go into the
+    environment that children inherit, since all users of a machine can read arguments.
     """
     path: list[str] = []
     above: click.Context | None = context
@@ -132,6 +134,8 @@ def words_of(context: click.Context, *, but: Collection[str] = _REPLACED) -> Cal
             values = value if isinstance(value, tuple) else (value,)
             if isinstance(parameter, click.Argument):
                 found += [str(each) for each in values]
+            elif isinstance(parameter.type, SecretText):
+                os.environ[str(parameter.envvar)] = "\n".join(values)
             elif cast(click.Option, parameter).is_flag:
                 found += [parameter.opts[0]] if value else []
             else:

@@ -13,11 +13,11 @@ from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from ropewalk.cli.namespaces import run_folder
 from ropewalk.cli.supervisor import run_once
 from ropewalk.errors import NotAccepted
 from ropewalk.host.signals import cancelled_by, unhandled
 from ropewalk.host.tasks import background_tasks
+from ropewalk.storage.run_folders import run_folder
 
 _AS_HERE: Final[Mapping[str, str]] = {}
 

@@ -5,6 +5,7 @@ Both have logs of their own with Ropewalk's machines, and an app's log keeps res
 Checked by: tests/cli/test_archive.py, tests/app/resharding/test_copies.py
 """
 
+import os
 import shlex
 from collections.abc import Iterator, Sequence
 from typing import cast
@@ -12,8 +13,10 @@ from typing import cast
 import msgspec
 
 from ropewalk.app.background.job_deploys import recovered_queue
+from ropewalk.app.execution.mirror_reports import has_mirrors
 from ropewalk.app.exports.copies import apps_in, recovered_partition
 from ropewalk.app.state import AppState
+from ropewalk.app.store.schema import RESTORE_ID
 from ropewalk.app.workflows import journal_log
 from ropewalk.coordination.jobs.messages import ListQueues, PauseQueue, QueueView
 from ropewalk.coordination.jobs.service import queue_service
@@ -136,11 +139,24 @@ async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None
     work.unknown += [f"The timers of {name} are not held, because it is not an app." for name in sorted(others)]
 
 
+async def mark_mirrored_apps(engine: Engine, head: Head, *, pauses: bool) -> None:
+    """Give restored apps that are mirrored or paused a new id, so that `--mirror` spares the original's tables."""
+    for at in head.partitions.values():
+        if at.partition == 0 and at.base != START and await apps_in(head, engine, at.service):
+            partition = await recovered_partition(engine, place := PartitionId(at.service, 0, at.partitions))
+            machine = cast(AppState, partition.machine)
+            if pauses or has_mirrors(machine.store):
+                await _append(engine, place, partition, machine.results_writing(RESTORE_ID, os.urandom(16)))
+
+
 async def _hold(engine: Engine, place: PartitionId, time_ns: int) -> None:
-    """Append the hold to a partition's last term. A new term would need the retention that the app's code sets."""
     partition = await recovered_partition(engine, place)
-    machine = cast(AppState, partition.machine)
-    notes = [Evaluated(machine.results_holding_timers(time_ns))]
+    await _append(engine, place, partition, cast(AppState, partition.machine).results_holding_timers(time_ns))
+
+
+async def _append(engine: Engine, place: PartitionId, partition: Partition, results: bytes) -> None:
+    """Append results to a partition's last term. A new term would need the retention that the app's code sets."""
+    machine, notes = partition.machine, [Evaluated(results)]
     record = Record(
         Kind.BATCH, machine.version, partition.term, partition.time_ns, partition.head, new_writer(), [], notes
     )

@@ -20,12 +20,14 @@ import msgspec
 from ropewalk.app.application import App, check_subscriptions
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.registry import APP_CODE
+from ropewalk.app.serving.databases import AppAddresses, DatabaseOptions, with_databases
 from ropewalk.cli.foreground import ServeOptions, run_services
 from ropewalk.cli.local_sites import placed_at, sited
 from ropewalk.cli.nodes import clustered
 from ropewalk.cli.reloader import reloading
 from ropewalk.cli.workers import WORKERS_MAX
-from ropewalk.cli_toolkit.options import Seconds, as_region, stacked
+from ropewalk.cli_toolkit.options import Seconds, SecretText, as_region, stacked
+from ropewalk.cli_toolkit.terminal import reporting
 from ropewalk.core.limits import PARTITIONS_MAX, REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import Rejected, RopewalkError
@@ -309,6 +311,23 @@ def _as_origins(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -
         raise click.BadParameter(str(error)) from error
 
 
+def _app_addresses(texts: tuple[str, ...]) -> AppAddresses:
+    """Parse values of the form [APP=]URL."""
+    return [(at[1], at[2]) if (at := re.fullmatch(r"([\w.-]+)=(.*)", text)) else ("", text) for text in texts]
+
+
+def _as_databases(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+    """Check addresses before `--nodes` or `--reload` start any process."""
+    for _app, address in _app_addresses(texts):
+        from ropewalk.app.sql.addresses import checked_address
+
+        try:
+            checked_address(address)
+        except Rejected as error:
+            raise click.BadParameter(str(error)) from None
+    return texts
+
+
 @click.command()
 @click.argument("service", metavar="MODULE:SERVICE", callback=_well_formed)
 @click.argument("others", metavar="[MODULE:SERVICE]...", nargs=-1, callback=_well_formed)
@@ -329,6 +348,17 @@ def _as_origins(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -
     callback=_as_origins,
     help="Let web pages of this origin call the service (CORS), as in https://app.example.org. May be repeated.",
 )
+@click.option(
+    "--mirror",
+    type=SecretText(),
+    multiple=True,
+    metavar="[APP=]URL",
+    envvar="ROPEWALK_MIRROR",
+    callback=_as_databases,
+    help="Keep an app's tables in sqlite:FILE or postgresql://USER@HOST/DATABASE. May be repeated. "
+    "Or set ROPEWALK_MIRROR.",
+)
+@click.option("--mirror-private", is_flag=True, help="With --mirror: include private fields and secrets.")
 @reloading
 @sited
 @serve_options(engine="memory:")
@@ -340,6 +370,8 @@ def serve(
     partitions: int | None,
     no_work: bool,
     origins: tuple[str, ...],
+    mirror: tuple[str, ...],
+    mirror_private: bool,
     place: ServeOptions,
     as_json: bool,
     site: str,
@@ -367,6 +399,8 @@ def serve(
         if not any(JOB_KINDS.of(each) for each in services):
             raise click.UsageError(f"{service} has no jobs, so --no-work has no effect. Leave it out.")
         services = [extend(each, RUNS_JOBS.to(False)) for each in services]
+    with reporting():
+        services = with_databases(services, DatabaseOptions(_app_addresses(mirror), mirror_private))
     run_services(placed_at(services, site, peers), there, as_json=as_json)
 
 

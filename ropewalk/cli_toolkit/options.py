@@ -92,3 +92,11 @@ def as_cents(_: click.Context, __: click.Parameter, text: str) -> int:
         raise click.BadParameter(f"{text!r} is not an amount. Use dollars, like 12.50.")
     dollars, cents = written.groups(default="")
     return int(dollars + cents.ljust(2, "0"))
+
+
+class SecretText(click.types.StringParamType):
+    """The type of a repeatable option that may hold passwords. Children get it in its `envvar`, one value a line."""
+
+    def split_envvar_value(self, rv: str) -> list[str]:
+        """Return the variable's lines that are not blank."""
+        return [line.strip() for line in rv.splitlines() if line.strip()]

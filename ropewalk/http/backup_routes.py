@@ -22,7 +22,7 @@ from starlette.types import Receive, Scope, Send
 
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, is_closing
-from ropewalk.runtime.backup import Backup, CannotResume, open_backup, open_step
+from ropewalk.runtime.backup import Backup, open_step_or_backup
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import BYTES, Operation
 from ropewalk.storage.backup_format import StepRequest
@@ -57,12 +57,7 @@ async def _back_up(node: Node, request: Request) -> Response:
     for note in node.cluster.backup_notes:
         await note(request)
     async with AsyncExitStack() as kept:
-        opening = open_backup(node) if step is None else open_step(node, step.since, step.logs, step.wait_s)
-        try:
-            backup = await kept.enter_async_context(opening)
-        except CannotResume as error:
-            backup = await kept.enter_async_context(open_backup(node))
-            backup.head = msgspec.structs.replace(backup.head, restart=error.reason)
+        backup = await kept.enter_async_context(open_step_or_backup(node, step))
         return _Streamed(backup, kept.pop_all(), request)
 
 

@@ -32,6 +32,8 @@ from functools import cache, partial
 from importlib.metadata import version
 from typing import Final, NamedTuple, cast
 
+import msgspec
+
 from ropewalk.core import chain
 from ropewalk.core.chain import Position
 from ropewalk.core.consistent_cut import Reached, check_cut, missing_logs
@@ -55,6 +57,7 @@ from ropewalk.storage.backup_format import (
     Part,
     PartitionAt,
     Piece,
+    StepRequest,
 )
 from ropewalk.storage.blobs.port import BlobRef, BlobStore
 from ropewalk.storage.engine import Storage
@@ -161,6 +164,19 @@ async def open_step(
                 raise CannotResume(f"{log} {problem} position {starts[log].position}.", reason=reason)
         bases = {log: start.position for log, start in starts.items()}
         yield Backup(_head(node, bases, cut, time_ns, is_step=True), sources)
+
+
+@asynccontextmanager
+async def open_step_or_backup(node: Node, step: StepRequest | None) -> AsyncIterator["Backup"]:
+    """Open a step. Without one, or if the logs don't continue there, open a backup."""
+    async with AsyncExitStack() as kept:
+        opening = open_backup(node) if step is None else open_step(node, step.since, step.logs, step.wait_s)
+        try:
+            backup = await kept.enter_async_context(opening)
+        except CannotResume as error:
+            backup = await kept.enter_async_context(open_backup(node))
+            backup.head = msgspec.structs.replace(backup.head, restart=error.reason)
+        yield backup
 
 
 async def complete_cut(node: Node, *, pauses: bool = True) -> Mapping[str, Reached]:

@@ -173,6 +173,11 @@ LEADER_TASK: Final = ExtensionKey[Callable[[Any], Coroutine[Any, Any, None]] | N
 )
 """A task that gets the service's node, and runs where its first partition is led. It is restarted after errors."""
 
+ADDED_LEADER_TASKS: Final = ExtensionKey[tuple[Callable[[Any], Coroutine[Any, Any, None]], ...]](
+    "ropewalk.added_leader_tasks", default=()
+)
+"""Tasks like `LEADER_TASK` that a node's options add. Each fails and restarts on its own."""
+
 PurgeHook = Callable[[Any], Awaitable[None]]
 """A function that is awaited with the service's node, on every node. If it raises, the purge fails."""
 

@@ -39,6 +39,7 @@ from ropewalk.runtime.cluster import Cluster, Placement
 from ropewalk.runtime.cluster.headroom import report_headroom
 from ropewalk.runtime.event_readers import pass_on_readers, reader_findings
 from ropewalk.runtime.extensions import (
+    ADDED_LEADER_TASKS,
     AFTER_PURGE,
     BEFORE_PURGE,
     BEFORE_START,
@@ -353,7 +354,7 @@ class _Process:
         for node in self.nodes.values():
             for follower in node.service.followers:
                 yield _follow(node, follower, self.closing, is_shared=self._switchboard is not None)
-            if (task := LEADER_TASK.of(node.service)) is not None:
+            for task in filter(None, (LEADER_TASK.of(node.service), *ADDED_LEADER_TASKS.of(node.service))):
                 yield _supervise(node, partial(task, node), self.closing, is_shared=self._switchboard is not None)
 
     def workers(self) -> Iterator[Coroutine[object, object, None]]:

@@ -6,10 +6,8 @@ Checked by: tests/app/sql/test_commands.py
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
-from functools import partial
-from pathlib import Path
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager
 from typing import Final
 
 import click
@@ -18,26 +16,20 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn
 
 from ropewalk.app.cli.mirror_reporter import MirrorReporter
 from ropewalk.app.execution.mirror_reports import MirrorCondition
+from ropewalk.app.sql.addresses import target_opener
 from ropewalk.app.sql.changes import ChangeReader
-from ropewalk.app.sql.mirror import MirrorStalled, OtherApp, SqlMirror, stored_states
-from ropewalk.app.sql.sqlite import open_sqlite
-from ropewalk.app.sql.target import OtherMirror, SqlTarget
+from ropewalk.app.sql.mirror import OtherApp, SqlMirror
+from ropewalk.app.sql.mirror_run import MirrorRun, NoteCondition
+from ropewalk.app.sql.target import OtherMirror
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
 from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import command_error, error_console, say
-from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, reason_of, sentence
+from ropewalk.errors import NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import BYTES
 from ropewalk.storage.backup_format import StepRequest
 
-_STEP_S: Final = 0.1
-"""The least time between two steps. Fewer, larger steps cost the node less."""
-
-_IDLE_S: Final = 5.0
-"""How long a step waits for a change, and so how old `as_of` is at most in the mirror of an idle app."""
-
-_RETRY_MAX_S: Final = 10.0
 _PROGRESS_S: Final = 5.0
 """The time between two lines of progress, if standard error is not a terminal."""
 
@@ -79,7 +71,11 @@ def mirror(
     """
     if replace and not once:
         raise click.UsageError("Use --replace with --once, and then follow the app without both.")
-    open_target, reporter = _opener(to), MirrorReporter(url, app, to, follows=not once)
+    try:
+        open_target = target_opener(to)
+    except Rejected as error:
+        raise click.BadParameter(str(error), param_hint="--to") from None
+    reporter = MirrorReporter(url, app, to, follows=not once)
     if forget:
         if once or with_private:
             raise click.UsageError("--forget copies nothing. Leave out --once and --private.")
@@ -103,20 +99,6 @@ def mirror(
                 run.follow(open_target, announce)
             finally:
                 signal.signal(signal.SIGTERM, previous)
-
-
-_Note = Callable[[MirrorCondition | None], None]
-_Opener = Callable[[], AbstractContextManager[SqlTarget]]
-
-
-def _opener(to: str) -> _Opener:
-    if to.startswith(("postgresql://", "postgres://")):
-        from ropewalk.app.sql.postgresql import open_postgresql
-
-        return partial(open_postgresql, to)
-    if to.startswith("sqlite:") and (file := to.removeprefix("sqlite:")) and not file.startswith(("//", ":")):
-        return partial(open_sqlite, Path(file).expanduser())
-    raise click.BadParameter("Use sqlite:FILE, without //, or postgresql://USER@HOST/DATABASE.", param_hint="--to")
 
 
 class _Display:
@@ -162,80 +144,10 @@ class _Display:
             self._bar.remove_task(task)
 
 
-class MirrorRun:
-    """One command's work on a mirror. Made by `open_run`."""
-
-    def __init__(
-        self, reader: ChangeReader, display: _Display, note: _Note, app: str | None, *, with_private: bool
-    ) -> None:
-        self._reader, self._display, self._note = reader, display, note
-        self._mirror_in = partial(
-            SqlMirror, reader, app=app, with_private=with_private, on_news=display.news, on_progress=display.progress
-        )
-
-    def catch_up(self, open_target: _Opener, *, replaces: bool = False) -> SqlMirror:
-        """Bring a target up to date."""
-        with open_target() as target, closing(self._display):
-            current = self._mirror_in(target, replaces=replaces)
-            while not current.advance():
-                time.sleep(_STEP_S)
-            if missing := current.missing_values():
-                self._display.news(missing)
-            self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.DONE)
-            return current
-
-    def follow(self, open_target: _Opener, announce: Callable[[SqlMirror], None]) -> None:
-        """Keep a target up to date. Once it and the app have been reached, transient errors are retried."""
-        pause_s, is_standby = _STEP_S, False
-        while True:
-            try:
-                with open_target() as target:
-                    if is_standby:
-                        _await_other_mirror(target)
-                    for _ in self._steps(self._mirror_in(target), announce):
-                        pause_s = _STEP_S
-            except (NotAccepted, Damaged, OSError) as error:
-                if not self._reader.has_answered:
-                    raise
-                self._reader.close()
-                is_standby = isinstance(error, OtherMirror)
-                self._note(None if is_standby else MirrorCondition.STALLED)
-                self._display.news(f"{sentence(reason_of(error))} The mirror keeps trying.")
-                time.sleep(pause_s := min(2 * pause_s, _RETRY_MAX_S))
-
-    def _steps(self, current: SqlMirror, announce: Callable[[SqlMirror], None]) -> Iterator[None]:
-        """Yield whenever the mirror is current. It is announced at first, and after any news."""
-        is_announced, began_s, missing = False, 0.0, ""
-        while True:
-            time.sleep(max(0, began_s + _STEP_S - time.monotonic()))
-            began_s = time.monotonic()
-            try:
-                if not current.advance(_IDLE_S if is_announced else 0):
-                    continue
-            except MirrorStalled as error:
-                self._display.news(f"{error} The mirror waits.")
-                self._note(MirrorCondition.STALLED)
-                time.sleep(_RETRY_MAX_S)
-                continue
-            self._display.close()
-            if missing != (missing := current.missing_values()) and missing:
-                self._display.news(missing)
-            self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.FOLLOWING)
-            if not is_announced or self._display.last_news:
-                announce(current)
-                is_announced, self._display.last_news = True, ""
-            yield
-
-
-def _await_other_mirror(target: SqlTarget) -> None:
-    """Wait until no other mirror writes to a target any more."""
-    last = None
-    while last != (last := stored_states(target)):
-        time.sleep(2 * _IDLE_S)
-
-
 @contextmanager
-def open_run(url: str, app: str | None, *, with_private: bool, note: _Note = lambda _: None) -> Iterator[MirrorRun]:
+def open_run(
+    url: str, app: str | None, *, with_private: bool, note: NoteCondition = lambda _: None
+) -> Iterator[MirrorRun]:
     """Connect to an app. An error in the block ends the command with its message and exit code."""
 
     @contextmanager

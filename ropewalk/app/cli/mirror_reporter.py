@@ -5,19 +5,16 @@ A thread sends them, since one copy can take an hour.
 Checked by: tests/app/sql/test_reports.py
 """
 
-import re
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from pathlib import Path
 from threading import Event, Thread
 from typing import Final
 
 import click
 
 from ropewalk.app.execution.mirror_reports import REPORT_INTERVAL_S, REPORTS_PATH, MirrorCondition, MirrorReport
+from ropewalk.app.sql.addresses import id_and_name
 from ropewalk.cli_toolkit.client import Refusal, WrongService, json_with, open_command_client
-from ropewalk.core.codec import checksum
-from ropewalk.net.urls import without_password
 
 _ANSWER_S: Final = 5.0
 
@@ -26,11 +23,8 @@ class MirrorReporter:
     """The reports of the mirror at `to`. Without a `condition` it sends none: another mirror may be writing there."""
 
     def __init__(self, url: str, app: str | None, to: str, *, follows: bool) -> None:
-        is_file = to.startswith("sqlite:")
-        place = str(Path(to.removeprefix("sqlite:")).expanduser().resolve()) if is_file else without_password(to)
-        name = Path(place).name if is_file else "".join(place.partition("?")[0].split("/")[3:][-1:])
-        self._url, self._id = url, checksum(place.encode(errors="replace")).hex()
-        self._name, self._follows = re.sub(r"[^\w .-]", "_", name)[:64] or "PostgreSQL", follows
+        self._url, self._follows = url, follows
+        self._id, self._name = id_and_name(to)
         self.app = app
         self.condition: MirrorCondition | None = None
         self._is_due, self._has_ended = Event(), False

@@ -99,6 +99,11 @@ def mirror_findings(store: Readable, app: str, now_ns: int) -> Iterator[Finding]
             )
 
 
+def has_mirrors(store: Readable) -> bool:
+    """Return True if a mirror has reported, and was not forgotten."""
+    return bool(store.get(_KEY))
+
+
 def _reports_in(store: Readable, now_ns: int) -> list[tuple[MirrorReport, int]]:
     reports = msgspec.json.decode(store.get(_KEY) or b"[]", type=list[tuple[MirrorReport, int]])
     return [(report, time_ns) for report, time_ns in reports if now_ns < time_ns + _KEPT_NS]

@@ -42,7 +42,16 @@ from ropewalk.app.sql.layout import (
 from ropewalk.app.sql.target import OtherMirror, RowRefused, SqlTarget
 from ropewalk.app.sql.values import RowConverter, ValueNotes
 from ropewalk.app.store.keys import END
-from ropewalk.app.store.schema import ORIGIN, PREFIX_BYTES, SCHEMA, Schema, TableSchema, decode_schema, prefix_of
+from ropewalk.app.store.schema import (
+    ORIGIN,
+    PREFIX_BYTES,
+    RESTORE_ID,
+    SCHEMA,
+    Schema,
+    TableSchema,
+    decode_schema,
+    prefix_of,
+)
 from ropewalk.core.codec import checksum
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import Rejected
@@ -91,6 +100,8 @@ class _State(msgspec.Struct):
     widenings: dict[str, list[str]] = {}
     origins: set[bytes] = set()
     """The partitions' `schema.ORIGIN`, which tell apart apps of one name."""
+    restore_id: bytes = b""
+    """The data's `schema.RESTORE_ID`, which tells a restored copy from its original."""
 
 
 class OtherApp(Rejected):
@@ -109,7 +120,8 @@ class SqlMirror:
     """One app's mirror in an open target. `advance` may be called again after MirrorStalled, but no other error.
 
     `on_news` gets sentences for the operator, and `on_progress` an activity, how much of it is done, and its total.
-    It `replaces` the mirror of another app of the same name only if asked to.
+    It `replaces` the mirror of another app of the same name only if asked to. Without `follows_restores`, a restored
+    copy counts as another app.
     """
 
     def __init__(
@@ -120,13 +132,14 @@ class SqlMirror:
         app: str | None = None,
         with_private: bool = False,
         replaces: bool = False,
+        follows_restores: bool = True,
         on_news: Callable[[str], None] = lambda _: None,
         on_progress: Callable[[str, int, int | None], None] = lambda *_: None,
         batch_bytes: int = _BATCH_BYTES,
     ) -> None:
         self._reader, self._target, self._with_private = reader, target, with_private
         self._on_news, self._on_progress, self._batch_bytes = on_news, on_progress, batch_bytes
-        self._replaces, self._reason_to_copy = replaces, ""
+        self._replaces, self._follows_restores, self._reason_to_copy = replaces, follows_restores, ""
         self._encoded: list[str] = []
         """The state as this mirror last read or wrote it. Behind a pooler, no lock keeps other mirrors out."""
         self._state = self._stored_state() or _State(_FORMAT, app or "", os.urandom(16))
@@ -205,6 +218,8 @@ class SqlMirror:
                 counts = [at.partitions for log, at in step.head.partitions.items() if log in tables.positions]
                 if counts and counts[0] > len(tables.positions):
                     raise _Outdated(f"The app's number of partitions is now {counts[0]}.")
+                if step.head.restart == "diverged":
+                    self._check_may_restore()
                 raise _Outdated(_REASONS.get(step.head.restart, "The log doesn't continue the tables."))
             with self._transaction():
                 self._apply(step, tables)
@@ -225,6 +240,8 @@ class SqlMirror:
             _inherit_versions(tables, step.head, log)
             if ORIGIN in writes:
                 self._state.origins.add(writes[ORIGIN])
+            if RESTORE_ID in writes:
+                self._take_restore_id(writes[RESTORE_ID])
             if SCHEMA in writes:
                 self._adopt(tables, log, decode_schema(writes[SCHEMA]))
             names = {prefix_of(number): name for name, (number, _) in tables.versions.get(log, {}).items()}
@@ -371,6 +388,9 @@ class SqlMirror:
             self._follow(state.staged)
         with self._reader.read(None) as backup:
             positions = self._positions_in(backup.head)
+            mirrored = state.live.positions if state.live else {}
+            if any(log not in positions or positions[log].position < at.position for log, at in mirrored.items()):
+                self._check_may_restore()
             self._reader.spool(state.staged.positions if state.staged else positions)
             frames = chain([backup.head], backup.frames)
             staged = on_copy(frames, state.app or None, partial(self._stage, backup.head))
@@ -391,7 +411,20 @@ class SqlMirror:
                 "at another time. Nothing was changed. Check the URL, or use another database or schema. To "
                 "overwrite the mirror, run with --once --replace."
             )
+        self._take_restore_id(copy.machines[0].store.get(RESTORE_ID) or b"")
         state.origins = origins
+
+    def _take_restore_id(self, restore_id: bytes) -> None:
+        if restore_id != self._state.restore_id:
+            self._check_may_restore()
+        self._state.restore_id = restore_id
+
+    def _check_may_restore(self) -> None:
+        if self._state.live and not self._follows_restores:
+            raise OtherApp(
+                f"{self._target.place} mirrors another history of {self.app}: the data was restored or replaced. "
+                "Nothing was changed. To overwrite the mirror, run `ropewalk mirror --once --replace --to DATABASE`."
+            )
 
     def _stage(self, head: Head, copy: AppCopy) -> _Tables | None:
         """Fill the staging tables, and return them. Return None if the app must finish a migration first."""

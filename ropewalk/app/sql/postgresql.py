@@ -301,9 +301,8 @@ class PostgresTarget(SqlTarget):
         super()._drop_index(table, index)
 
 
-@contextmanager
-def open_postgresql(url: str) -> Iterator[PostgresTarget]:
-    """Connect. Without a pooler, hold the advisory lock of the current schema."""
+def connection_options(url: str) -> dict[str, Any]:
+    """Return the options for libpq in a URL. Raises Rejected if it is invalid."""
     place = without_password(url)
     try:
         options: dict[str, Any] = {**_DEFAULTS, **conninfo_to_dict(url), "client_encoding": "utf8"}
@@ -312,6 +311,13 @@ def open_postgresql(url: str) -> Iterator[PostgresTarget]:
     except (psycopg.Error, ValueError):
         # libpq's messages would quote the password.
         raise Rejected(f"{place} is invalid. Check its options, and percent-encode its password.") from None
+    return options
+
+
+@contextmanager
+def open_postgresql(url: str) -> Iterator[PostgresTarget]:
+    """Connect. Without a pooler, hold the advisory lock of the current schema."""
+    place, options = without_password(url), connection_options(url)
     # PgBouncer refuses or ignores this option, so each transaction sets it.
     if search_path := _SEARCH_PATH.fullmatch(options.get("options", "")):
         del options["options"]

@@ -202,13 +202,18 @@ class SqliteTarget(SqlTarget):
         return {table: set() for table in tables}
 
 
-@contextmanager
-def open_sqlite(file: Path, *, wait_s: float = LOCK_WAIT_S) -> Iterator[SqliteTarget]:
-    """Open a file, after waiting for another mirror to close it. A new file is private, and stays only if written."""
+def check_file(file: Path) -> None:
+    """Raise Rejected if no database can be at a path."""
     if not file.parent.is_dir():
         raise Rejected(f"The folder {file.parent} doesn't exist. Create it, or name another file.")
     if file.is_dir():
         raise Rejected(f"{file} is a folder. Name a file, such as {file / 'mirror.db'}.")
+
+
+@contextmanager
+def open_sqlite(file: Path, *, wait_s: float = LOCK_WAIT_S) -> Iterator[SqliteTarget]:
+    """Open a file, after waiting for another mirror to close it. A new file is private, and stays only if written."""
+    check_file(file)
     with _locked(file.resolve(), wait_s), ExitStack() as stack:
         if not file.exists():
             file.touch(mode=0o600)

@@ -9,6 +9,7 @@
     il                              the end of the locking enqueued commands, if it is after the queue's start
     ir                              the state of `app.execution.timer_reruns`
     j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
+    jc                              a random id of the last restore, if that was paused or the app has mirrors
     l  home, id                     a lock of another partition: see `app.partitions`
     w                               when the next record is due, while commands wait for locks
     u                               the routing rules: see `app.partitions.retries`
@@ -42,6 +43,7 @@ QUEUE_KEYS: Final = b"k"
 TIMER_HOLD: Final = b"h"
 ISOLATION: Final = b"i"
 JOURNAL: Final = b"j"
+RESTORE_ID: Final = JOURNAL + b"c"
 LOCKS: Final = b"l"
 LOCKS_END: Final = b"m"
 LOCKING_END: Final = b"il"

@@ -27,12 +27,13 @@ from ropewalk.cli.chaos.hosts import TrialHosts, trial_hosts
 from ropewalk.cli.chaos.moves import ReplicaChurn
 from ropewalk.cli.chaos.regions import callers_in
 from ropewalk.cli.chaos.systems import ChaosTarget
-from ropewalk.cli.namespaces import run_apart, run_folder, runs_apart
+from ropewalk.cli.namespaces import run_apart, runs_apart
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.core.placement import REPLICAS
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.nats.engine import NatsEngine
+from ropewalk.storage.run_folders import run_folder
 from ropewalk.testing.cluster.clients import Callers
 from ropewalk.testing.cluster.fault_run import FaultListener, Progress, Ran, run_on_nodes
 from ropewalk.testing.cluster.hosts import Hosts

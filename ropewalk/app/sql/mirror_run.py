@@ -1,0 +1,129 @@
+"""The loop that advances a mirror and retries after errors, for `ropewalk mirror` and for a node's own mirror.
+
+Checked by: tests/app/sql/test_commands.py, tests/app/sql/test_node_mirror.py
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import closing
+from functools import partial
+from typing import Final, Protocol
+
+from ropewalk.app.execution.mirror_reports import MirrorCondition
+from ropewalk.app.sql.addresses import TargetOpener
+from ropewalk.app.sql.changes import ChangeReader
+from ropewalk.app.sql.mirror import MirrorStalled, SqlMirror, stored_states
+from ropewalk.app.sql.target import OtherMirror, SqlTarget
+from ropewalk.errors import Damaged, NotAccepted, reason_of, sentence
+
+_STEP_S: Final = 0.1
+"""The least time between two steps. Fewer, larger steps cost the node less."""
+
+_IDLE_S: Final = 5.0
+"""How long a step waits for a change, and so how old `as_of` is at most in the mirror of an idle app."""
+
+_RETRY_MAX_S: Final = 10.0
+
+NoteCondition = Callable[[MirrorCondition | None], None]
+"""Receives the condition after each step or error. It is None while another mirror writes to the target."""
+
+
+class MirrorDisplay(Protocol):
+    """The operator's view of a mirror."""
+
+    last_news: str
+
+    def news(self, words: str) -> None:
+        """Show a message, unless it is `last_news`."""
+
+    def progress(self, activity: str, done: int, total: int | None) -> None:
+        """Show how much of an activity is done."""
+
+    def close(self) -> None:
+        """Stop showing progress."""
+
+
+class MirrorRun:
+    """One process's work on a mirror. If it `is_unattended`, it retries from the start, and follows no restore."""
+
+    def __init__(
+        self,
+        reader: ChangeReader,
+        display: MirrorDisplay,
+        note: NoteCondition,
+        app: str | None,
+        *,
+        with_private: bool,
+        is_unattended: bool = False,
+    ) -> None:
+        self._reader, self._display, self._note = reader, display, note
+        self._is_unattended = is_unattended
+        self._mirror_in = partial(
+            SqlMirror,
+            reader,
+            app=app,
+            with_private=with_private,
+            follows_restores=not is_unattended,
+            on_news=display.news,
+            on_progress=display.progress,
+        )
+
+    def catch_up(self, open_target: TargetOpener, *, replaces: bool = False) -> SqlMirror:
+        """Bring a target up to date."""
+        with open_target() as target, closing(self._display):
+            current = self._mirror_in(target, replaces=replaces)
+            while not current.advance():
+                time.sleep(_STEP_S)
+            if missing := current.missing_values():
+                self._display.news(missing)
+            self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.DONE)
+            return current
+
+    def follow(self, open_target: TargetOpener, announce: Callable[[SqlMirror], None]) -> None:
+        """Keep a target up to date. Once it and the app have been reached, transient errors are retried."""
+        pause_s, is_standby = _STEP_S, False
+        while True:
+            try:
+                with open_target() as target:
+                    if is_standby:
+                        _await_other_mirror(target)
+                    for _ in self._steps(self._mirror_in(target), announce):
+                        pause_s = _STEP_S
+            except (NotAccepted, Damaged, OSError) as error:
+                if not (self._reader.has_answered or self._is_unattended):
+                    raise
+                self._reader.close()
+                is_standby = isinstance(error, OtherMirror)
+                self._note(None if is_standby else MirrorCondition.STALLED)
+                self._display.news(f"{sentence(reason_of(error))} The mirror keeps trying.")
+                time.sleep(pause_s := min(2 * pause_s, _RETRY_MAX_S))
+
+    def _steps(self, current: SqlMirror, announce: Callable[[SqlMirror], None]) -> Iterator[None]:
+        """Yield whenever the mirror is current. It is announced at first, and after any news."""
+        is_announced, began_s, missing = False, 0.0, ""
+        while True:
+            time.sleep(max(0, began_s + _STEP_S - time.monotonic()))
+            began_s = time.monotonic()
+            try:
+                if not current.advance(_IDLE_S if is_announced else 0):
+                    continue
+            except MirrorStalled as error:
+                self._display.news(f"{error} The mirror waits.")
+                self._note(MirrorCondition.STALLED)
+                time.sleep(_RETRY_MAX_S)
+                continue
+            self._display.close()
+            if missing != (missing := current.missing_values()) and missing:
+                self._display.news(missing)
+            self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.FOLLOWING)
+            if not is_announced or self._display.last_news:
+                announce(current)
+                is_announced, self._display.last_news = True, ""
+            yield
+
+
+def _await_other_mirror(target: SqlTarget) -> None:
+    """Wait until no other mirror writes to a target any more."""
+    last = None
+    while last != (last := stored_states(target)):
+        time.sleep(2 * _IDLE_S)
