@@ -25,6 +25,7 @@ from ropewalk.app.background.cancellation import cancel_runs
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
 from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_senders
+from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
@@ -35,7 +36,6 @@ from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.sql_constraints import add_implied_indexes, warn_of_sql_constraints
-from ropewalk.app.serving.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.serving.lifespan import Opening, fewer_collections
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.read_sets import note_clock

@@ -18,9 +18,9 @@ import click
 import msgspec
 
 from ropewalk.app.application import App, check_subscriptions
+from ropewalk.app.databases import AppAddresses, DatabaseOptions, with_databases
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.registry import APP_CODE
-from ropewalk.app.serving.databases import AppAddresses, DatabaseOptions, with_databases
 from ropewalk.cli.foreground import ServeOptions, run_services
 from ropewalk.cli.local_sites import placed_at, sited
 from ropewalk.cli.nodes import clustered
