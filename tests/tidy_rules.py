@@ -53,6 +53,8 @@ SUPERVISORS = {
     "ropewalk/app/query_runner.py::QueryRunner._reply_to",
     "ropewalk/app/background/job_service.py::_in_thread",
     "ropewalk/app/background/job_service.py::_in_thread.run",
+    "ropewalk/app/frameworks/job_hooks.py::JobHooks.run_in_thread",
+    "ropewalk/app/frameworks/job_hooks.py::JobHooks.run_in_task",
     "ropewalk/app/background/inline_worker.py::InlineWorker._run_command",
     "ropewalk/app/background/inline_worker.py::InlineWorker._attempt",
     "ropewalk/app/background/inline_worker.py::InlineWorker._attempt.attempt",

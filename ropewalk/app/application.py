@@ -516,6 +516,15 @@ class App:
             raise AppUsageError(f"{self.name} already has this feature. Add it once.")
         self._features.append(feature)
 
+    def around_job(self, hook: F) -> F:
+        """Run each attempt of a job or a workflow's own step inside a hook, as in `around_job(flask.app_context)`.
+
+        The hook yields once, or returns a context manager. It runs in the job's thread, unless it is async.
+        Django's connections need no hook.
+        """
+        self.code.job_hooks.add(hook)
+        return hook
+
     def invariant(self, function: F) -> F:
         """Define a check of the tables, which asserts or returns False. Tests and `ropewalk prove` run it."""
         if inspect.iscoroutinefunction(function) or signature_of(function).parameters:
@@ -674,6 +683,7 @@ class App:
         open one `sqlite:` URL. `options` are those of `open_shared_node`. With `access=FOLDER`, the routes of
         `asgi` and `router` need credentials, as those of `ropewalk serve --access` do. Data that it has secured
         opens without it only with `no_access=True`. Without `work`, jobs are left to `ropewalk work`.
+        `port` serves the routes of `asgi`, with its `allow` and `imports`, at `host`, by default 127.0.0.1.
         `archive` is a folder or s3://BUCKET/PREFIX that gets all changes, and keeps them for `archive_keep`.
         `partitions` is the number for new data, by default 1. Existing data knows its own, and refuses another.
         The apps and services in `together` run on the same node, so they can subscribe and enqueue among each other.

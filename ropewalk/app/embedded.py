@@ -132,7 +132,7 @@ class EmbeddedBackend:
         if os.getpid() != self._pid:
             raise AppUsageError(
                 "The app was opened before this process was forked, and runs only in the parent. Open it after the "
-                "fork (gunicorn: without --preload), or use `app.connect(url)`."
+                "fork (gunicorn: without --preload, or in `post_worker_init`), or use `app.connect(url)`."
             )
 
 

@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
+from ropewalk.app.frameworks.job_hooks import JobHooks
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
 from ropewalk.app.rows.behaviors import behavior_of
 from ropewalk.app.rows.definitions import TableDefinition, fields_of
@@ -45,6 +46,7 @@ class Registry:
         self.workflows: dict[str, Workflow[Any, Any]] = {}
         self.schedules: dict[str, Schedule] = {}
         self.invariants: list[Callable[[], object]] = []
+        self.job_hooks = JobHooks()
         self.sources: dict[str, EventSource] = {}
         self.handlers: dict[tuple[str, str], Command[Any, Any]] = {}
         """The commands that handle events, by source and kind."""

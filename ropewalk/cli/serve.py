@@ -20,6 +20,7 @@ import msgspec
 from ropewalk.app.application import App, check_subscriptions
 from ropewalk.app.databases import AppAddresses, DatabaseOptions, with_databases
 from ropewalk.app.errors import AppUsageError
+from ropewalk.app.frameworks.django_setup import import_with_django
 from ropewalk.app.registry import APP_CODE
 from ropewalk.cli.foreground import ServeOptions, run_services
 from ropewalk.cli.local_sites import placed_at, sited
@@ -462,7 +463,7 @@ def _imported(module: str, hint: str) -> ModuleType:
     # As `python MODULE.py` would find it: from the folder that the command is given in.
     sys.path.insert(0, str(Path.cwd()))
     try:
-        return importlib.import_module(module)
+        return import_with_django(module)
     except SyntaxError as error:
         told = f"{error.filename}, line {error.lineno}: {error.msg}"
         raise click.BadParameter(f"{told}\n  {(error.text or '').strip()}", param_hint=hint) from error

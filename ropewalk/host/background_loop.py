@@ -13,6 +13,8 @@ from contextlib import AbstractAsyncContextManager, suppress
 from typing import Any, Generic, TypeVar
 from weakref import WeakSet
 
+from ropewalk.host.greenlets import has_green_threads, isolated_loop
+
 T = TypeVar("T")
 A = TypeVar("A")
 
@@ -38,7 +40,10 @@ class _Run(Generic[T]):
                 await self.stop.wait()
 
         try:
-            asyncio.run(main())
+            # uvloop, which a program may have made the default, would never yield to gevent.
+            factory = asyncio.SelectorEventLoop if has_green_threads() else None
+            with isolated_loop(), asyncio.Runner(loop_factory=factory) as runner:
+                runner.run(main())
         except BaseException as error:  # noqa: BLE001 - raised in the thread that opens or closes
             if self.resource.done():
                 self.error = error
@@ -51,9 +56,15 @@ class BackgroundLoop(Generic[T]):
 
     def __init__(self, opening: Callable[[], AbstractAsyncContextManager[T]], *, name: str) -> None:
         self._opening, self._name = opening, name
-        self._lock = threading.RLock()
+        self._locks: dict[bool, threading.RLock] = {}
         self._run: _Run[T] | None = None
         _LOOPS.add(self)
+
+    @property
+    def _lock(self) -> "threading.RLock":
+        # gunicorn applies gevent's patches after the fork. An earlier lock would not keep greenlets apart.
+        is_green = has_green_threads()
+        return self._locks.get(is_green) or self._locks.setdefault(is_green, threading.RLock())
 
     def resource(self) -> T:
         """Return the resource, after opening it if necessary. Raises what opening raises."""
@@ -95,7 +106,7 @@ _INHERITED: list[object] = []
 def _after_fork() -> None:
     for each in _LOOPS:
         _INHERITED.append(each._run)
-        each._lock, each._run = threading.RLock(), None
+        each._locks, each._run = {}, None
 
 
 if hasattr(os, "register_at_fork"):

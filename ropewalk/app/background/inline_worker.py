@@ -19,6 +19,7 @@ from ropewalk.app.background.job_service import command_call, kinds_of, run_job
 from ropewalk.app.background.steps import MISTAKES, definitions_of
 from ropewalk.app.calls.functions import Backend, Options
 from ropewalk.app.errors import AppUsageError
+from ropewalk.app.frameworks.django_connections import sharing_transactions
 from ropewalk.app.jobs import Job, QueuedFunction, encode_refusal, outcome_in
 from ropewalk.app.messages import Call, value_in
 from ropewalk.app.registry import Registry
@@ -232,7 +233,8 @@ class InlineWorker:
         # A loop is used again, since jobs may share a client that is bound to it.
         with self._lock:
             loop = self._idle_loops.pop() if self._idle_loops else BackgroundLoop(nullcontext, name="ropewalk jobs")
-        result = loop.submit(attempt).result()
+        with sharing_transactions():
+            result = loop.submit(attempt).result()
         self._idle_loops.append(loop)
         return result
 

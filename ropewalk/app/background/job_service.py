@@ -178,9 +178,16 @@ async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | N
     """Run one attempt in the current task, and return its result as JSON."""
     STEP.set(Step(leased.id, cast(ServiceHandle, node), leased.id))
     work = partial(job.function, **job.arguments_of_run(leased.arguments))
-    result = work() if job.is_async else await _in_thread(job.name, work)
-    # A decorator may have hidden that the function is async.
-    encoded = job.encoded_result(await result if inspect.isawaitable(result) else result)
+    hooks = cast(Registry, job.code).job_hooks
+    if job.is_async:
+        result = await hooks.run_in_task(partial(_awaited, work))
+    else:
+        in_thread = partial(_in_thread, job.name, partial(hooks.run_in_thread, work))
+        result = returned = await hooks.run_in_task(in_thread, with_plain=False)
+        # A decorator may have hidden that the function is async.
+        if inspect.isawaitable(returned):
+            result = await hooks.run_in_task(lambda: returned)
+    encoded = job.encoded_result(result)
     return encoded if is_job_id(leased.id) else recorded(job.results, encoded)
 
 
@@ -220,6 +227,10 @@ async def _handle_job(job: Job[Any, Any], context: WorkerContext, leased: Leased
 
 async def _handle_command(code: Registry, context: WorkerContext, leased: LeasedJob) -> bytes:
     return value_in(await EmbeddedBackend(cast(ServiceHandle, context.at)).call(*command_call(code, leased)))
+
+
+async def _awaited(work: Callable[[], object]) -> object:
+    return await result if inspect.isawaitable(result := work()) else result
 
 
 async def _in_thread(name: str, work: Callable[[], object]) -> object:

@@ -190,7 +190,7 @@ class _PlainStep:
         except INVALID as error:
             raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error
         arguments = copy_of((args, kwargs))
-        attempt = partial(self._attempt, codec, arguments)
+        attempt = partial(self._attempt, code, codec, arguments)
         return Call(
             name,
             fingerprint,
@@ -199,10 +199,12 @@ class _PlainStep:
             partial(_plain_spellings, code, *arguments),
         )
 
-    async def _attempt(self, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]) -> bytes:
+    async def _attempt(
+        self, code: Registry, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]
+    ) -> bytes:
         args, kwargs = copy_of(arguments)
         try:
-            result = await self._function(*args, **kwargs)
+            result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))
             json = _encoded(codec.encode_whole, result, self._function)
             if _has_untyped_parts(codec.codec) and not same(codec.decode_whole(json), result):
                 warn_once(

@@ -57,7 +57,7 @@ class Mount:
                 return
             if first in _HIDDEN and not (self._imports and inner["path"] in ("/commands", "/imports")):
                 if inner["path"] == "/commands":
-                    detail = "To import into this program, mount `app.asgi(imports=True)`."
+                    detail = "To import into this program, use `app.asgi(imports=True)`, or that option with `port=`."
                     raise Problem(HTTPStatus.NOT_FOUND, "not_found", detail)
                 raise no_such_path(scope["path"], "Commands and queries are served by `app.router`.")
             if (scope["method"], inner["path"]) == ("POST", "/workflows") and not _is_guarded(backend):

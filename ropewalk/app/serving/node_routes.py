@@ -9,12 +9,16 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from ipaddress import ip_address
+from typing import TYPE_CHECKING
 
-from starlette.types import ASGIApp, Receive, Scope, Send
+from starlette.types import Receive, Scope, Send
 
 from ropewalk.host.tasks import open_tasks
 from ropewalk.runtime.node import Node
 from ropewalk.storage.engine import Engine
+
+if TYPE_CHECKING:
+    from ropewalk.http.application import Edge
 
 
 class NodeRoutes:
@@ -23,7 +27,7 @@ class NodeRoutes:
     def __init__(self, node: Node, engine: Engine) -> None:
         self._node, self._engine = node, engine
         self._is_wanted, self._is_ready, self._is_over = asyncio.Event(), asyncio.Event(), asyncio.Event()
-        self._edge: ASGIApp
+        self._edge: Edge
         self._inviting: Callable[[str], None] | None = None
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -31,14 +35,23 @@ class NodeRoutes:
         await self.start()
         if self._inviting is not None and (url := _url_of(scope)):
             # Only a request tells where the server listens, which is where `ropewalk console` looks for the key.
-            inviting, self._inviting = self._inviting, None
-            inviting(url)
+            self.announce(url)
         await self._edge(scope, receive, send)
 
     async def start(self) -> None:
         """Start the console, whose charts begin now."""
         self._is_wanted.set()
         await self._is_ready.wait()
+
+    def announce(self, url: str) -> None:
+        """Let `ropewalk console` invite users at this URL. Only the first call after `start` counts."""
+        inviting, self._inviting = self._inviting, None
+        if inviting is not None:
+            inviting(url)
+
+    def close(self) -> None:
+        """Abort the long polls of routes that have started."""
+        self._edge.close()
 
     async def _run(self) -> None:
         await self._is_wanted.wait()

@@ -18,6 +18,7 @@ from ropewalk.app.calls import router_callers
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.registry import Registry
 from ropewalk.app.serving.node_routes import open_routes
+from ropewalk.app.serving.operator_port import OperatorPort, pop_port
 from ropewalk.core.callers import Caller
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.http.asgi_tunnel import answer_request, forward_request
@@ -58,7 +59,11 @@ async def open_worker(
 
         options["access"] = node_folder(access)
     routes = _Routes(
-        is_mounted=is_mounted, is_shared=isinstance(engine, str), is_guarded=access is not None, no_access=no_access
+        is_mounted=is_mounted,
+        is_shared=isinstance(engine, str),
+        is_guarded=access is not None,
+        no_access=no_access,
+        port=pop_port(options),
     )
     while_leading = await _with_archive(routes.serving, service.name, engine, options)
     compared = [*map(_code_of, codes), access is not None]
@@ -103,10 +108,12 @@ async def _with_archive(
 class _Routes:
     """The node's routes: this process's own while it leads, and otherwise the leader's."""
 
-    def __init__(self, *, is_mounted: bool, is_shared: bool, is_guarded: bool, no_access: bool) -> None:
+    def __init__(
+        self, *, is_mounted: bool, is_shared: bool, is_guarded: bool, no_access: bool, port: OperatorPort | None
+    ) -> None:
         self._socket = _GUARDED_SOCKET if is_guarded else _SOCKET
         self._is_mounted, self._is_shared = is_mounted, is_shared
-        self._no_access = no_access
+        self._no_access, self._port = no_access, port
         self._local: ASGIApp | None = None
         self._guard: Guard | None = None
         self._now_s = asyncio.get_running_loop().time
@@ -122,8 +129,10 @@ class _Routes:
             if node.access is not None:
                 await stack.enter_async_context(guarding({node.name: node}, engine, node.access))
             routes = await stack.enter_async_context(open_routes(node, engine))
-            if self._is_mounted:
+            if self._is_mounted or self._port is not None:
                 await routes.start()
+            if self._port is not None:
+                routes.announce(await stack.enter_async_context(self._port.serving(node, routes)))
             if self._is_shared and isinstance(engine, SqliteEngine):
                 # The shared node warns of a folder that can't hold sockets.
                 with suppress(OSError):
