@@ -28,6 +28,7 @@ from ropewalk.app.cross_partition.start_checks import check_in_transit, partitio
 from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
+from ropewalk.app.following.ownership import follow
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX
 from ropewalk.app.machine import AppMachine
@@ -158,6 +159,7 @@ class App:
         references: References | None = None,
         on_delete: OnDelete | None = None,
         expires: str | None = None,
+        follows: str | None = None,
     ) -> Table[Row]:
         """Define a table of Pydantic models, dataclasses or msgspec structs, stored under the class's name.
 
@@ -169,6 +171,9 @@ class App:
         `references={"customer": customers}` refuses a row whose customer doesn't exist, and the deletion of a
         customer that has rows. With `on_delete={"customer": "cascade"}`, those rows are deleted too. `expires` names
         a datetime field, at which a row is deleted. None in any of these fields exempts a row.
+
+        `follows` names a table in the linked PostgreSQL database. This one then has a read-only copy of the columns
+        that are named like its fields. Without the option again, the app owns the rows.
 
         Stored fields that the class no longer has must be explained: `renamed` maps old names to new ones, and
         `dropped` lists those to delete. `upgrade` converts a stored row, as a dict of JSON values. It runs once for
@@ -210,6 +215,8 @@ class App:
         definition.history_ns = None if history is None else queue.nanoseconds(history)
         definition.is_replicated = replicated
         definition.is_partition_local = self.partitions > 1 and partition_by is not None
+        if follows is not None:
+            follow(definition, follows, self.code.tables.values())
         add_constraints(definition, self.code.tables.values(), references or {}, on_delete or {}, expires)
         add_implied_indexes(definition)
         self.code.tables[name] = definition

@@ -92,6 +92,8 @@ class Deployment:
                 accepted.tables.get(name),
                 self.code.tables.get(name),
             )
+            if now and own and now.follows not in (own.follows, before and before.follows):
+                return name
             if now is not None and before is not None and now.generation == before.generation:
                 added = {
                     index: each

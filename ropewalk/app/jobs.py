@@ -306,7 +306,10 @@ class Job(QueuedFunction[P, R]):
         """Run the job if and when the calling command counts. Return its id, for `App.cancel` and `run_with_id`."""
         transaction = self._transaction_for("enqueue", "enqueue jobs")
         self._check_options("`enqueue`", "key", "after", "at", "job_priority")
-        call = self._call_of(args, kwargs, is_enqueued=True)
+        return self.enqueue_call(transaction, self._call_of(args, kwargs, is_enqueued=True))
+
+    def enqueue_call(self, transaction: Transaction, call: Call) -> str:
+        """Do as `enqueue` does for a validated call."""
         seed = next_seed(transaction, self.app_name, call, self.arguments) if self._options.key is None else b""
         id_ = f"{self.name}:{seed.hex()}" if seed else ""
         now_ns = 0 if self._options.after is None else transaction.now_ns()

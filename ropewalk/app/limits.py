@@ -68,6 +68,21 @@ CONSOLE_REPAIR_ROWS_MAX: Final = 10_000
 IMPORT_RECORD_DAYS: Final = 30
 """How long an app keeps the record of an import's last run, with checksums of its file and its refused lines."""
 
+LINK_STEP_ENTRIES: Final = 500
+"""Calls and changed rows that one write takes from a link. Other callers of partition 0 wait for it."""
+
+LINK_STEP_BYTES: Final = 256 * 1_024
+"""Size of the entries that one write takes from a link, unless it is one entry."""
+
+LINK_ENTRY_BYTES_MAX: Final = 1_000_000
+"""Size of a linked call or row as JSON. One command must hold it."""
+
+LINK_PENDING_COMMANDS: Final = 2_000
+"""Commands that a link enqueues before it waits for them to run. The others stay in the outbox."""
+
+LINK_LATE_CHANGES: Final = 10_000
+"""Changes of a moved table that become dead letters. Those are in memory, so later changes are only counted."""
+
 BACKFILL_ROWS: Final = 500
 """Rows that one record migrates, indexes or removes after a change of the schema: some tens of milliseconds."""
 

@@ -28,6 +28,8 @@ from ropewalk.app.execution.mirror_reports import mirror_findings
 from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.execution.scheduler import QueueScheduler
 from ropewalk.app.findings import hold_finding, split_findings, timer_findings
+from ropewalk.app.following.messages import LINK_LETTER
+from ropewalk.app.following.rows import follow_findings
 from ropewalk.app.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.locking.lock_messages import Commit
 from ropewalk.app.messages import Results
@@ -129,7 +131,7 @@ class AppMachine(AppState, ReportingMachine):
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Rejected(f"{self.name} can't read this command: {error}") from error
         function = self.code.commands.get(call.name)
-        if function is None and built_in(call.name, self.code) and call.name != INBOX:
+        if function is None and built_in(call.name, self.code) and call.name not in (INBOX, LINK_LETTER):
             return
         if function is None or (function.is_internal and not function.is_run_by_jobs):
             raise Rejected(f"{self.name} has no command {call.name[:64]!r} that callers may send.")
@@ -267,6 +269,8 @@ class AppMachine(AppState, ReportingMachine):
         for text in self.warnings:
             yield Finding.from_text("migration", self.place.log_name, text)
         yield from mirror_findings(self.store, self.name, now_ns)
+        if self.place.partition == 0:
+            yield from follow_findings(self.store, self.name, self.schema)
         if self.held_ns is not None:
             yield hold_finding(self)
         elif self.leader is not None:

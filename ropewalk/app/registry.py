@@ -121,6 +121,7 @@ class Registry:
                     {index.name: index.fingerprint + each.behavior_of(index).checksum for index in each.indexes},
                     *([each.history_ns] if each.history_ns else []),
                     *(["replicated"] if each.is_replicated else []),
+                    *(["follows", each.follows] if each.follows else []),
                 ]
                 for name, each in self.tables.items()
             }

@@ -28,6 +28,16 @@ from ropewalk.app.calls.watchers import Subscriptions, Updates, Watcher
 from ropewalk.app.cross_partition.start_checks import check_in_transit
 from ropewalk.app.embedded import no_node, request_id_for
 from ropewalk.app.errors import AppUsageError
+from ropewalk.app.following.messages import (
+    LINK_STEP,
+    FillTable,
+    LinkAction,
+    LinkedCall,
+    LinkStep,
+    RowDeletion,
+    RowUpsert,
+    TakeEntries,
+)
 from ropewalk.app.jobs import AwaitResult, Job, QueuedFunction, ResultCall, start_reply
 from ropewalk.app.live.inline_feed import InlineFeed, refresh_feeds
 from ropewalk.app.machine import AppMachine
@@ -267,6 +277,35 @@ class AppTest:
             return cast(AppMachine, self._partitions[0].machine).queries.reading(
                 "rows", "the test", lambda: list(table.all())
             )
+
+    def put(self, table: Table[R], *rows: R) -> None:
+        """Insert or replace rows of a followed table, as if PostgreSQL had."""
+        definition = table.definition
+        if any(type(each) is not definition.row_type for each in rows):
+            raise AppUsageError(f"The table holds rows of type {definition.row_type.__name__}.")
+        encoded = [definition.codec.dump(definition.codec.validated_copy(each)) for each in rows]
+        self._send_linked(FillTable(_source_of(table), rows=encoded))
+
+    def delete(self, table: Table[Any], *keys: object) -> None:
+        """Delete the rows of a followed table that have these keys, as if PostgreSQL had."""
+        with self._lock:
+            encoded = self._machines[0].queries.reading(
+                "delete", "the test", lambda: [table.definition.key_of(table[each]) for each in keys]
+            )
+        self._send_linked(FillTable(_source_of(table), keys=encoded))
+
+    def deliver(self, *entries: LinkedCall | RowUpsert | RowDeletion) -> None:
+        """Take entries of a link's outbox, and run their calls."""
+        for entry in entries:
+            self._send_linked(TakeEntries([entry]))
+
+    def _send_linked(self, action: LinkAction) -> None:
+        call = Call(LINK_STEP, msgspec.json.encode(LinkStep(action)))
+        with self._lock:
+            self._write(0, [Request(NO_ID, msgspec.msgpack.encode(call))])
+            self._run_until(self._now_ns)
+            messages.value_in(self._reply or b"")
+        self._run_jobs()
 
     async def call(self, function: Function[Any, Any], call: Call, options: Options) -> bytes:
         """Run a command or query at once."""
@@ -559,6 +598,12 @@ class AppTest:
             if failure.step is Step.TIMER:
                 LOG.warning("%s has a new dead letter: %s", self._log_names[number], failure.error)
         return [None if isinstance(reply, Failure) else reply for reply in replies]
+
+
+def _source_of(table: Table[Any]) -> str:
+    if not table.definition.follows:
+        raise AppUsageError(f"The app owns the table {table.definition.name}. Change it with a command.")
+    return table.definition.follows
 
 
 def _check_ends(records: int) -> None:

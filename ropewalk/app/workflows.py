@@ -117,7 +117,10 @@ class Workflow(QueuedFunction[P, R]):
         """Start a run if and when the calling command counts. Return its id, for `answer` and `App.cancel`."""
         transaction = self._transaction_for("enqueue", "enqueue workflows")
         self._check_options("a workflow's `enqueue`", "key", "after", "at", "job_priority")
-        call = self._call_of(args, kwargs, is_enqueued=True)
+        return self.enqueue_call(transaction, self._call_of(args, kwargs, is_enqueued=True))
+
+    def enqueue_call(self, transaction: Transaction, call: Call) -> str:
+        """Do as `enqueue` does for a validated call."""
         seed = next_seed(transaction, self.app_name, call, self.arguments)
         command = StartWithOptions(
             **asdict(self.command_of(call, self._options)) | {"nonce": int.from_bytes(seed[:7])}

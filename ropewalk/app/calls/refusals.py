@@ -27,6 +27,7 @@ COMMAND_CODES: Final = (
     "exists",
     "invalid_id",
     "invalid_reference",
+    "read_only",
     "invalid_row",
     "key_ambiguous",
     "key_reused",

@@ -146,7 +146,12 @@ class _Display:
 
 @contextmanager
 def open_run(
-    url: str, app: str | None, *, with_private: bool, note: NoteCondition = lambda _: None
+    url: str,
+    app: str | None,
+    *,
+    with_private: bool,
+    with_followed: bool = False,
+    note: NoteCondition = lambda _: None,
 ) -> Iterator[MirrorRun]:
     """Connect to an app. An error in the block ends the command with its message and exit code."""
 
@@ -164,7 +169,7 @@ def open_run(
             display = stack.enter_context(closing(_Display()))
             reader = stack.enter_context(closing(ChangeReader(download, without_password(url))))
             try:
-                yield MirrorRun(reader, display, note, app, with_private=with_private)
+                yield MirrorRun(reader, display, note, app, with_private=with_private, with_followed=with_followed)
             except Exception as error:
                 # A mistyped address is no mirror of this app.
                 if reader.has_answered and not isinstance(error, OtherApp | OtherMirror):

@@ -127,7 +127,7 @@ def updated_copy(url: str, app: str | None, *, with_private: bool) -> Path:
     folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ropewalk", "sql")
     file = folder / f"{checksum(_JSON.encode([url.rstrip('/'), app, with_private])).hex()}.db"
     open_target = partial(open_sqlite, file, wait_s=inf)
-    with open_run(url, app, with_private=with_private) as run:
+    with open_run(url, app, with_private=with_private, with_followed=True) as run:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for other in folder.glob("*.db"):
             with suppress(FileNotFoundError):

@@ -26,6 +26,7 @@ from ropewalk.app.deploys.migrations import (
 from ropewalk.app.deploys.schema_history import order_problems
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
+from ropewalk.app.following.messages import LINK_LETTER
 from ropewalk.app.locking.lock_messages import Mode
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.messages import Call
@@ -142,6 +143,11 @@ def _table_problem(before: TableSchema, table: StoredTable, store: Readable | No
         return (
             f"The key of {name} is stored as ({', '.join(before.key)}), and can't be changed. Define a table with "
             "another name, and copy the rows with a command."
+        )
+    if definition.follows and not before.follows:
+        return (
+            f"The app owns the rows of {name}, and a copy of {definition.follows} would delete them. Follow it in a "
+            f"table with another `name=`. To delete these rows, also use App(…, dropped=[{name!r}])."
         )
     if definition.upgrade_name in before.upgrades[:-1]:
         return (
@@ -329,7 +335,7 @@ def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]
             if (entry := ENTRIES.decode(call.arguments)).cancels:
                 continue
             call = entry.call
-        if call.name in found or call.name in code.dropped or call.name == EXPIRE:
+        if call.name in found or call.name in code.dropped or call.name in (EXPIRE, LINK_LETTER):
             continue
         discard = f"To discard them, use App(…, dropped=[{call.name!r}])."
         if call.name not in code.commands:

@@ -186,6 +186,7 @@ def _reconciled_table(
         row_rules=before.row_rules if inherits else definition.row_rules,
         private=_private_fields(definition),
         is_replicated=definition.is_replicated,
+        follows=definition.follows,
         undecided=before.undecided if has_rows and not upgrade else {},
         referrers=definition.referrer_names,
         **definition.field_types._asdict(),

@@ -102,6 +102,8 @@ def order_problems(stored: Schema, code: Registry) -> Iterator[str]:
             advice += ", and with `dropped=` or `renamed=` for the newer fields"
         elif table.move_epoch and table.is_replicated != definition.is_replicated:
             change = f"changed `replicated` of {name}"
+        elif table.follows != definition.follows:
+            change = f"changed `follows` of {name}"
         elif unknown := sorted({*table.referrers} - {*definition.referrer_names}):
             change = f"added the reference from {unknown[0]} to {name}"
         elif any(each.expires and each.name not in table.indexes for each in definition.indexes):

@@ -16,6 +16,9 @@ from ropewalk.app.deploys.deploy_checks import lost_paths
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.imports import IMPORT, run_import
 from ropewalk.app.execution.mirror_reports import REPORT_MIRROR, store_report
+from ropewalk.app.following.messages import LINK_LETTER, LINK_STEP
+from ropewalk.app.following.ownership import check_owned
+from ropewalk.app.following.steps import run_link_letter, run_link_step
 from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
 from ropewalk.app.registry import Registry
 from ropewalk.app.repairs import journal
@@ -94,6 +97,7 @@ def _repair(transaction: Transaction, json: bytes, _: bool) -> bytes:
     table = next((each for each in transaction.tables.values() if each.definition.name == repair.table), None)
     if table is None:
         raise Refuse("not_found", f"The leader's code has no table {repair.table}.", 404)
+    check_owned(table.definition)
     if table.schema.is_moving:
         refuse_moving(table)
     key, store = repair.key, transaction.store
@@ -198,7 +202,16 @@ BUILT_IN: Final = {
     CANCEL_SPLIT: BuiltInCommand(cancel_split, "the cancellation of a split"),
 }
 
+_WITH_CODE: Final = {
+    IMPORT: (run_import, "an import"),
+    LINK_STEP: (run_link_step, "the link"),
+    LINK_LETTER: (run_link_letter, "the link"),
+}
+
 
 def built_in(name: str, code: Registry) -> BuiltInCommand | None:
     """Return the built-in command of an app with this name, or None."""
-    return BuiltInCommand(partial(run_import, code), "an import") if name == IMPORT else BUILT_IN.get(name)
+    if name not in _WITH_CODE:
+        return BUILT_IN.get(name)
+    run, line = _WITH_CODE[name]
+    return BuiltInCommand(partial(run, code), line)

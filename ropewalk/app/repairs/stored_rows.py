@@ -5,6 +5,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.errors import Refuse
+from ropewalk.app.following.ownership import check_owned
 from ropewalk.app.limits import REPAIR_STEP_BYTES
 from ropewalk.app.repairs.messages import SkippedRow
 from ropewalk.app.rows.definitions import StoredTable, shown
@@ -18,9 +19,10 @@ _DETAIL_CHARS: Final = 300
 
 
 def table_named(transaction: Transaction, name: str) -> StoredTable:
-    """Return a table. Raises Refuse if the code has none of this name."""
+    """Return a table. Raises Refuse if the code has none of this name, or follows it."""
     for definition in transaction.tables:
         if definition.name == name:
+            check_owned(definition)
             return transaction.table(definition)
     names = ", ".join(each.name for each in transaction.tables)
     raise Refuse("no_table", f"The app has no table {name[:64]!r}. It has {names}.", 404)

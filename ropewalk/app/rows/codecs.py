@@ -166,6 +166,12 @@ class Codec:
     def _stored(self) -> RowCodec:
         return RowCodec(self.type)
 
+    def load_python(self, values: dict[str, Any]) -> Any:
+        """Do as `load` does for the fields of a class that `is_pydantic`, given as Python values."""
+        if getattr(self.type, "model_config", {}).get("table"):
+            return _load_table(RowClass(self.type), values)
+        return cast(Any, self._adapter).validator.validate_python(values, strict=False, by_name=True)
+
     def dump_plain(self, value: Any) -> bytes:
         """Encode a value without its serializers."""
         return RowCodec.plain(self._stored.dump(value))
@@ -408,10 +414,12 @@ def _parts(type_: Any, seen: set[object], *, into_models: bool) -> Iterator[Any]
         yield from _parts(each, seen, into_models=into_models)
 
 
-def _load_table(table: RowClass, json: bytes) -> Any:
+def _load_table(table: RowClass, given: bytes | dict[str, Any]) -> Any:
     """Validate one of SQLModel's tables, whose `model_validate` would ignore the Python names of aliased fields."""
     state = dict(vars(row := table.build({})))
-    table.cls.__pydantic_validator__.validate_json(json, self_instance=row, by_name=True, by_alias=True)
+    validator = table.cls.__pydantic_validator__
+    validate = validator.validate_python if isinstance(given, dict) else validator.validate_json
+    validate(given, self_instance=row, by_name=True, by_alias=True)
     vars(row).update(state)
     return row
 

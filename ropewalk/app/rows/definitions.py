@@ -126,6 +126,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     history_ns: int | None = None
     """How long replaced versions are kept. 0 deletes a stored history, and None leaves it as it is."""
     is_replicated: bool = False
+    follows: str = ""
+    """The table in PostgreSQL that owns the rows, if any: see `app.following`."""
     is_partition_local: bool = False
     """True if it is defined as release 0.3.0 required for several partitions: see `app.sharding.view`."""
     referrers: list[tuple["TableDefinition", IndexDefinition]] = []

@@ -82,6 +82,8 @@ class _Tables(msgspec.Struct):
     ahead: dict[str, tuple[str, str, int]] = {}
     """For the keys whose commit has not reached their owner's log, by `_digest`: its home, owner and number."""
     notes: dict[str, ValueNotes] = {}
+    left_out: set[str] = set()
+    """The followed tables, which need a copy when they move to the app."""
 
     @property
     def all_layouts(self) -> dict[str, SqlLayout]:
@@ -121,7 +123,7 @@ class SqlMirror:
 
     `on_news` gets sentences for the operator, and `on_progress` an activity, how much of it is done, and its total.
     It `replaces` the mirror of another app of the same name only if asked to. Without `follows_restores`, a restored
-    copy counts as another app.
+    copy counts as another app. It has the tables that follow PostgreSQL only `with_followed`.
     """
 
     def __init__(
@@ -131,6 +133,7 @@ class SqlMirror:
         *,
         app: str | None = None,
         with_private: bool = False,
+        with_followed: bool = False,
         replaces: bool = False,
         follows_restores: bool = True,
         on_news: Callable[[str], None] = lambda _: None,
@@ -140,6 +143,7 @@ class SqlMirror:
         self._reader, self._target, self._with_private = reader, target, with_private
         self._on_news, self._on_progress, self._batch_bytes = on_news, on_progress, batch_bytes
         self._replaces, self._follows_restores, self._reason_to_copy = replaces, follows_restores, ""
+        self._with_followed = with_followed
         self._encoded: list[str] = []
         """The state as this mirror last read or wrote it. Behind a pooler, no lock keeps other mirrors out."""
         self._state = self._stored_state() or _State(_FORMAT, app or "", os.urandom(16))
@@ -281,11 +285,14 @@ class SqlMirror:
 
     def _adopt(self, tables: _Tables, log: str, schema: Schema) -> None:
         """Follow a partition's new tables and indexes. Raises _Outdated for any other change."""
+        tables.left_out |= self._left_out([schema])
+        schema = self._mirrored(schema)
         versions, old = _versions(schema), tables.layouts
         is_kept = _is_described(schema) and tables.versions[log].items() <= versions.items()
         new = self._layouts([schema]) if is_kept else {}
         if (
             not is_kept
+            or tables.left_out & (versions.keys() - tables.versions[log].keys())
             or any(not layout.has_columns_of(old[name]) for name, layout in new.items() if name in old)
             or any(each.is_moving for each in schema.tables.values())
             or (_replicated([schema]) ^ tables.replicated) & new.keys() & old.keys()
@@ -349,7 +356,7 @@ class SqlMirror:
         with self._reader.read(since, 1 if schemas else 0) as step:
             if self._continues(step.head):
                 newest = {log: writes[SCHEMA] for log, writes in step.writes(since) if SCHEMA in writes}
-                schemas |= {log: decode_schema(encoded) for log, encoded in newest.items()}
+                schemas |= {log: self._mirrored(decode_schema(encoded)) for log, encoded in newest.items()}
                 self._waiting = positions_of(step.head), schemas
                 if not self._is_settled(list(schemas.values())):
                     return False
@@ -428,7 +435,7 @@ class SqlMirror:
 
     def _stage(self, head: Head, copy: AppCopy) -> _Tables | None:
         """Fill the staging tables, and return them. Return None if the app must finish a migration first."""
-        state, schemas = self._state, {each.place.log_name: each.schema for each in copy.machines}
+        state, schemas = self._state, {each.place.log_name: self._mirrored(each.schema) for each in copy.machines}
         self._take_origins(copy)
         if self._reason_to_copy:
             self._on_news(f"{self._reason_to_copy} The tables will be copied again.")
@@ -456,6 +463,7 @@ class SqlMirror:
             with self._transaction():
                 self._drop_staged()
                 staged = state.staged = _Tables(layouts, versions, positions, head.time_ns, self._with_private)
+                staged.left_out = self._left_out(each.schema for each in copy.machines)
                 staged.replicated, staged.ahead = _replicated(schemas.values()), self._keys_of(copy.undelivered)
                 for name, layout in staged.all_layouts.items():
                     self._target.create(_staging(name), layout)
@@ -529,6 +537,13 @@ class SqlMirror:
         for name in self._state.staged.all_layouts if self._state.staged else ():
             self._target.drop(_staging(name))
         self._state.staged, self._state.copied = None, {}
+
+    def _left_out(self, schemas: Iterable[Schema]) -> set[str]:
+        return {name for each in schemas for name in each.tables.keys() - self._mirrored(each).tables.keys()}
+
+    def _mirrored(self, schema: Schema) -> Schema:
+        tables = {name: each for name, each in schema.tables.items() if self._with_followed or not each.follows}
+        return msgspec.structs.replace(schema, tables=tables)
 
     def _layouts(self, schemas: Iterable[Schema]) -> dict[str, SqlLayout]:
         layouts = {name: self._layout(name, table) for each in schemas for name, table in each.tables.items()}

@@ -54,6 +54,7 @@ class MirrorRun:
         app: str | None,
         *,
         with_private: bool,
+        with_followed: bool = False,
         is_unattended: bool = False,
     ) -> None:
         self._reader, self._display, self._note = reader, display, note
@@ -63,6 +64,7 @@ class MirrorRun:
             reader,
             app=app,
             with_private=with_private,
+            with_followed=with_followed,
             follows_restores=not is_unattended,
             on_news=display.news,
             on_progress=display.progress,

@@ -10,6 +10,7 @@
     ir                              the state of `app.execution.timer_reruns`
     j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
     jc                              a random id of the last restore, if that was paused or the app has mirrors
+    jl                              the state of a link, and notes about its rows: see `app.following`
     l  home, id                     a lock of another partition: see `app.partitions`
     w                               when the next record is due, while commands wait for locks
     u                               the routing rules: see `app.partitions.retries`
@@ -207,6 +208,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """Until the next upgrade: the fields whose meaning in rows of release 0.3.0 is open, each with the reason."""
     row_rules: str = ""
     """A checksum of the class's hooks. When it changes, a pass looks for rows that break them."""
+    follows: str = ""
+    """The table in PostgreSQL that owns the rows, if any."""
 
     @property
     def epochs(self) -> dict[str, int]:

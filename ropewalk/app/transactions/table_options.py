@@ -35,6 +35,10 @@ def add_constraints(
         field in references and action in ("refuse", "cascade") for field, action in on_delete.items()
     ):
         raise AppUsageError('`on_delete` maps fields of `references` to "cascade" or "refuse".')
+    if table.follows and (references or expires is not None):
+        raise AppUsageError(
+            f"PostgreSQL decides which rows {table.name} has. With `follows`, remove `references` and `expires`."
+        )
     if expires is not None:
         check_fields(table.row_type, [expires])
         if {kind.classes for kind in declared_field(table.row_type, expires, False).kinds} != {(datetime,)}:
@@ -75,6 +79,11 @@ def _check_reference(table: TableDefinition, fields: Sequence[str], target: Tabl
     check_fields(table.row_type, fields)
     if table.is_partition_local or target.is_partition_local:
         raise AppUsageError("A reference covers all partitions. Remove `partition_by` from both of its tables.")
+    if target.follows:
+        raise AppUsageError(
+            f"PostgreSQL deletes rows of {target.name} whatever refers to them here. Remove the reference while "
+            "that table has `follows`, and look up the row in the command."
+        )
     if len(fields) != len(target.key):
         raise AppUsageError(
             f"The key of {target.name} is ({', '.join(target.key)}). Refer to it with as many fields."

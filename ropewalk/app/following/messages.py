@@ -1,0 +1,207 @@
+"""The entries of a link, the steps in which an app takes them, and the link's stored state.
+
+A `source` is a table in PostgreSQL, as `follows=` names it. Rows are JSON objects, as `to_jsonb` returns them.
+
+Checked by: tests/app/following/
+"""
+
+from collections.abc import Mapping, Sequence
+from datetime import datetime
+from typing import Final
+
+import msgspec
+from msgspec import Raw
+
+from ropewalk.app.rows.definitions import TableDefinition
+from ropewalk.app.store.keys import field_names
+from ropewalk.app.store.overlay import Readable
+from ropewalk.app.store.schema import JOURNAL
+
+LINK_STEP: Final = "ropewalk.link"
+LINK_LETTER: Final = "ropewalk.link_entry"
+"""The command that fails with an entry, which so becomes a dead letter."""
+
+LINK_STATE: Final = JOURNAL + b"l"
+_NULL: Final = Raw(b"null")
+
+
+class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
+    """A command, job or workflow to enqueue, with its arguments as a remote caller sends them."""
+
+    name: str
+    arguments: Raw
+    key: str | None = None
+    at: datetime | None = None
+    priority: int | None = None
+
+
+class RowUpsert(msgspec.Struct, frozen=True, omit_defaults=True, tag="upsert"):
+    """An inserted or updated row. `old` has its earlier key. With a `problem`, `row` has only the key."""
+
+    source: str
+    row: Raw
+    old: Raw = _NULL
+    problem: str = ""
+
+
+class RowDeletion(msgspec.Struct, frozen=True, tag="delete"):
+    """A deleted row, with at least its key."""
+
+    source: str
+    row: Raw
+
+
+class Truncation(msgspec.Struct, frozen=True, tag="truncate"):
+    """The deletion of all rows of a table."""
+
+    source: str
+
+
+class InvalidEntry(msgspec.Struct, frozen=True, tag="invalid"):
+    """An entry that can only become a dead letter."""
+
+    reason: str
+    text: str = ""
+
+
+LinkEntry = LinkedCall | RowUpsert | RowDeletion | Truncation | InvalidEntry
+
+
+class LinkCursor(msgspec.Struct, frozen=True):
+    """The last batch that has begun. If it is unfinished, `taken` of its entries have had their effect."""
+
+    batch: int = 0
+    token: str = ""
+    taken: int | None = None
+
+
+class ResetLink(msgspec.Struct, frozen=True, tag="reset"):
+    """Set the cursor, accept the last restore, and ask for a copy of every table."""
+
+    cursor: LinkCursor
+
+
+class TakeEntries(msgspec.Struct, frozen=True, tag="take"):
+    """Apply entries and move the cursor. If the sender `has_waited`, the commands of earlier steps have run."""
+
+    entries: Sequence[LinkEntry]
+    cursor: LinkCursor | None = None
+    has_waited: bool = False
+
+
+class BeginCopy(msgspec.Struct, frozen=True, tag="begin"):
+    """Begin to note which rows of a table arrive."""
+
+    source: str
+
+
+class SweepRows(msgspec.Struct, frozen=True, tag="sweep"):
+    """Pass `limit` rows, and delete those that have not arrived. The last row ends the copy."""
+
+    source: str
+    limit: int
+
+
+class FillTable(msgspec.Struct, frozen=True, tag="fill"):
+    """A test's change: rows in their stored form, and encoded keys to delete."""
+
+    source: str
+    rows: Sequence[bytes] = ()
+    keys: Sequence[bytes] = ()
+
+
+LinkAction = ResetLink | TakeEntries | BeginCopy | SweepRows | FillTable
+
+
+class LinkStep(msgspec.Struct, frozen=True):
+    """One command of the link. With an `id`, it takes effect once, and only directly `after` that step."""
+
+    action: LinkAction | None = None
+    id: bytes = b""
+    after: bytes = b""
+
+
+class FollowState(msgspec.Struct):
+    """The state of a table that is followed, or `has_moved` to the app. Its notes have a `prefix`: see `rows`.
+
+    `layout` identifies the fields and constraints for which the last copy began. Until that ends, `sweep_start` is a
+    key. `missing` are the columns that changes have lacked since.
+    """
+
+    source: str
+    prefix: bytes
+    layout: bytes = b""
+    sweep_start: bytes | None = None
+    marks_rows: bool = False
+    missing: list[str] = []
+    has_moved: bool = False
+    late_changes: int = 0
+
+
+class StoredLink(msgspec.Struct):
+    """The link's state in partition 0, after the step `last_step`. `garbage` has the ranges of obsolete notes.
+
+    It has enqueued `commands` in all, and `pending` of them, from `pending_ns` on, may not have run.
+    """
+
+    cursor: LinkCursor = LinkCursor()
+    last_step: bytes = b""
+    restore_id: bytes = b""
+    tables: dict[str, FollowState] = {}
+    prefixes: int = 0
+    garbage: list[tuple[bytes, bytes]] = []
+    commands: int = 0
+    pending: int = 0
+    pending_ns: int = 0
+
+
+class LinkState(msgspec.Struct, frozen=True):
+    """The reply to a step. `uncopied` lists the sources that need a copy, and `unfit_rows` counts by source."""
+
+    stored: StoredLink
+    is_restored: bool = False
+    uncopied: Sequence[str] = ()
+    unfit_rows: Mapping[str, int] = {}
+
+    @property
+    def batch(self) -> int:
+        """The number of the last batch that has begun."""
+        return self.stored.cursor.batch
+
+    @property
+    def token(self) -> str:
+        """That batch's token, which is empty if the app was never linked."""
+        return self.stored.cursor.token
+
+    @property
+    def is_partial(self) -> bool:
+        """True if that batch must be delivered again."""
+        return self.stored.cursor.taken is not None
+
+
+class FollowedTable(msgspec.Struct, frozen=True):
+    """The app's table `name`, and the columns of its `source` that it declares."""
+
+    name: str
+    source: str
+    columns: Sequence[str]
+    key: Sequence[str]
+
+
+def followed_tables(tables: Mapping[str, TableDefinition]) -> dict[str, FollowedTable]:
+    """Return an app's followed tables by their sources."""
+    return {
+        each.follows: FollowedTable(name, each.follows, field_names(each.row_type) or (), tuple(each.key))
+        for name, each in tables.items()
+        if each.follows
+    }
+
+
+def stored_link(store: Readable) -> StoredLink:
+    """Return the link's state in partition 0."""
+    return msgspec.msgpack.decode(stored, type=StoredLink) if (stored := store.get(LINK_STATE)) else StoredLink()
+
+
+def is_linked(store: Readable) -> bool:
+    """Return True if a link has ever written to this partition 0."""
+    return store.get(LINK_STATE) is not None

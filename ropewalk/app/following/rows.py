@@ -1,0 +1,223 @@
+"""The link's writes to a followed table, and its notes in partition 0, which begin with `FollowState.prefix`.
+
+    m  key                  the row has arrived since the copy began
+    n                       the number of unfit rows
+    u  key                  an `UnfitRow`
+    w  unique value, key    the row waits for this value
+
+A row that doesn't fit leaves the table, so its earlier version is not served. Rows arrive one by one, and so may
+share a unique value for a while. The later row takes it, and the other returns when it changes or the value is free.
+
+Checked by: tests/app/following/test_tables.py
+"""
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+import msgspec
+
+from ropewalk.app.following.messages import FollowState, RowDeletion, RowUpsert, stored_link
+from ropewalk.app.following.values import COLUMNS, Columns, decoder_of
+from ropewalk.app.rows.definitions import TableDefinition
+from ropewalk.app.rows.origins import remember, remember_argument
+from ropewalk.app.store.keys import END
+from ropewalk.app.store.overlay import Readable
+from ropewalk.app.store.schema import GENERATION_BYTES, PREFIX_BYTES, Schema, TableSchema
+from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.console.masking import masked_text
+from ropewalk.core.attention import STALLED_S, Finding
+from ropewalk.core.codec import checksum
+
+_MARKS, _COUNT, _UNFIT, _WAITING = b"m", b"n", b"u", b"w"
+_LISTED_ROWS: Final = 3
+_REASON_CHARS: Final = 300
+
+
+class UnfitRow(msgspec.Struct, frozen=True):
+    """A row that its table lacks, and why. One that `waits` under that note is kept in its `stored` form."""
+
+    reason: str
+    stored: bytes = b""
+    waits: bytes = b""
+
+
+class FollowedRows:
+    """A followed table in one of the link's transactions."""
+
+    def __init__(self, transaction: Transaction, definition: TableDefinition, state: FollowState) -> None:
+        self._transaction, self._store, self._state = transaction, transaction.store, state
+        self._definition, self._table = definition, transaction.table(definition)
+        self._decoder = decoder_of(definition)
+        self._unique = [each for each in self._table.indexes if each.definition.is_unique]
+        self._unfit = unfit_count(self._store, state)
+        self._freed: list[bytes] = []
+
+    def apply(self, change: RowUpsert | RowDeletion) -> None:
+        """Write a change. Raises, now or in the commit, if its row is invalid."""
+        columns = COLUMNS.decode(change.row)
+        key = self._decoder.key_of(columns)
+        if isinstance(change, RowDeletion):
+            self._remove(key)
+        else:
+            old = key if bytes(change.old) == b"null" else self._decoder.key_of(COLUMNS.decode(change.old))
+            row = None if change.problem else self._decoded(columns, old)
+            if old != key:
+                self._remove(old)
+            if row is None:
+                self._remove(key)
+                shown = b", ".join(self._decoder.key_columns(columns).values()).decode()
+                self._note_unfit(key, UnfitRow(self._reason(shown, change.problem)))
+            else:
+                self._upsert(key, row)
+        while self._freed:
+            self._restore_waiter(self._freed.pop())
+
+    def sweep(self, limit: int) -> bytes | None:
+        """Delete the unmarked ones among the next rows. Return where to go on, or None at the end."""
+        prefix = self._table.prefix
+        page = self._store.page(prefix + (self._state.sweep_start or b""), prefix + END, limit=limit)
+        for stored_key, stored in page:
+            if not self._has_arrived(key := stored_key[PREFIX_BYTES:]):
+                if self._table.schema.backfill is None:
+                    self._transaction.track(self._table, key, stored)
+                self._transaction.delete(self._table, key)
+        return page[-1][0][PREFIX_BYTES:] + b"\0" if len(page) == limit else None
+
+    def _decoded(self, columns: Columns, key: bytes) -> Any:
+        state = self._state
+        if missing := self._decoder.names.keys() - columns.keys():
+            state.missing = sorted({*state.missing, *missing})
+        elif state.missing:
+            state.layout = b""
+        return self._decoder.row_of(columns, self._current(key) if missing else None)
+
+    def _upsert(self, key: bytes, row: Any) -> None:
+        if self._table.key_of(row) != key:
+            raise ValueError("its validators change its key")
+        self._release(key)
+        for entry in self._entries(row, key):
+            if (holder := self._store.get(entry)) not in (None, key):
+                self._displace(holder or b"", entry)
+        if self._table.codec.tracks_origins:
+            remember_argument(row, self._transaction.origins)
+        self._transaction.add(self._definition, row, True)
+        if self._state.marks_rows:
+            self._store.update({self._state.prefix + _MARKS + key: b"1"})
+
+    def _displace(self, key: bytes, entry: bytes) -> None:
+        row = self._current(key)
+        self._remove(key)
+        # A row from before the copy may be gone. Otherwise it will arrive.
+        if row is not None and self._has_arrived(key):
+            self._wait(key, row, entry)
+
+    def _wait(self, key: bytes, row: Any, entry: bytes) -> None:
+        index = next(each.definition.name for each in self._unique if entry.startswith(each.prefix))
+        reason = self._reason(self._definition.shown_key(row), f"Another row has its value in the index {index}.")
+        stored = self._table.generation + self._table.codec.dump_stored(row)
+        self._store.update({(note := self._waiters(entry) + key): key})
+        self._note_unfit(key, UnfitRow(reason, stored, note))
+
+    def _restore_waiter(self, entry: bytes) -> None:
+        start = self._waiters(entry)
+        while (waiters := self._store.page(start, start + END, limit=1)) and self._store.get(entry) is None:
+            stored = self._take_unfit(key := waiters[0][1]).stored
+            # After a change of the fields, a copy brings the row.
+            if stored.startswith(self._table.generation):
+                row = self._table.codec.load(stored[GENERATION_BYTES:])
+                if taken := [each for each in self._entries(row, key) if self._store.get(each)]:
+                    self._wait(key, row, taken[0])
+                else:
+                    remember(row, self._transaction.origins, is_valid=True)
+                    self._transaction.add(self._definition, row, True)
+
+    def _remove(self, key: bytes) -> None:
+        self._release(key)
+        if not key.startswith(END):
+            self._transaction.delete(self._table, key)
+
+    def _release(self, key: bytes) -> None:
+        """Forget a row's earlier version, and note the unique values that it may free."""
+        if self._unfit:
+            self._take_unfit(key)
+            if self._unique and (row := self._current(key)) is not None:
+                self._freed += self._entries(row, key)
+
+    def _note_unfit(self, key: bytes, unfit: UnfitRow) -> None:
+        self._store.update({self._state.prefix + _UNFIT + key: msgspec.msgpack.encode(unfit)})
+        self._count(1)
+
+    def _take_unfit(self, key: bytes) -> UnfitRow:
+        if (stored := self._store.get(note := self._state.prefix + _UNFIT + key)) is None:
+            return UnfitRow("")
+        unfit = msgspec.msgpack.decode(stored, type=UnfitRow)
+        self._store.update({each: b"" for each in (note, unfit.waits) if each})
+        self._count(-1)
+        return unfit
+
+    def _count(self, added: int) -> None:
+        self._unfit += added
+        self._store.update({self._state.prefix + _COUNT: b"%d" % self._unfit if self._unfit else b""})
+
+    def _current(self, key: bytes) -> Any:
+        if key.startswith(END):
+            return None
+        self._transaction.discard_unreadable(self._table, key)
+        return self._transaction.track(self._table, key).row
+
+    def _entries(self, row: Any, key: bytes) -> list[bytes]:
+        return [entry for index in self._unique if (entry := index.entry_of(row, key))]
+
+    def _waiters(self, entry: bytes) -> bytes:
+        return self._state.prefix + _WAITING + checksum(entry)
+
+    def _has_arrived(self, key: bytes) -> bool:
+        return not self._state.marks_rows or self._store.get(self._state.prefix + _MARKS + key) is not None
+
+    def _reason(self, shown_key: str, problem: str) -> str:
+        is_public = self._definition.private_names.isdisjoint(self._definition.key)
+        return masked_text(f"Key {shown_key[:100] if is_public else '(private)'}: {problem[:_REASON_CHARS]}")
+
+
+def layout_of(table: TableSchema) -> bytes:
+    """Return a checksum that changes when a table must be copied again."""
+    unique = sorted(each.number for each in table.indexes.values() if each.is_unique)
+    return checksum(msgspec.json.encode((table.follows, table.number, table.generation, unique, table.row_rules)))
+
+
+def needs_copy(table: TableSchema, state: FollowState | None) -> bool:
+    """Return True unless a followed table has had a whole copy for its present fields and constraints."""
+    return state is None or state.sweep_start is not None or state.layout != layout_of(table)
+
+
+def marks_of(state: FollowState) -> tuple[bytes, bytes]:
+    """Return the range of a copy's marks."""
+    return state.prefix + _MARKS, state.prefix + _COUNT
+
+
+def unfit_count(store: Readable, state: FollowState) -> int:
+    """Return the number of rows that a table lacks because they don't fit."""
+    return int(store.get(state.prefix + _COUNT) or 0)
+
+
+def follow_findings(store: Readable, app: str, schema: Schema) -> Iterator[Finding]:
+    """Yield the findings of partition 0 about tables that differ from their sources."""
+    for name, table in schema.tables.items():
+        if not table.follows:
+            continue
+        state, subject = stored_link(store).tables.get(name), f"{app}/{name}"
+        if needs_copy(table, state):
+            problem = f"The table {name} of {app} has no complete copy of {table.follows}."
+            action = "Run the app with --link, and wait for the copy."
+            yield Finding("link", subject, problem, action=action, patience_s=STALLED_S)
+        if state is not None and state.missing:
+            problem = f"The table {name} of {app} may have outdated values."
+            reason = f"The changes of {table.follows} lack the columns {', '.join(state.missing)}."
+            action = "Make the fields and the columns agree, and run `ropewalk link` again."
+            yield Finding("link", subject, problem, reason, action)
+        if state is not None and (count := unfit_count(store, state)):
+            notes = store.page(state.prefix + _UNFIT, state.prefix + _WAITING, limit=_LISTED_ROWS)
+            reasons = " ".join(msgspec.msgpack.decode(each, type=UnfitRow).reason for _, each in notes)
+            problem = f"The table {name} of {app} lacks rows of {table.follows} that don't fit."
+            action = "Correct them in PostgreSQL, or deploy fields that hold them."
+            yield Finding("link", subject, problem, f"It lacks {count:,}. {reasons}", action)

@@ -1,0 +1,267 @@
+"""The leader's run of the link's steps. Each is one command of partition 0, with locks in the other partitions.
+
+Promise:    an entry's rows, its enqueued call or its dead letter commit together with the cursor. No entry fails
+            another.
+Checked by: tests/app/following/
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from ropewalk.app.calls.functions import Command
+from ropewalk.app.errors import Refuse
+from ropewalk.app.following.messages import (
+    LINK_LETTER,
+    LINK_STATE,
+    BeginCopy,
+    FillTable,
+    FollowState,
+    InvalidEntry,
+    LinkAction,
+    LinkedCall,
+    LinkEntry,
+    LinkState,
+    LinkStep,
+    ResetLink,
+    RowDeletion,
+    RowUpsert,
+    StoredLink,
+    SweepRows,
+    TakeEntries,
+    Truncation,
+    stored_link,
+)
+from ropewalk.app.following.rows import FollowedRows, layout_of, marks_of, needs_copy, unfit_count
+from ropewalk.app.limits import BACKFILL_ROWS, LINK_LATE_CHANGES
+from ropewalk.app.messages import Call
+from ropewalk.app.registry import Registry
+from ropewalk.app.repairs.savepoints import refusal_for, write_each
+from ropewalk.app.rows.definitions import TableDefinition
+from ropewalk.app.rows.origins import remember
+from ropewalk.app.store.keys import END
+from ropewalk.app.store.schema import QUEUE, RESTORE_ID
+from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.inbox import ORDERED
+from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.core.codec import checksum
+
+_STEP: Final = msgspec.json.Decoder(LinkStep)
+_GARBAGE_BYTES: Final = 65_536
+"""Size of the keys of obsolete notes that one step deletes."""
+
+
+class _Letter(msgspec.Struct, frozen=True):
+    entry: LinkEntry
+    reason: str
+
+
+def run_link_step(code: Registry, transaction: Transaction, json: bytes, _: bool) -> bytes:
+    """Run the command `LINK_STEP`, and return a `LinkState`."""
+    step, link = _STEP.decode(json), stored_link(transaction.store)
+    run, before = _StepRun(code, transaction, link), msgspec.msgpack.encode(link)
+    if not step.id or step.id != link.last_step:
+        if step.id and step.after != link.last_step:
+            raise Refuse("link_position", "Another node has continued the link.")
+        run.apply(step.action)
+        link.last_step = step.id or link.last_step
+        transaction.commit()
+    if (after := msgspec.msgpack.encode(link)) != before:
+        transaction.store.update({LINK_STATE: after})
+    return msgspec.json.encode(run.state())
+
+
+def run_link_letter(code: Registry, transaction: Transaction, json: bytes, _: bool) -> bytes:
+    """Run the command `LINK_LETTER`. A call that fits the present code is enqueued, and any other entry refused."""
+    letter = msgspec.json.decode(json, type=_Letter)
+    if not isinstance(letter.entry, LinkedCall):
+        raise Refuse("invalid_entry", letter.reason, 422)
+    _enqueue(code, transaction, letter.entry, b"")
+    return b"null"
+
+
+class _StepRun:
+    def __init__(self, code: Registry, transaction: Transaction, link: StoredLink) -> None:
+        self._code, self._transaction, self._store, self._link = code, transaction, transaction.store, link
+        self._followed = {each.follows: each for each in transaction.tables if each.follows}
+
+    def state(self) -> LinkState:
+        link, tables = self._link, self._transaction.tables
+        states = {source: link.tables.get(each.name) for source, each in self._followed.items()}
+        return LinkState(
+            link,
+            bool(link.cursor.token) and link.restore_id != (self._store.get(RESTORE_ID) or b""),
+            [source for source, each in self._followed.items() if needs_copy(tables[each].schema, states[source])],
+            {source: count for source, each in states.items() if each and (count := unfit_count(self._store, each))},
+        )
+
+    def apply(self, action: LinkAction | None) -> None:
+        link, transaction = self._link, self._transaction
+        self._note_unfollowed()
+        match action:
+            case None:
+                self._remove_garbage()
+            case ResetLink():
+                link.cursor, link.restore_id = action.cursor, self._store.get(RESTORE_ID) or b""
+                for state in link.tables.values():
+                    state.layout = b""
+            case TakeEntries():
+                self._take(action)
+            case BeginCopy():
+                table = transaction.table(definition := self._definition(action.source))
+                state = self._new_state(definition)
+                state.layout, state.sweep_start = layout_of(table.schema), b""
+                state.marks_rows = transaction.count(table) > 0
+            case SweepRows():
+                state = self._state(definition := self._definition(action.source))
+                rows = FollowedRows(transaction, definition, state)
+                state.sweep_start = rows.sweep(action.limit) if state.marks_rows else None
+                if state.marks_rows and state.sweep_start is None:
+                    state.marks_rows, link.garbage = False, [*link.garbage, marks_of(state)]
+            case FillTable():
+                table = transaction.table(definition := self._definition(action.source))
+                for key in action.keys:
+                    transaction.delete(table, key)
+                for row in map(table.codec.load, action.rows):
+                    remember(row, transaction.origins, is_valid=True)
+                    transaction.add(definition, row, True)
+
+    def _take(self, action: TakeEntries) -> None:
+        link, changes = self._link, dict[str, list[RowUpsert | RowDeletion]]()
+        moved = {each.source: name for name, each in link.tables.items() if each.has_moved}
+        link.pending *= not action.has_waited
+        for number, entry in enumerate(action.entries):
+            if isinstance(entry, LinkedCall):
+                if (cursor := action.cursor) is not None:
+                    # After a restore of the app, a repeated call gives its jobs the same ids.
+                    offset = number + (link.cursor.taken or 0)
+                    self._transaction.seed = checksum(b"%d %d " % (cursor.batch, offset), cursor.token.encode())
+                self._take_call(entry)
+            elif isinstance(entry, InvalidEntry):
+                self._add_letter(entry, entry.reason)
+            elif entry.source in self._followed:
+                # The receiver has swept a truncated table already.
+                if not isinstance(entry, Truncation):
+                    changes.setdefault(entry.source, []).append(entry)
+            elif name := moved.get(entry.source):
+                self._take_late(name, entry)
+        for source, each in changes.items():
+            self._write(self._followed[source], each)
+        link.cursor = action.cursor or link.cursor
+
+    def _take_call(self, entry: LinkedCall) -> None:
+        link, time_ns = self._link, self._transaction.time_ns
+        # No log position is so high: see `inbox.inbox_row`.
+        row_key = QUEUE + time_ns.to_bytes(8) + b"\xff\xfd" + link.commands.to_bytes(10) + ORDERED[-1]
+        try:
+            _enqueue(self._code, self._transaction, entry, row_key)
+        except Exception as error:  # noqa: BLE001 - whatever the app's validators raise
+            self._add_letter(entry, refusal_for(error).code)
+        else:
+            if entry.name in self._code.commands:
+                link.pending_ns = min(link.pending_ns, time_ns) if link.pending else time_ns
+                link.commands, link.pending = link.commands + 1, link.pending + 1
+
+    def _take_late(self, name: str, change: LinkEntry) -> None:
+        state = self._link.tables[name]
+        state.late_changes += 1
+        reason = f"The app owns {name} now, and has not applied change {state.late_changes:,} of {state.source}."
+        if state.late_changes < LINK_LATE_CHANGES:
+            self._add_letter(change, f"{reason} Make it with a command, and stop writing to that table.")
+        elif state.late_changes % LINK_LATE_CHANGES == 0:
+            self._add_letter(change, f"{reason} Further changes are only counted. Stop writing to that table.")
+
+    def _write(self, definition: TableDefinition, changes: Sequence[RowUpsert | RowDeletion]) -> None:
+        """Write changes in their order. If any is invalid, write them one by one."""
+        state = self._state(definition)
+
+        def write(inner: Transaction, group: Sequence[RowUpsert | RowDeletion]) -> None:
+            inner.call, rows = self._transaction.call, FollowedRows(inner, definition, state)
+            for change in group:
+                rows.apply(change)
+
+        def problem_of(*group: RowUpsert | RowDeletion) -> str:
+            [refusal] = write_each(self._transaction, [group], write)
+            return refusal.detail.removesuffix(" Nothing was changed.") if refusal else ""
+
+        for change in changes if problem_of(*changes) else ():
+            if (problem := problem_of(change)) and isinstance(change, RowUpsert):
+                problem = problem_of(replace(change, problem=problem))
+            if problem:
+                self._add_letter(change, problem)
+
+    def _add_letter(self, entry: LinkEntry, reason: str) -> None:
+        call = Call(LINK_LETTER, msgspec.json.encode(_Letter(entry, reason)))
+        queue.enqueue(self._transaction, call, key=None, when=None)
+
+    def _definition(self, source: str) -> TableDefinition:
+        if source not in self._followed:
+            raise Refuse("no_table", f"The leader's code follows no table {source}.", 404)
+        return self._followed[source]
+
+    def _state(self, definition: TableDefinition) -> FollowState:
+        state = self._link.tables.get(definition.name)
+        return self._new_state(definition) if state is None or state.has_moved else state
+
+    def _new_state(self, definition: TableDefinition) -> FollowState:
+        link = self._link
+        if (before := link.tables.get(definition.name)) is not None:
+            link.garbage.append((before.prefix, before.prefix + END))
+        link.prefixes += 1
+        link.tables[definition.name] = FollowState(definition.follows, LINK_STATE + link.prefixes.to_bytes(6))
+        return link.tables[definition.name]
+
+    def _note_unfollowed(self) -> None:
+        link = self._link
+        for name, state in list(link.tables.items()):
+            if (definition := self._code.tables.get(name)) is None:
+                del link.tables[name]
+            elif definition.follows or state.has_moved:
+                continue
+            elif state.sweep_start is not None or state.missing or unfit_count(self._store, state):
+                reason = f"{name} lacked rows or values of {state.source} when it moved to the app. Import them."
+                self._add_letter(InvalidEntry(reason), reason)
+            state.has_moved, state.layout = True, b""
+            link.garbage.append((state.prefix, state.prefix + END))
+
+    def _remove_garbage(self) -> None:
+        if garbage := self._link.garbage:
+            start, stop = garbage.pop()
+            if keys := list(self._first_keys(start, stop)):
+                self._store.update(dict.fromkeys(keys, b""))
+                garbage.append((keys[-1], stop))
+
+    def _first_keys(self, start: bytes, stop: bytes) -> Iterator[bytes]:
+        size = 0
+        for key, _ in self._store.page(start, stop, limit=BACKFILL_ROWS):
+            if (size := size + len(key)) <= _GARBAGE_BYTES:
+                yield key
+
+
+def _enqueue(code: Registry, transaction: Transaction, entry: LinkedCall, row_key: bytes) -> None:
+    """Validate a call as that of a remote caller, and enqueue it. It writes nothing if it raises."""
+    function = code.commands.get(entry.name) or code.jobs.get(entry.name) or code.workflows.get(entry.name)
+    if function is None or (isinstance(function, Command) and function.is_internal):
+        detail = f"The app has no command, job or workflow {entry.name[:64]!r} that callers may send."
+        raise Refuse("no_command", detail, 404)
+    arguments, json = function.arguments, bytes(entry.arguments)
+    json, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=True)
+    if not isinstance(function, Command):
+        function = function.using(key=entry.key, at=entry.at, priority=entry.priority)
+        function.enqueue_call(transaction, Call(entry.name, json))
+        return
+    if entry.key is not None or entry.at is not None:
+        function = function.using(key=entry.key, at=entry.at)
+    if entry.priority is not None:
+        raise Refuse("invalid_argument", f"{entry.name} is a command, which is enqueued without a priority.", 422)
+    home = function.partition_key(values) or function.routing_rule.key_of(json)
+    queue.enqueue(
+        transaction,
+        Call(entry.name, arguments.stamped(json), home),
+        key=entry.key,
+        when=entry.at,
+        row_key=b"" if entry.at else row_key,
+        seed=transaction.seed,
+    )

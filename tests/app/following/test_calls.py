@@ -1,0 +1,101 @@
+"""Each linked call takes effect once, or becomes a dead letter."""
+
+import asyncio
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+
+import pytest
+from msgspec import Raw
+
+from ropewalk import Refuse
+from ropewalk.app.following.messages import InvalidEntry, LinkedCall, RowUpsert
+from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
+from ropewalk.runtime.online_split import SPLITTER, SplitRequest
+from tests.app.following.rentals import Relay, call, delete, linked, put, raw, rentals
+from tests.waiting import until
+
+pytestmark = pytest.mark.slow
+
+
+def visits(numbers):
+    """Return a call for each number, between the insertion and the removal of the row that it needs."""
+    return [each for n in numbers for each in (put(n), call("rent", id=f"r{n}", customer=n), delete(n))]
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_two_relays_run_each_call_once_before_its_row_is_deleted(partitions):
+    async def deliver(relay):
+        while (await relay.read()).batch == 0 or relay.state.is_partial:
+            with suppress(Refuse):
+                await relay.deliver(1, "token", visits(range(20)))
+
+    async def main():
+        async with linked(code := rentals(), partitions=partitions) as relay:
+            await asyncio.gather(deliver(relay), deliver(Relay(relay.node)))
+            await relay.deliver(1, "token", visits(range(20)))
+            assert (await code.runs.call(), relay.letters) == ({f"r{n}": 1 for n in range(20)}, [])
+            for batch in (1, "other"), (3, "token"):
+                with pytest.raises(Refuse, match="doesn't continue"):
+                    await relay.deliver(*batch, [])
+
+    asyncio.run(main())
+
+
+def test_the_link_goes_on_through_a_split():
+    async def main():
+        async with linked(code := rentals()) as relay:
+            await relay.copy_of(*(put(-n, f"{n}") for n in range(1, 50)), put(-50, "1"))
+            await SPLITTER.of(relay.node.service)(relay.node).begin(SplitRequest(4), None)
+            count = after = 0
+            while after < 5:
+                await relay.send(*visits([count]))
+                count, after = count + 1, after + (relay.machine.place.partitions == 4)
+            await relay.send(delete(-50))
+            assert await code.runs.call() == {f"r{n}": 1 for n in range(count)}
+            assert await code.emails.call() == {-n: f"{n}" for n in range(1, 50)}
+            assert (relay.state.uncopied, relay.findings) == ([], "")
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_keys_and_delays_count_for_commands_jobs_and_workflows(partitions):
+    code, now = rentals(), datetime(2027, 1, 1, tzinfo=UTC)
+    arguments = {"rent": raw(id="r", customer=1), "mail": raw(text="job"), "welcome": raw(text="flow")}
+    with code.app.test(now=now, partitions=partitions) as test:
+        test.deliver(put(1), *[LinkedCall(*each, "k", now + timedelta(hours=1)) for each in arguments.items()] * 2)
+        assert (code.runs.call_sync(), code.mails) == ({}, [])
+        test.advance(hours=1)
+        assert (code.runs.call_sync(), sorted(code.mails)) == ({"r": 1}, ["flow", "job"])
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_entries_that_do_not_fit_are_dead_letters_that_later_code_can_retry(tmp_path, partitions):
+    bad = [
+        *(call(name, id="w") for name in ("waive", "unknown", "runs", "ropewalk.link", "ropewalk.repair", "rent")),
+        call("rent", id="r", customer=404),
+        call("rent", id="r", customer=1, **{"$validated": {"id": None}}),
+        call("rent", id="x" * 2_000_000, customer=1),
+        call("mail", text="x" * 990_000),
+        *(LinkedCall("rent", Raw(each)) for each in (b"[]", b"{", b"[" * 9_000 + b"]" * 9_000)),
+        LinkedCall("rent", raw(id="r", customer=1), at=datetime.fromisoformat("2027-01-01")),
+        LinkedCall("mail", raw(text=""), priority=2**40),
+        RowUpsert("customer", Raw(b"7")),
+        InvalidEntry("It is junk."),
+    ]
+    good = [call("rent", id="r", customer=1), *[call("mail", text="m"), call("welcome", text="m")] * 2]
+
+    async def main():
+        async with linked(code := rentals(), f"sqlite:{tmp_path}", partitions=partitions) as relay:
+            await relay.send(put(1), *bad, *good)
+            await until(lambda: len(code.mails) == 4)
+            assert (await code.runs.call(), len(relay.letters)) == ({"r": 1}, len(bad))
+        async with linked(code := rentals(hides=False), f"sqlite:{tmp_path}") as relay:
+            await retry_aside(relay.node, RetryAside())
+
+            async def has_run():
+                return await code.runs.call() == {"r": 1, "w": 0}
+
+            await until(has_run)
+
+    asyncio.run(main())
