@@ -23,10 +23,11 @@ from ropewalk.app.deploys.migrations import (
     upgrade_of,
     why_unreadable,
 )
-from ropewalk.app.deploys.schema_history import order_problems
+from ropewalk.app.deploys.schema_history import order_problems, way_back
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
-from ropewalk.app.following.messages import LINK_LETTER
+from ropewalk.app.following.messages import LINK_LETTER, stored_link
+from ropewalk.app.following.rows import is_incomplete
 from ropewalk.app.locking.lock_messages import Mode
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.messages import Call
@@ -56,6 +57,7 @@ def problems(
     waiting commands if the parameters of a command have changed.
     """
     found = [each for definition in code.tables.values() for each in _exposed_fields(definition)]
+    found += _incomplete_moves(stored, code, store) if reads_rows else ()
     needed = reconciled(stored, code, store)
     locks = [each for each in stored_locks(store) if each.is_granted and each.ask.mode is Mode.EXCLUSIVE]
     may_get_rows = {each.start[:PREFIX_BYTES] for each in locks}
@@ -84,6 +86,19 @@ def problems(
     if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
         found += queue_problems(code, store, stored)
     return found or list(order_problems(stored, code)) or list(_skipped_upgrades(stored, code, place))
+
+
+def _incomplete_moves(stored: Schema, code: Registry, store: Readable) -> Iterator[str]:
+    """Yield a reason for each table that would stop following its source while it lacks rows."""
+    for name, state in stored_link(store).tables.items():
+        before, after = stored.tables.get(name), code.tables.get(name)
+        if not (before and after and before.follows) or after.follows:
+            continue
+        if is_incomplete(store, state) and code.schema_version.number <= stored.history[-1].number:
+            yield (
+                f"{after.line}: {name} lacks rows or values of {before.follows}. Keep `follows` until the copy has "
+                f"ended and /health has no warning. To move the table as it is, use {way_back(stored)}."
+            )
 
 
 def _exposed_fields(definition: TableDefinition) -> Iterator[str]:

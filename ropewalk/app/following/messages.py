@@ -162,6 +162,8 @@ class LinkState(msgspec.Struct, frozen=True):
     is_restored: bool = False
     uncopied: Sequence[str] = ()
     unfit_rows: Mapping[str, int] = {}
+    is_paused: bool = False
+    """True while a restore holds the timers, and so all enqueued commands."""
 
     @property
     def batch(self) -> int:

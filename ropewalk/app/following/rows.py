@@ -190,6 +190,11 @@ def needs_copy(table: TableSchema, state: FollowState | None) -> bool:
     return state is None or state.sweep_start is not None or state.layout != layout_of(table)
 
 
+def is_incomplete(store: Readable, state: FollowState) -> bool:
+    """Return True if a table is known to lack rows or values of its source."""
+    return state.sweep_start is not None or bool(state.missing or unfit_count(store, state))
+
+
 def marks_of(state: FollowState) -> tuple[bytes, bytes]:
     """Return the range of a copy's marks."""
     return state.prefix + _MARKS, state.prefix + _COUNT

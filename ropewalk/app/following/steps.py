@@ -34,7 +34,7 @@ from ropewalk.app.following.messages import (
     Truncation,
     stored_link,
 )
-from ropewalk.app.following.rows import FollowedRows, layout_of, marks_of, needs_copy, unfit_count
+from ropewalk.app.following.rows import FollowedRows, is_incomplete, layout_of, marks_of, needs_copy, unfit_count
 from ropewalk.app.limits import BACKFILL_ROWS, LINK_LATE_CHANGES
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
@@ -42,7 +42,7 @@ from ropewalk.app.repairs.savepoints import refusal_for, write_each
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.origins import remember
 from ropewalk.app.store.keys import END
-from ropewalk.app.store.schema import QUEUE, RESTORE_ID
+from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ORDERED
 from ropewalk.app.transactions.transaction import Transaction
@@ -90,11 +90,13 @@ class _StepRun:
     def state(self) -> LinkState:
         link, tables = self._link, self._transaction.tables
         states = {source: link.tables.get(each.name) for source, each in self._followed.items()}
+        local = self._store if (view := self._transaction.view) is None else view.local
         return LinkState(
             link,
             bool(link.cursor.token) and link.restore_id != (self._store.get(RESTORE_ID) or b""),
             [source for source, each in self._followed.items() if needs_copy(tables[each].schema, states[source])],
             {source: count for source, each in states.items() if each and (count := unfit_count(self._store, each))},
+            local.get(TIMER_HOLD) is not None,
         )
 
     def apply(self, action: LinkAction | None) -> None:
@@ -220,7 +222,7 @@ class _StepRun:
                 del link.tables[name]
             elif definition.follows or state.has_moved:
                 continue
-            elif state.sweep_start is not None or state.missing or unfit_count(self._store, state):
+            elif is_incomplete(self._store, state):
                 reason = f"{name} lacked rows or values of {state.source} when it moved to the app. Import them."
                 self._add_letter(InvalidEntry(reason), reason)
             state.has_moved, state.layout = True, b""

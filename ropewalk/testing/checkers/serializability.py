@@ -21,7 +21,7 @@ from ropewalk.app.calls.functions import Function
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import Refuse, line_of, line_that_raised
 from ropewalk.app.execution.evaluation import run_in, tables_under
-from ropewalk.app.execution.repairs import BUILT_IN, BuiltInCommand
+from ropewalk.app.execution.repairs import BuiltInCommand, built_in
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import StoredTable
@@ -130,7 +130,7 @@ class SerialRun:
 
     def commit(self, run: CommandRun) -> Transaction:
         """Run the next command, and return its effects. Raises Broken if the leader's run has differed."""
-        function = self._code.commands.get(run.call.name) or BUILT_IN[run.call.name]
+        function = self._function(run.call.name)
         shown = f"{'enqueued: ' * bool(run.timer)}{_shown(function, run.call)}"
         self.story.append(f"{run.place.log_name}  {shown}  →  {_text(run.reply)}")
         serial = self.replay(run)
@@ -181,7 +181,7 @@ class SerialRun:
     def replay(self, run: CommandRun, at: int = -1) -> Replayed:
         """Run a command or query on one of the states, and change nothing."""
         name, state = run.call.name, self.states[at]
-        function = self._code.commands.get(name) or self._code.queries.get(name) or BUILT_IN[name]
+        function = self._function(name)
         transaction, undone = (self._begin(state, run, function.line) for _ in range(2))
         # No command enqueues a row of the inbox.
         for each in (transaction, undone) if run.timer and run.call.partition_key != INBOX else ():
@@ -195,6 +195,9 @@ class SerialRun:
             (table.definition.name, key) for table, keys in transaction.used_rows.items() for key in keys
         )
         return Replayed(run, at % len(self.states), reply, effects, used, rows_written(effects))
+
+    def _function(self, name: str) -> _Runnable:
+        return self._code.commands.get(name) or built_in(name, self._code) or self._code.queries[name]
 
     def _begin(self, state: Readable, run: CommandRun, line: str) -> Transaction:
         store = CommandOverlay(state)

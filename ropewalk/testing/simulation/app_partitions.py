@@ -144,8 +144,8 @@ class AppSimulation(Harness):
 
     def home_of(self, call: Call) -> int:
         """Return the partition that runs a call."""
-        function = self.app.code.commands.get(call.name) or self.app.code.queries[call.name]
-        return function.home_of(call, self.partitioning)
+        function = self.app.code.commands.get(call.name) or self.app.code.queries.get(call.name)
+        return 0 if function is None else function.home_of(call, self.partitioning)
 
     async def submit(self, calls: Sequence[tuple[bytes, Call]], *, deadline_s: float) -> list[bytes]:
         """Make one attempt of commands with one home, each with its request id. Return their checked replies."""

@@ -9,6 +9,7 @@ Checked by: tests/app/test_prove.py
 from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from random import Random
 from typing import Any, Final
 
@@ -16,7 +17,8 @@ import msgspec
 
 from ropewalk.app.calls.functions import Function
 from ropewalk.app.registry import Registry
-from ropewalk.app.rows.codecs import INVALID
+from ropewalk.app.rows.codecs import INVALID, Codec
+from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.errors import Rejected
 from ropewalk.testing.simulation.json_generator import make_json
 from ropewalk.testing.simulation.value_generator import make
@@ -31,6 +33,7 @@ _NEW: Final = ("", "")
 _TRIES_MAX: Final = 50
 _DEFAULTS: Final = 0.4
 _SUFFIXED: Final = 0.7
+_codec_of: Final = lru_cache(64)(Codec)
 
 
 class CallGenerator:
@@ -57,6 +60,21 @@ class CallGenerator:
             if parameter.default is parameter.empty or self._random.random() >= _DEFAULTS:
                 arguments[name] = self._argument(function, name, chosen)
         return arguments
+
+    def followed_rows(self, count: int) -> list[tuple[TableDefinition, Any]]:
+        """Return `count` rows for each followed table, which no command can fill. Raises Rejected."""
+        tables = [each for each in self._code.tables.values() if each.follows]
+        return [(table, self._row_for(table)) for table in tables for _ in range(count)]
+
+    def _row_for(self, table: TableDefinition) -> Any:
+        codec = _codec_of(table.row_type)
+        for attempt in range(_TRIES_MAX):
+            with suppress(Rejected, *INVALID):
+                if attempt % 2:
+                    return table.codec.validated_copy(codec.load(codec.dump(make(codec.type, self._random))))
+                json = msgspec.json.encode(make_json(*codec.json_schema, self._random))
+                return table.codec.validated_copy(codec.load(json))
+        raise Rejected(f"{table.line}: No valid row can be made for {table.name}. Give its fields' types examples.")
 
     def learn(self, function: Function[Any, Any], result: bytes | None, used: Used | None = None) -> None:
         """Note the result of arguments from these sources (by default the last), or None if they were refused."""

@@ -19,6 +19,7 @@ import msgspec
 from ropewalk.app.application import App
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import Refuse
+from ropewalk.app.following.messages import LINK_STEP, FillTable, LinkStep
 from ropewalk.app.messages import Call, value_in
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
@@ -159,6 +160,9 @@ class _ConcurrentCalls(RetryingCallers):
                 await self._call_at_once()
 
     async def _call_at_once(self) -> None:
+        for table, row in self._generator.followed_rows(2):
+            step = LinkStep(FillTable(table.follows, [table.codec.dump(row)]))
+            await self.call(Call(LINK_STEP, msgspec.json.encode(step)))
         await asyncio.wait([self.tasks.create_task(self._caller()) for _ in range(_CALLERS)])
 
     async def _caller(self) -> None:

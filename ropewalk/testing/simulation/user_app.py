@@ -11,7 +11,7 @@ Checked by: tests/app/test_prove.py
 import logging
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any, Final
@@ -22,6 +22,7 @@ from ropewalk.app.application import App
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.messages import value_in
+from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.testing import AppTest
 from ropewalk.app.transactions.tables import Table
 from ropewalk.errors import Rejected
@@ -37,17 +38,19 @@ _START: Final = datetime(2027, 1, 1, tzinfo=UTC)
 _WAITS: Final = 0.08
 _RESTARTS: Final = 0.02
 _RETRIES: Final = 0.05
+_FILL_STEPS: Final = 20
 _REPLY_CHARS: Final = 100
 EXPECTED: Final = "invariants hold after each command, calls return or refuse, and enqueued commands return"
 
 
 class _Step(msgspec.Struct, frozen=True):
-    """A call, or else a wait, or else a restart. `seed` is for its random numbers and its idempotency key."""
+    """A call, a wait, a followed table's row, or else a restart. `seed` is for its random numbers and its key."""
 
     seed: int
     function: Function[Any, Any] | None = None
     arguments: bytes = b""
     wait: timedelta | None = None
+    row: tuple[TableDefinition, Any] | None = None
 
 
 def run_app(app: App, seed: int) -> Passed | Violation:
@@ -92,7 +95,9 @@ def _steps(app: App, run: "_Run", random: Random) -> Iterator[_Step]:
     # Each run favours other functions, and so reaches states that an even mix rarely does.
     weights = [random.choice((1, 2, 6)) if isinstance(each, Command) else 1 for each in functions]
     tables = {name: Table[Any](each) for name, each in app.code.tables.items()}
-    for _ in range(STEPS):
+    for number in range(STEPS):
+        for row in () if number % _FILL_STEPS else generator.followed_rows(2):
+            yield _Step(random.getrandbits(64), row=row)
         seed, chance = random.getrandbits(64), random.random()
         if chance < _RESTARTS:
             yield _Step(seed)
@@ -132,6 +137,11 @@ class _Run:
             with seeded(step.seed):
                 if step.function is not None:
                     self._call(step.function, step)
+                elif step.row is not None:
+                    self.story.append(f"test.put({step.row[0].name}, {repr_of(step.row[1])})")
+                    # A unique value may be taken.
+                    with suppress(Refuse):
+                        self.test.put(Table[Any](step.row[0]), step.row[1])
                 elif step.wait is not None:
                     self.story.append(f"test.advance(seconds={step.wait.total_seconds():.15g})")
                     self.test.advance(step.wait)

@@ -26,8 +26,8 @@ class Rental:
     runs: int = 0
 
 
-def rentals(*, follows="customer", row=Customer, hides=True, **options):
-    app, mails = App("rentals"), []
+def rentals(*, follows="customer", row=Customer, hides=True, version=1, **options):
+    app, mails = App("rentals", schema_version=version), []
     customers, rented = app.table(row, name="Customer", follows=follows, **options), app.table(Rental)
     by_email = customers.unique("email")
 
@@ -56,7 +56,9 @@ def rentals(*, follows="customer", row=Customer, hides=True, **options):
     def emails() -> dict[int, str | None]:
         found = {each.id: each.email for each in customers}
         assert len(found) == len(customers)
-        assert {each.id: each.email for each in by_email.find()} == {id_: each for id_, each in found.items() if each}
+        assert {each.id: each.email for each in by_email.find()} == {
+            id_: each for id_, each in found.items() if each is not None
+        }
         return found
 
     @app.query
@@ -116,3 +118,6 @@ async def linked(code, engine="memory:", **options):
     async with code.app.open(engine, **options) as node:
         await (relay := Relay(node)).read()
         yield relay
+
+
+APP, MOVED = rentals().app, rentals(follows=None).app

@@ -16,6 +16,9 @@ from ropewalk.app.repairs.messages import DescribeTable
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.store.keys import END, encode_key
 from ropewalk.errors import Rejected
+from ropewalk.testing.simulation.concurrent_calls import run_concurrently
+from ropewalk.testing.simulation.user_app import run_app
+from ropewalk.testing.verdict import SUCCEEDED, Passed
 from tests.app.following.rentals import Customer, Rental, call, delete, linked, put, rentals
 from tests.waiting import until
 
@@ -174,7 +177,10 @@ def test_a_moved_table_keeps_its_rows_and_late_changes_become_dead_letters(tmp_p
     async def main():
         async with linked(rentals(), f"sqlite:{tmp_path}", partitions=partitions) as relay:
             await relay.copy_of(put(1, "a"), put(2, "b"), put(3, 5))
-        async with linked(moved := rentals(follows=None), f"sqlite:{tmp_path}") as relay:
+        with pytest.raises(Rejected, match="Customer lacks rows or values"):
+            async with linked(rentals(follows=None), f"sqlite:{tmp_path}"):
+                pass
+        async with linked(moved := rentals(follows=None, version=2), f"sqlite:{tmp_path}") as relay:
             await moved.rename.call(1, "own")
             await relay.send(put(1, "late"), delete(2), Truncation("customer"))
             assert await moved.emails.call() == {1: "own", 2: "b"}
@@ -203,3 +209,10 @@ def test_a_table_with_rows_cannot_begin_to_follow(tmp_path, partitions):
         pass
     with own.app.open(engine):
         assert own.emails.call_sync() == {1: "a"}
+
+
+def test_prove_fills_a_followed_table():
+    code = rentals()
+    for verdict in run_app(code.app, 1), run_concurrently(code.app, 2, partitions=3, splits=True):
+        assert isinstance(verdict, Passed), verdict
+        assert verdict.calls["rent"][SUCCEEDED]
