@@ -680,6 +680,7 @@ class App:
         partitions: int | None = None,
         together: "Sequence[App | Service]" = (),
         cache_mb: int | None = None,
+        link: str | Mapping[str, str] | None = None,
         mirror: str | Mapping[str, str] | None = None,
         mirror_private: bool = False,
         **options: Any,
@@ -696,14 +697,17 @@ class App:
         The apps and services in `together` run on the same node, so they can subscribe and enqueue among each other.
         `cache_mb` sizes the cache of stored rows, which all apps of the process share, as ROPEWALK_CACHE_MB does.
         `mirror` is a database, sqlite:FILE or postgresql://…, that gets this app's tables, or a dict of them by the
-        names of apps. It gets private fields only with `mirror_private`.
+        names of apps. It gets private fields only with `mirror_private`. `link` is the PostgreSQL database,
+        or such a dict, of the followed tables and `enqueue_in`: see `ropewalk link`.
         """
         self._check_together(together)
         if cache_mb is None:
             process_cache()  # An invalid variable is reported before anything is stored.
         else:
             set_cache_budget(cache_mb)
-        databases = DatabaseOptions(by_app("mirror", mirror, self.name), mirror_private)
+        databases = DatabaseOptions(
+            by_app("mirror", mirror, self.name), mirror_private, by_app("link", link, self.name)
+        )
         return Opening(lambda: self._open(engine, together, databases, options, work=work, partitions=partitions))
 
     @asynccontextmanager

@@ -2,14 +2,15 @@
 
 Each becomes a task at the leader of its app's first partition, and so runs once in a cluster.
 
-Checked by: tests/app/sql/test_node_mirror.py
+Checked by: tests/app/sql/test_node_mirror.py, tests/app/link/test_relay.py
 """
 
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
-from ropewalk.app.registry import APP_CODE
+from ropewalk.app.following.messages import followed_tables
+from ropewalk.app.registry import APP_CODE, Registry
 from ropewalk.errors import Rejected, invalid
 from ropewalk.runtime.extensions import ADDED_LEADER_TASKS, extend
 from ropewalk.runtime.service import Service
@@ -17,12 +18,15 @@ from ropewalk.runtime.service import Service
 AppAddresses = Sequence[tuple[str, str]]
 """Pairs of an app's name and a database's address. An empty name stands for the node's only app."""
 
+_Tasks = Iterator[tuple[int, Callable[[Any], Coroutine[Any, Any, None]]]]
+
 
 class DatabaseOptions(NamedTuple):
     """The databases of a node's apps."""
 
     mirror: AppAddresses = ()
     mirror_private: bool = False
+    link: AppAddresses = ()
 
 
 def by_app(option: str, given: str | Mapping[str, str] | None, app: str) -> AppAddresses:
@@ -36,14 +40,12 @@ def by_app(option: str, given: str | Mapping[str, str] | None, app: str) -> AppA
 def with_databases(services: Sequence[Service], options: DatabaseOptions) -> list[Service]:
     """Return the services with the tasks that the options ask for. Raises Rejected, but connects to nothing."""
     services = [*services]
-    for at, task in [*_mirror_tasks(services, options)]:
+    for at, task in [*_mirror_tasks(services, options), *_link_tasks(services, options.link)]:
         services[at] = extend(services[at], ADDED_LEADER_TASKS.to((*ADDED_LEADER_TASKS.of(services[at]), task)))
     return services
 
 
-def _mirror_tasks(
-    services: Sequence[Service], options: DatabaseOptions
-) -> Iterator[tuple[int, Callable[[Any], Coroutine[Any, Any, None]]]]:
+def _mirror_tasks(services: Sequence[Service], options: DatabaseOptions) -> _Tasks:
     if not isinstance(options.mirror_private, bool):
         raise invalid("mirror_private", options.mirror_private, "True or False")
     if not options.mirror:
@@ -61,6 +63,20 @@ def _mirror_tasks(
             _index_of_app("mirror", services, name),
             partial(run_mirror, address, with_private=options.mirror_private),
         )
+
+
+def _link_tasks(services: Sequence[Service], links: AppAddresses) -> _Tasks:
+    if not links:
+        return
+    from ropewalk.app.sql.addresses import checked_link
+
+    urls = {_index_of_app("link", services, name): checked_link(address) for name, address in links}
+    if len(urls) < len(links):
+        raise Rejected("An app has one link. Give --link once for each app.")
+    from ropewalk.app.link.relay import run_link
+
+    for at, url in urls.items():
+        yield at, partial(run_link, url, followed_tables(cast(Registry, APP_CODE.of(services[at])).tables))
 
 
 def _index_of_app(option: str, services: Sequence[Service], name: str) -> int:

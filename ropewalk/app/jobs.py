@@ -26,7 +26,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ropewalk.app import messages
-from ropewalk.app.calls.functions import Backend, Command, Function, Options, key_text
+from ropewalk.app.calls.functions import Backend, Command, EnqueuableFunction, Function, Options, key_text
 from ropewalk.app.calls.rerouting import active_partitions
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.messages import Call
@@ -120,7 +120,7 @@ ON_ITS_WAY: Final = messages.RESULT + to_json(RunOutcome(JobState.WAITING, msgsp
 """The outcome of an unknown run while messages that may start it are undelivered."""
 
 
-class QueuedFunction(Function[P, R], ABC):
+class QueuedFunction(EnqueuableFunction[P, R], ABC):
     """Base class of jobs and workflows: functions that a worker runs later, and whose runs have ids."""
 
     may_be_async = True
@@ -327,6 +327,9 @@ class Job(QueuedFunction[P, R]):
         if not is_job_id(id):
             raise Refuse("invalid_id", "This is not the id of a job.", 422)
         return JobRun(self, id)
+
+    def _check_linked_call(self, call: Call) -> None:
+        self.enqueue_command(call, self._options, now_ns=0)
 
     # The queue's side.
 

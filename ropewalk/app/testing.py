@@ -299,6 +299,10 @@ class AppTest:
         for entry in entries:
             self._send_linked(TakeEntries([entry]))
 
+    def deliver_json(self, call: bytes) -> None:
+        """Take a call as `enqueue_in` writes it to the outbox, and run it."""
+        self.deliver(msgspec.json.decode(call, type=LinkedCall))
+
     def _send_linked(self, action: LinkAction) -> None:
         call = Call(LINK_STEP, msgspec.json.encode(LinkStep(action)))
         with self._lock:

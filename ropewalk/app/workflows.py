@@ -160,6 +160,9 @@ class Workflow(QueuedFunction[P, R]):
         def start_sync(self, *args: P.args, **kwargs: P.kwargs) -> "WorkflowRun[R]":
             """Do as `start` does, and block until the run is stored."""
 
+    def _check_linked_call(self, call: Call) -> None:
+        self.command_of(call, self._options)
+
     # The journal's side.
 
     def answer_call(self, id_: str, name: str, value: object) -> AnswerCall:

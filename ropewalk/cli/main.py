@@ -30,6 +30,7 @@ TASKS: Final[dict[str, CommandTable]] = {
             "Change or delete many rows, with a preview and an undo.",
         ),
         "export": ("ropewalk.cli.app_copies:export", "Write an app's tables as CSV, JSON Lines or SQLite."),
+        "link": ("ropewalk.cli.link:link", "Create an app's outbox and triggers in your PostgreSQL."),
         "mirror": ("ropewalk.app.cli.mirror_command:mirror", "Keep an app's tables in SQLite or PostgreSQL."),
         "schema": ("ropewalk.cli.app_copies:schema", "Check that an app's new code would start on its data."),
         "purge": ("ropewalk.cli.purge:purge", "Remove deleted data from the files of all replicas."),

@@ -22,7 +22,7 @@ from ropewalk.cli.archives import as_time_ns, key_option, reading_archive
 from ropewalk.cli.backup import read_whole, services_in, told
 from ropewalk.cli.nodes import FOLDER, NODES_MAX, engine_in
 from ropewalk.cli.repartition import Program, next_step, to_divide
-from ropewalk.cli.restored_work import PendingWork, hold_app_timers, mark_mirrored_apps, pending_work
+from ropewalk.cli.restored_work import PendingWork, hold_app_timers, mark_restored_apps, pending_work
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.core.codec import checksum
@@ -255,7 +255,7 @@ async def _restore(
         engine = open_engine(url)
         try:
             work = await pending_work(engine, done, pauses=paused)
-            await mark_mirrored_apps(engine, done, pauses=paused)
+            await mark_restored_apps(engine, done, pauses=paused)
             if holds_timers:
                 await hold_app_timers(engine, done, work)
         finally:

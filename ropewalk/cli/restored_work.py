@@ -15,6 +15,7 @@ import msgspec
 from ropewalk.app.background.job_deploys import recovered_queue
 from ropewalk.app.execution.mirror_reports import has_mirrors
 from ropewalk.app.exports.copies import apps_in, recovered_partition
+from ropewalk.app.following.messages import is_linked
 from ropewalk.app.state import AppState
 from ropewalk.app.store.schema import RESTORE_ID
 from ropewalk.app.workflows import journal_log
@@ -139,13 +140,13 @@ async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None
     work.unknown += [f"The timers of {name} are not held, because it is not an app." for name in sorted(others)]
 
 
-async def mark_mirrored_apps(engine: Engine, head: Head, *, pauses: bool) -> None:
-    """Give restored apps that are mirrored or paused a new id, so that `--mirror` spares the original's tables."""
+async def mark_restored_apps(engine: Engine, head: Head, *, pauses: bool) -> None:
+    """Give restored apps that are mirrored, linked or paused a new id, to protect the original's databases."""
     for at in head.partitions.values():
         if at.partition == 0 and at.base != START and await apps_in(head, engine, at.service):
             partition = await recovered_partition(engine, place := PartitionId(at.service, 0, at.partitions))
             machine = cast(AppState, partition.machine)
-            if pauses or has_mirrors(machine.store):
+            if pauses or has_mirrors(machine.store) or is_linked(machine.store):
                 await _append(engine, place, partition, machine.results_writing(RESTORE_ID, os.urandom(16)))
 
 

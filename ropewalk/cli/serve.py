@@ -317,13 +317,13 @@ def _app_addresses(texts: tuple[str, ...]) -> AppAddresses:
     return [(at[1], at[2]) if (at := re.fullmatch(r"([\w.-]+)=(.*)", text)) else ("", text) for text in texts]
 
 
-def _as_databases(_: click.Context, __: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
+def _as_databases(_: click.Context, option: click.Parameter, texts: tuple[str, ...]) -> tuple[str, ...]:
     """Check addresses before `--nodes` or `--reload` start any process."""
     for _app, address in _app_addresses(texts):
-        from ropewalk.app.sql.addresses import checked_address
+        from ropewalk.app.sql.addresses import checked_address, checked_link
 
         try:
-            checked_address(address)
+            (checked_link if option.name == "link" else checked_address)(address)
         except Rejected as error:
             raise click.BadParameter(str(error)) from None
     return texts
@@ -350,6 +350,16 @@ def _as_databases(_: click.Context, __: click.Parameter, texts: tuple[str, ...])
     help="Let web pages of this origin call the service (CORS), as in https://app.example.org. May be repeated.",
 )
 @click.option(
+    "--link",
+    type=SecretText(),
+    multiple=True,
+    metavar="[APP=]URL",
+    envvar="ROPEWALK_LINK",
+    callback=_as_databases,
+    help="Take followed tables and enqueued calls from postgresql://USER@HOST/DATABASE: see `ropewalk link`. "
+    "Or set ROPEWALK_LINK.",
+)
+@click.option(
     "--mirror",
     type=SecretText(),
     multiple=True,
@@ -371,6 +381,7 @@ def serve(
     partitions: int | None,
     no_work: bool,
     origins: tuple[str, ...],
+    link: tuple[str, ...],
     mirror: tuple[str, ...],
     mirror_private: bool,
     place: ServeOptions,
@@ -401,7 +412,8 @@ def serve(
             raise click.UsageError(f"{service} has no jobs, so --no-work has no effect. Leave it out.")
         services = [extend(each, RUNS_JOBS.to(False)) for each in services]
     with reporting():
-        services = with_databases(services, DatabaseOptions(_app_addresses(mirror), mirror_private))
+        databases = DatabaseOptions(_app_addresses(mirror), mirror_private, _app_addresses(link))
+        services = with_databases(services, databases)
     run_services(placed_at(services, site, peers), there, as_json=as_json)
 
 

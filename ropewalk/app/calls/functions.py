@@ -2,6 +2,7 @@
 
     move("ada", "ben", 4)                   inside a command: an ordinary call, in the same write
     move.enqueue("ada", "ben", 4)           inside a command: later, once, and only if this command counts
+    move.enqueue_in(connection, "ada", …)   outside: later, once, and only if that PostgreSQL transaction commits
     await move.call("ada", "ben", 4)        outside, on an embedded or a remote node
     move.using(key="invoice-7").call_sync(…)
 
@@ -11,7 +12,7 @@ Checked by: tests/app/test_calls.py
 import inspect
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterable, Mapping
 from contextlib import aclosing, suppress
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import cache, cached_property, partial, update_wrapper
 from operator import attrgetter
 from types import NoneType
@@ -33,11 +34,13 @@ from uuid import UUID
 import msgspec
 
 from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.calls.outbox_writers import insert_call, run_in_test
 from ropewalk.app.calls.refusals import declared_codes, warn_if_undeclared
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import recorded
 from ropewalk.app.calls.watchers import Updates, resubscribing
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, line_that_raised
+from ropewalk.app.limits import LINK_ENTRY_BYTES_MAX
 from ropewalk.app.messages import Call, value_in
 from ropewalk.app.rows.codecs import INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.rows.ignored import warn_once
@@ -603,7 +606,47 @@ class Query(Function[P, R]):
                 yield self.result_in(reply)
 
 
-class Command(Function[P, R]):
+class EnqueuableFunction(Function[P, R]):
+    """Base class of commands, jobs and workflows."""
+
+    def enqueue_in(self, connection: object, /, *args: P.args, **kwargs: P.kwargs) -> Any:
+        """Enqueue the call once if the connection's PostgreSQL transaction commits. The app need not be open.
+
+        `connection` is a connection, session or cursor of Django, SQLAlchemy, psycopg or asyncpg. If it is async,
+        await the result. Raises Refuse for invalid arguments. See `ropewalk link`.
+        """
+        if CURRENT.get() is not None:
+            raise AppUsageError(f"A command or query can't use a database. Use `{self.name}.enqueue(…)`.")
+        self._check_options("`enqueue_in`", "key", "after", "at", "job_priority")
+        call, options, test = self._call_of(args, kwargs), self._options, self._running_test()
+        self._check_linked_call(call)
+        at = options.at if options.after is None else (test.now if test else datetime.now(UTC)) + options.after
+        members = {
+            "name": self.name,
+            "arguments": msgspec.Raw(self.arguments.for_server(call.arguments)),
+            "key": None if options.key is None else key_text(options.key),
+            "at": at and at.astimezone(UTC).isoformat(),
+            "priority": options.job_priority,
+        }
+        json = msgspec.json.encode({name: value for name, value in members.items() if value is not None})
+        if len(json) > LINK_ENTRY_BYTES_MAX:
+            detail = f"The call of {self.name} has {len(json)} bytes, over the limit of {LINK_ENTRY_BYTES_MAX}."
+            raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
+        if test:
+            return run_in_test(connection, partial(test.deliver_json, json))
+        return insert_call(connection, self.app_name, json.decode())
+
+    def _check_linked_call(self, call: Call) -> None:
+        """Raise now for a call that could only become a dead letter."""
+
+    def _running_test(self) -> Any:
+        with suppress(AppUsageError):
+            if hasattr(backend := self._backend(), "deliver_json"):
+                return backend
+        return None
+
+
+class Command(EnqueuableFunction[P, R]):
     """A function that changes tables, all or nothing. Made by `@app.command`."""
 
     is_internal = False
@@ -649,6 +692,10 @@ class Command(Function[P, R]):
         return queue.enqueue(
             transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None, seed=seed
         )
+
+    def _check_linked_call(self, call: Call) -> None:
+        if self.is_internal:
+            raise AppUsageError(f"{call.name} is internal, so only the app can enqueue it.")
 
     def _repeatable(self, call: Call) -> Call:
         """Return the call without random ciphertexts, so its retry is equal, unless that exposes their values."""

@@ -1,4 +1,4 @@
-"""The address of a mirror's database: `sqlite:FILE` or `postgresql://USER@HOST/DATABASE`.
+"""The address of a mirror's or link's database: `sqlite:FILE` or `postgresql://USER@HOST/DATABASE`.
 
 Checked by: tests/app/sql/test_commands.py, tests/app/sql/test_node_mirror.py
 """
@@ -39,6 +39,13 @@ def checked_address(address: str) -> str:
         raise Rejected(missing_extra(error) or f"psycopg can't be imported: {error}") from error
     connection_options(address)
     return address
+
+
+def checked_link(address: str) -> str:
+    """Do as `checked_address` does, but accept only PostgreSQL."""
+    if not address.startswith(("postgresql://", "postgres://")):
+        raise Rejected("Use postgresql://USER@HOST/DATABASE for a link.")
+    return checked_address(address)
 
 
 def id_and_name(address: str) -> tuple[str, str]:

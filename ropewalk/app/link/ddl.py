@@ -1,0 +1,245 @@
+"""The SQL that creates and removes an app's outbox and triggers. It can be repeated, and needs no superuser.
+
+No object depends on a column, so migrations can rename, retype and drop any. Triggers send no NOTIFY, which would
+serialize the team's commits, and fail PREPARE TRANSACTION.
+
+Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py
+"""
+
+import json
+from collections.abc import Collection, Iterable
+from typing import Final
+
+from ropewalk.app.exports.export import quoted_name
+from ropewalk.app.following.messages import FollowedTable
+from ropewalk.core.codec import checksum
+
+OUTPUT_SETTINGS: Final = {
+    "TimeZone": "UTC",
+    "DateStyle": "ISO",
+    "IntervalStyle": "postgres",
+    "bytea_output": "hex",
+    "extra_float_digits": "1",
+    "row_security": "off",
+}
+"""With these, all sessions give a row the same JSON, and a policy that would hide rows raises an error."""
+
+_LOCK: Final = """\
+-- Writers queue behind DDL that waits for a lock, so give up soon.
+SET LOCAL lock_timeout = '200ms';
+SELECT pg_advisory_xact_lock(hashtext('{schema}'));
+"""
+
+_TABLES: Final = """
+DO $ropewalk$ BEGIN
+    IF to_regnamespace('{schema}') IS NULL THEN
+        CREATE SCHEMA {schema};
+    END IF;
+END $ropewalk$;
+
+CREATE TABLE IF NOT EXISTS {schema}.outbox (
+    id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    kind text NOT NULL DEFAULT 'call',
+    source text,
+    data text,
+    old_key text
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
+
+CREATE TABLE IF NOT EXISTS {schema}.state (
+    format integer PRIMARY KEY DEFAULT 1,
+    outbox oid NOT NULL,
+    batch bigint NOT NULL DEFAULT 0,
+    token text NOT NULL DEFAULT '',
+    previous_token text NOT NULL DEFAULT '',
+    claimed bigint[],
+    delivered_at timestamptz,
+    resumes boolean NOT NULL DEFAULT false,
+    fingerprints jsonb NOT NULL DEFAULT '{{}}'
+);
+INSERT INTO {schema}.state (outbox)
+SELECT '{schema}.outbox'::regclass WHERE NOT EXISTS (SELECT FROM {schema}.state);
+
+-- The triggers' slow path: send the row that has this key now, with the columns that still exist.
+CREATE OR REPLACE FUNCTION {schema}.resend(
+    source text, relation regclass, changed anyelement, key text[], columns text[]
+) RETURNS void LANGUAGE plpgsql AS $ropewalk$
+DECLARE
+    kind text := 'upsert';
+    data text;
+    wanted text := (SELECT string_agg('($1).' || quote_ident(name), ', ') FROM unnest(key) AS name);
+BEGIN
+    BEGIN
+        EXECUTE concat(
+            'SELECT to_json(r.*) FROM (SELECT ',
+            (SELECT string_agg(quote_ident(attname), ', ') FROM pg_attribute
+             WHERE attrelid = relation AND attname = ANY (columns)),
+            ' FROM ', coalesce(pg_partition_root(relation), relation), ' WHERE (',
+            (SELECT string_agg(quote_ident(name), ', ') FROM unnest(key) AS name), ') = (', wanted, ')) r'
+        ) INTO data USING changed;
+        IF data IS NULL THEN
+            kind := 'delete';
+            EXECUTE 'SELECT to_json(r.*) FROM (SELECT ' || wanted || ') r' INTO data USING changed;
+        END IF;
+    EXCEPTION WHEN OTHERS THEN
+        kind := 'copy';
+    END;
+    INSERT INTO {schema}.outbox (kind, source, data) VALUES (kind, source, data);
+END $ropewalk$;
+"""
+
+_TRIGGERS: Final = """
+CREATE OR REPLACE FUNCTION {function}() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+{settings}
+AS $ropewalk$
+DECLARE
+    -- A nested trigger may have changed this row again, and sent that first.
+    rereads boolean := pg_trigger_depth() < nullif(current_setting('{function}', true), '')::integer;
+    new_row text;
+    old_row text;
+    old_key text;
+BEGIN
+    IF to_regclass('{schema}.outbox') IS NULL THEN
+        RETURN NULL;
+    ELSIF TG_OP = 'TRUNCATE' THEN
+        INSERT INTO {schema}.outbox (kind, source) VALUES ('truncate', {source});
+        RETURN NULL;
+    ELSIF pg_trigger_depth() > 1 AND rereads IS NOT TRUE THEN
+        PERFORM set_config('{function}', pg_trigger_depth()::text, true);
+    END IF;
+    -- This block writes nothing, so it uses no subtransaction id.
+    BEGIN
+        IF TG_OP <> 'DELETE' THEN
+            SELECT to_json(r.*) INTO new_row FROM (SELECT {new_row}) r;
+        END IF;
+        IF TG_OP <> 'INSERT' THEN
+            SELECT to_json(r.*), to_json(k.*) INTO old_row, old_key
+            FROM (SELECT {old_row}) r, (SELECT {old_key}) k;
+        END IF;
+    EXCEPTION WHEN OTHERS THEN
+        rereads := true;
+    END;
+    IF rereads THEN
+        PERFORM {schema}.resend({source}, TG_RELID, OLD, {key}, {columns}) WHERE TG_OP <> 'INSERT';
+        PERFORM {schema}.resend({source}, TG_RELID, NEW, {key}, {columns}) WHERE TG_OP <> 'DELETE';
+    ELSIF TG_OP = 'DELETE' THEN
+        INSERT INTO {schema}.outbox (kind, source, data) VALUES ('delete', {source}, old_key);
+    ELSIF new_row IS DISTINCT FROM old_row THEN
+        INSERT INTO {schema}.outbox (kind, source, data, old_key) VALUES ('upsert', {source}, new_row, old_key);
+    END IF;
+    RETURN NULL;
+END $ropewalk$;
+COMMENT ON FUNCTION {function} IS {comment};
+REVOKE ALL ON FUNCTION {function} FROM PUBLIC;
+
+DO $ropewalk$
+DECLARE
+    relation regclass := coalesce(to_regclass(quote_ident({source})), {source}::text::regclass);
+    outdated record;
+BEGIN
+    -- The table's owner needs this to add partitions.
+    EXECUTE concat('GRANT EXECUTE ON FUNCTION {function} TO ',
+        (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
+    IF (SELECT count(*) FILTER (WHERE tgrelid = relation) = 2 AND bool_and(tgenabled = 'A')
+        FROM pg_trigger WHERE tgfoid = '{function}'::regproc) THEN
+        RETURN;
+    END IF;
+    FOR outdated IN SELECT * FROM pg_trigger WHERE tgfoid = '{function}'::regproc AND tgparentid = 0 LOOP
+        EXECUTE concat('DROP TRIGGER ', quote_ident(outdated.tgname), ' ON ', outdated.tgrelid::regclass);
+    END LOOP;
+    EXECUTE concat('CREATE TRIGGER {trigger}_rows AFTER INSERT OR UPDATE OR DELETE ON ', relation,
+        ' FOR EACH ROW EXECUTE FUNCTION {function}()');
+    EXECUTE concat('CREATE TRIGGER {trigger}_truncate AFTER TRUNCATE ON ', relation,
+        ' EXECUTE FUNCTION {function}()');
+    -- Also for logical replication, and loaders that set session_replication_role.
+    EXECUTE concat('ALTER TABLE ', relation,
+        ' ENABLE ALWAYS TRIGGER {trigger}_rows, ENABLE ALWAYS TRIGGER {trigger}_truncate');
+END $ropewalk$;
+"""
+
+_DROP_TRIGGERS: Final = """
+-- Drop the triggers of tables that are no longer followed.
+DO $ropewalk$
+DECLARE
+    unused regproc;
+BEGIN
+    FOR unused IN SELECT oid FROM pg_proc WHERE pronamespace = to_regnamespace('{schema}')
+        AND starts_with(proname, 'capture_') AND oid <> ALL ({kept}::regproc[])
+    LOOP
+        EXECUTE concat('DROP FUNCTION ', unused, ' CASCADE');
+    END LOOP;
+END $ropewalk$;
+"""
+
+_REFUSE_CALLS: Final = """
+DO $ropewalk$ BEGIN
+    IF to_regclass('{schema}.outbox') IS NOT NULL THEN
+        LOCK {schema}.outbox;
+        IF EXISTS (SELECT FROM {schema}.outbox WHERE kind = 'call') THEN
+            RAISE 'The outbox still has calls. Run the app with --link to deliver them, or discard them with --force';
+        END IF;
+    END IF;
+END $ropewalk$;
+"""
+
+_DROP_TABLES: Final = """
+DROP FUNCTION IF EXISTS {schema}.resend;
+DROP TABLE IF EXISTS {schema}.outbox, {schema}.state;
+DROP SCHEMA IF EXISTS {schema};
+"""
+
+
+def installation_sql(schema: str, tables: Collection[FollowedTable]) -> str:
+    """Return the script that creates the outbox, and gives triggers to exactly these tables."""
+    kept = _array(capture_function(schema, table) for table in tables)
+    triggers = "".join(_triggers_sql(schema, table) for table in tables)
+    return (_LOCK + _TABLES).format(schema=schema) + triggers + _DROP_TRIGGERS.format(schema=schema, kept=kept)
+
+
+def removal_sql(schema: str, *, discards_calls: bool) -> str:
+    """Return the script that undoes `installation_sql`."""
+    script = _LOCK + _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
+    return script.format(schema=schema, kept=_array([]))
+
+
+def capture_function(schema: str, table: FollowedTable) -> str:
+    """Return the qualified name of a table's trigger function."""
+    return f"{schema}.capture_{_digest(table.source)}"
+
+
+def column_list(columns: Iterable[str], prefix: str = "") -> str:
+    """Return quoted names, separated by commas."""
+    return ", ".join(prefix + quoted_name(column) for column in columns)
+
+
+def literal(text: str) -> str:
+    """Quote a text for any `standard_conforming_strings`, also inside dollar quotes."""
+    escaped = text.replace("\\", "\\\\").replace("'", "''").replace("$", r"\x24")
+    return f"E'{escaped}'" if "\\" in escaped else f"'{escaped}'"
+
+
+def _triggers_sql(schema: str, table: FollowedTable) -> str:
+    function = capture_function(schema, table)
+    return _TRIGGERS.format(
+        schema=schema,
+        function=function,
+        # Triggers fire in the order of their names.
+        trigger=f"_ropewalk_{_digest(function)}",
+        settings=" ".join(f"SET {name} = '{value}'" for name, value in OUTPUT_SETTINGS.items()),
+        source=literal(table.source),
+        key=_array(table.key),
+        columns=_array(table.columns),
+        new_row=column_list(table.columns, "NEW."),
+        old_row=column_list(table.columns, "OLD."),
+        old_key=column_list(table.key, "OLD."),
+        comment=literal(json.dumps({"key": table.key, "columns": table.columns})),
+    )
+
+
+def _array(texts: Iterable[str]) -> str:
+    return f"ARRAY[{', '.join(map(literal, texts))}]"
+
+
+def _digest(name: str) -> str:
+    return checksum(name.encode()).hex()[:12]

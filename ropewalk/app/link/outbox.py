@@ -1,0 +1,157 @@
+"""An app's outbox in PostgreSQL, read as a chain of numbered batches.
+
+Ids don't commit in order, so there is no cursor on them. A batch claims the lowest ids that are visible, and they are
+deleted once the app has them. A long transaction's entries simply join a later batch. Changes of one row keep their
+order, since each takes its id under the row's lock.
+
+Promise:    a claimed batch never changes. Each write compares the last batch's token, so relays need no lock.
+Checked by: tests/app/link/test_relay.py
+"""
+
+import secrets
+from typing import Any, Final
+
+import msgspec
+
+from ropewalk.app.following.messages import InvalidEntry, LinkedCall, LinkEntry, RowDeletion, RowUpsert, Truncation
+from ropewalk.app.link.database import LinkedDatabase
+from ropewalk.errors import NotAccepted, Rejected
+
+FETCH_ROWS: Final = 2_000
+FETCH_BYTES: Final = 4 * 1_048_576
+"""A batch or a page ends with the row that reaches either limit."""
+
+_HEAD: Final = """batch, token, previous_token, claimed IS NOT NULL, resumes,
+    outbox <> '{schema}.outbox'::regclass, fingerprints"""
+
+_CLAIM: Final = f"""
+batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARRAY(
+    SELECT id FROM (
+        SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM (
+            SELECT id, coalesce(octet_length(data), 0) AS size FROM {{schema}}.outbox ORDER BY id LIMIT {FETCH_ROWS}
+        ) oldest
+    ) sized WHERE bytes_before < {FETCH_BYTES} ORDER BY id)"""
+
+_ENTRIES: Final = """
+SELECT kind, source, data, old_key
+FROM (SELECT unnest(claimed) AS id FROM {schema}.state WHERE token = %(token)s) claimed
+LEFT JOIN LATERAL (SELECT * FROM {schema}.outbox WHERE id = claimed.id LIMIT 1) entry ON true ORDER BY claimed.id"""
+
+_DELETE: Final = """
+DELETE FROM {schema}.outbox
+WHERE id = ANY ((SELECT claimed FROM {schema}.state WHERE token = %(token)s FOR UPDATE)::bigint[]);"""
+
+_REQUEST_COPY: Final = """
+INSERT INTO {schema}.outbox (kind, source) SELECT 'copy', %(source)s
+WHERE %(always)s OR EXISTS (SELECT FROM {schema}.outbox WHERE source = %(source)s);"""
+
+_CALLS: Final = msgspec.json.Decoder(LinkedCall)
+_JSON: Final = msgspec.json.Decoder(msgspec.Raw)
+
+
+class NotLinked(Rejected):
+    """The database has no outbox for the app."""
+
+
+class OutboxHead(msgspec.Struct, frozen=True):
+    """The last batch that was claimed. It `is_pending` until its entries are deleted."""
+
+    batch: int
+    token: str
+    previous_token: str
+    is_pending: bool
+    resumes: bool
+    """True from `ropewalk link --resume` until an app has taken over."""
+    is_recreated: bool
+    """True if the outbox is a new table, as after pg_restore."""
+    fingerprints: dict[str, str]
+
+
+class LinkOutbox:
+    """One relay's view of an outbox. Its writes raise NotAccepted if another has moved `head` since `read`."""
+
+    head: OutboxHead
+
+    def __init__(self, database: LinkedDatabase, schema: str) -> None:
+        self.database, self.schema = database, schema
+
+    async def read(self) -> OutboxHead:
+        """Refresh `head`. Raises NotLinked."""
+        exists = await self._run("SELECT 1 WHERE to_regclass('{schema}.state') <> to_regclass('{schema}.outbox')")
+        if not (rows := exists and await self._run(f"SELECT {_HEAD} FROM {{schema}}.state")):
+            raise NotLinked("The database has no outbox for this app. Create it with `ropewalk link MODULE:APP URL`.")
+        self.head = OutboxHead(*rows[0])
+        return self.head
+
+    async def oldest_age_s(self) -> float | None:
+        """Return the age of the first entry, or None if the outbox is empty."""
+        rows = await self._run(
+            "SELECT date_part('epoch', clock_timestamp()) - date_part('epoch', created_at) "
+            "FROM {schema}.outbox ORDER BY id LIMIT 1"
+        )
+        return max(0.0, rows[0][0]) if rows else None
+
+    async def claim(self) -> None:
+        """Make the oldest entries the next batch."""
+        await self._update(_CLAIM, next_token=new_token())
+
+    async def entries(self) -> tuple[list[LinkEntry], set[str]]:
+        """Return the pending batch: its entries for the app, and the tables to copy after them."""
+        rows = await self._run(_ENTRIES, token=self.head.token)
+        entries = [_entry(*row) for row in rows if row[0] != "copy"]
+        return entries, {source for kind, source, *_ in rows if kind == "copy"}
+
+    async def acknowledge(self) -> None:
+        """Delete the pending batch."""
+        await self._update("claimed = NULL, delivered_at = now()", first=_DELETE)
+
+    async def restart(self, token: str) -> None:
+        """Begin a new chain. Claimed entries go back to the queue."""
+        await self._update("token = %(next_token)s, claimed = NULL, resumes = false", next_token=token)
+
+    async def request_copy(self, source: str, fingerprint: str, *, always: bool) -> None:
+        """Store a table's fingerprint, and queue a copy behind its waiting changes, or `always`."""
+        assignment = "fingerprints = fingerprints || jsonb_build_object(%(source)s, %(fingerprint)s)"
+        await self._update(assignment, first=_REQUEST_COPY, source=source, fingerprint=fingerprint, always=always)
+
+    async def has_later_copy(self, source: str) -> bool:
+        """Return True if a copy of a table is queued behind the pending batch."""
+        statement = """SELECT 1 FROM {schema}.outbox WHERE kind = 'copy' AND source = %(source)s
+            AND id > (SELECT claimed[cardinality(claimed)] FROM {schema}.state) LIMIT 1"""
+        return bool(await self._run(statement, source=source))
+
+    async def _update(self, assignments: str, *, first: str = "", **parameters: object) -> None:
+        statements = f"""{first} UPDATE {{schema}}.state SET {assignments}
+            WHERE token = %(token)s AND (claimed IS NOT NULL) = %(is_pending)s
+            AND outbox = '{{schema}}.outbox'::regclass RETURNING {_HEAD}"""
+        rows = await self._run(statements, token=self.head.token, is_pending=self.head.is_pending, **parameters)
+        if not rows:
+            raise NotAccepted("Another node has read the outbox, or the database was restored.")
+        self.head = OutboxHead(*rows[0])
+
+    async def _run(self, statements: str, /, **parameters: object) -> list[Any]:
+        return await self.database.run(statements.format(schema=self.schema), **parameters)
+
+
+def new_token() -> str:
+    """Return a token that no other history of either side has."""
+    return secrets.token_hex(16)
+
+
+def _entry(kind: str | None, source: str | None, data: str | None, old_key: str | None) -> LinkEntry:
+    try:
+        match kind, source, data:
+            case "call", _, str(call):
+                return _CALLS.decode(call)
+            case "upsert", str(table), str(row):
+                return RowUpsert(table, _JSON.decode(row), _JSON.decode(old_key or "null"))
+            case "delete", str(table), str(key):
+                return RowDeletion(table, _JSON.decode(key))
+            case "truncate", str(table), _:
+                return Truncation(table)
+            case None, _, _:
+                return InvalidEntry("The entry was deleted from the outbox during its delivery.")
+        reason = "its kind is unknown, or a column is NULL"
+    except (msgspec.DecodeError, RecursionError) as error:
+        reason = str(error)
+    return InvalidEntry(f"The outbox has an invalid entry: {reason}.", (data or "")[:4_096])

@@ -1,0 +1,183 @@
+"""The relay that a node runs for `--link`: it moves batches from PostgreSQL's outbox into the app.
+
+    PostgreSQL      claim batch n, with a random token ─┐                ┌─► delete its entries
+    the app                                             └─► apply it, ───┘
+                                                            and store n and the token
+
+After any crash the app is at the last claimed batch, or just before it while that is pending. Any other position
+means that one side has lost history, or that this app is not the linked one. The relay then waits for an operator.
+
+Promise:    each committed entry reaches the app once, even with two relays at a time.
+            Findings quote no error, which might have a row or an address. The node's log does.
+Checked by: tests/app/link/test_relay.py
+"""
+
+import asyncio
+import logging
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from ropewalk.app.calls.outbox_writers import link_schema
+from ropewalk.app.following.messages import FollowedTable, LinkState
+from ropewalk.app.following.receiver import LinkReceiver
+from ropewalk.app.link.database import open_database
+from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, new_token
+from ropewalk.app.link.sources import SourceTable, inspect_source
+from ropewalk.core.attention import STALLED_S, Finding
+from ropewalk.errors import RopewalkError, sentence
+from ropewalk.runtime.node import Node
+
+LOG = logging.getLogger("ropewalk")
+
+_POLL_S: Final = 0.02
+_CHECK_S: Final = 1.0
+"""The time between two looks at the catalog, and before a retry."""
+
+_FAILURE_PATIENCE_S: Final = 3
+
+
+async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) -> None:
+    """Relay an app's outbox until this is cancelled."""
+    relay = _OutboxRelay(node, tables)
+    with node.cluster.attention.watching(relay.findings):
+        while True:
+            try:
+                async with open_database(url) as database:
+                    await relay.run(LinkOutbox(database, link_schema(node.name)))
+            except RopewalkError as error:
+                relay.note_failure(error)
+            await asyncio.sleep(_CHECK_S)
+
+
+def _divergence(head: OutboxHead, app: LinkState) -> str:
+    """Return the reason why the two sides don't share one history, if any."""
+    if head.is_recreated:
+        return "The database was restored, or its outbox was created again."
+    if app.is_restored:
+        return "The app was restored."
+    if app.token == head.token and (head.is_pending or not app.is_partial):
+        return ""
+    if app.token == head.previous_token and head.is_pending and not app.is_partial:
+        return ""
+    return f"One side was restored or replaced: the app is at batch {app.batch}, and the database at {head.batch}."
+
+
+class _OutboxRelay:
+    def __init__(self, node: Node, tables: Mapping[str, FollowedTable]) -> None:
+        self._app, self._tables, self._receiver = node.name, tables, LinkReceiver(node)
+        self._now_ns = node.cluster.attention.now_ns
+        self._current_ns = self._now_ns()
+        self._sources: dict[str, SourceTable] = {}
+        self._outage: Finding | None = None
+        self._logged = ""
+
+    def findings(self) -> Iterator[Finding]:
+        yield self._outage or Finding(
+            "link",
+            self._app,
+            f"The link of {self._app} is behind.",
+            "Calls wait for the copy of a table, or entries arrive faster than the app takes them.",
+            "See `ropewalk link --status`.",
+            self._current_ns,
+            STALLED_S,
+        )
+        for name, source in self._sources.items():
+            if source.problem:
+                yield Finding.from_text("link", f"{self._app}/{name}", source.problem)
+
+    def note_failure(self, error: RopewalkError) -> None:
+        if isinstance(error, NotLinked):
+            self._note_outage("can't start.", str(error))
+        else:
+            reason = "It has lost its connection to PostgreSQL, or a request has failed."
+            self._note_outage("is interrupted.", reason, "See the node's log. It keeps trying.", error)
+
+    def _note_outage(self, problem: str, reason: str, action: str = "", error: RopewalkError | None = None) -> None:
+        problem = f"The link of {self._app} {problem}"
+        since_ns = self._outage.since_ns if self._outage else self._now_ns()
+        patience_s = _FAILURE_PATIENCE_S if error else 0
+        self._outage = Finding("link", self._app, problem, reason, action, since_ns, patience_s)
+        if (text := f"{problem} {sentence(error) if error else f'{reason} {action}'}") != self._logged:
+            LOG.warning("%s", text)
+            self._logged = text
+
+    async def run(self, outbox: LinkOutbox) -> None:
+        await outbox.read()
+        await self._receiver.read()
+        while True:
+            if await self._agree(outbox) and await self._check_tables(outbox):
+                await self._relay_for(outbox, _CHECK_S)
+            else:
+                await asyncio.sleep(_CHECK_S)
+            before = outbox.head
+            if await outbox.read() != before or self._receiver.state.is_paused:
+                await self._receiver.read()
+
+    async def _agree(self, outbox: LinkOutbox) -> bool:
+        """Return True if the sides share one history, after beginning one for a new or resumed link."""
+        head, app = outbox.head, self._receiver.state
+        divergence, is_new = _divergence(head, app), not head.token and app.batch == 0
+        if (is_new or head.resumes) and not head.is_recreated:
+            if app.is_paused:
+                self._note_outage("is waiting.", "The app was restored with --paused.", "Resume the app.")
+                return False
+            if head.is_pending and app.token == head.token:
+                await self._deliver(outbox)
+            await self._receiver.reset(head.batch, token := new_token())
+            await outbox.restart(token)
+        elif divergence:
+            action = "If this is the right app, run `ropewalk link --resume`, which copies the followed tables again."
+            self._note_outage("has stopped.", f"{divergence} Calls may be lost or repeated.", action)
+            return False
+        return True
+
+    async def _check_tables(self, outbox: LinkOutbox) -> bool:
+        """Make or queue the copies that are due. Return False if calls must wait for a table."""
+        uncopied = [*self._receiver.state.uncopied]
+        for name, table in self._tables.items():
+            source, before = await inspect_source(outbox.database, outbox.schema, table), self._sources.get(name)
+            self._sources[name] = source
+            if source.problem and (before is None or before.problem != source.problem):
+                LOG.warning("The link of %s: %s", self._app, source.problem)
+            fingerprint = "" if source.problem else source.fingerprint
+            if fingerprint != outbox.head.fingerprints.get(name):
+                # Waiting changes may be older than one that no trigger saw, so this copy must follow them.
+                await outbox.request_copy(name, fingerprint, always=name not in uncopied)
+        if broken := [name for name in uncopied if self._sources[name].problem]:
+            self._note_outage("is waiting.", f"Calls stay in the outbox until {', '.join(broken)} can be copied.")
+            return False
+        for name in uncopied:
+            self._outage = None
+            await self._copy(outbox, name)
+        if uncopied and not outbox.head.is_pending:
+            # Even an empty batch exposes a later restore to a time before the copy.
+            await outbox.claim()
+        return True
+
+    async def _relay_for(self, outbox: LinkOutbox, duration_s: float) -> None:
+        clock = asyncio.get_running_loop().time
+        ends_s = clock() + duration_s
+        while (began_s := clock()) < ends_s and not self._receiver.state.uncopied:
+            age_s = await outbox.oldest_age_s()
+            self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
+            if age_s is not None and not outbox.head.is_pending:
+                await outbox.claim()
+            if outbox.head.is_pending:
+                await self._deliver(outbox)
+            else:
+                # Polls get slow while a long transaction keeps deleted entries from being vacuumed.
+                await asyncio.sleep(min(max(_POLL_S, 2 * (clock() - began_s)), _CHECK_S))
+            self._outage, self._logged = None, ""
+
+    async def _deliver(self, outbox: LinkOutbox) -> None:
+        entries, stale = await outbox.entries()
+        await self._receiver.deliver(outbox.head.batch, outbox.head.token, entries)
+        for name, source in self._sources.items():
+            # A table with a problem gets a new fingerprint, and so a copy, when it is repaired.
+            if name in stale and not source.problem and not await outbox.has_later_copy(name):
+                await self._copy(outbox, name)
+        await outbox.acknowledge()
+
+    async def _copy(self, outbox: LinkOutbox, name: str) -> None:
+        LOG.info("The link of %s is copying %s.", self._app, name)
+        await self._receiver.copy(name, self._sources[name].pages(outbox.database))

@@ -1,0 +1,135 @@
+"""The followed tables as PostgreSQL has them: their problems, their fingerprints, and their rows for a copy.
+
+Some changes fire no trigger: a rewritten column, a detached partition, a write while triggers were disabled. Each
+leaves a trace in the catalog, if only a new `xmin`. A table's fingerprint covers those traces.
+
+Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py
+"""
+
+from collections.abc import AsyncIterator
+from typing import Final
+
+import msgspec
+
+from ropewalk.app.exports.export import quoted_name
+from ropewalk.app.following.messages import FollowedTable
+from ropewalk.app.link.database import LinkedDatabase
+from ropewalk.app.link.ddl import capture_function, column_list, literal
+from ropewalk.app.link.outbox import FETCH_BYTES, FETCH_ROWS
+
+_INSPECT: Final = """
+WITH RECURSIVE triggers AS (
+    SELECT t.xmin, tgrelid, tgenabled, tgparentid FROM pg_depend JOIN pg_trigger t ON t.oid = objid
+    WHERE (classid, refclassid, refobjid) = ('pg_trigger'::regclass, 'pg_proc'::regclass, to_regproc(%(function)s))
+), root AS (
+    SELECT * FROM pg_class WHERE oid = coalesce(
+        to_regclass(quote_ident(%(source)s)), to_regclass(%(source)s),
+        (SELECT min(tgrelid) FROM triggers WHERE tgparentid = 0))
+), children AS (
+    SELECT inhrelid FROM pg_inherits, root WHERE inhparent = root.oid
+    UNION SELECT i.inhrelid FROM pg_inherits i, children WHERE inhparent = children.inhrelid
+), columns AS (
+    SELECT a.xmin, attname, attnum, attnotnull, atttypid FROM pg_attribute a, root
+    WHERE attrelid = root.oid AND attnum > 0 AND attname = ANY (%(columns)s)
+)
+SELECT to_json(facts) FROM root, LATERAL (SELECT
+    concat(relnamespace::regnamespace, '.', quote_ident(relname)) AS relation,
+    relpersistence = 'p' AND (relkind = 'p' OR relkind = 'r' AND NOT EXISTS (SELECT FROM children)) AS is_ordinary,
+    ARRAY(SELECT attname FROM columns) AS columns,
+    NOT row_security_active(root.oid)
+        AND true = ALL (SELECT has_column_privilege(root.oid, attnum, 'SELECT') FROM columns) AS is_readable,
+    (SELECT names FROM pg_index, LATERAL (
+        SELECT array_agg(attname ORDER BY n) AS names
+        FROM unnest(indkey) WITH ORDINALITY AS k (attnum, n) JOIN columns USING (attnum)
+        WHERE n <= indnkeyatts AND attnotnull AND attname = ANY (%(key)s)) k
+     WHERE indrelid = root.oid AND indisunique AND indimmediate AND indisvalid AND indpred IS NULL
+        AND cardinality(names) = indnkeyatts LIMIT 1) AS unique_index,
+    (SELECT count(*) FILTER (WHERE tgrelid = root.oid) = 2 AND bool_and(tgenabled IN ('A', 'O')) FROM triggers)
+        AND obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb @> %(captured)s AS is_captured,
+    md5(concat(
+        root.oid, ' ', pg_relation_filenode(to_regclass(%(outbox)s)),
+        ARRAY(SELECT xmin::text FROM triggers ORDER BY 1),
+        ARRAY(SELECT xmin FROM columns ORDER BY attnum),
+        ARRAY(SELECT enumlabel FROM pg_enum e JOIN columns ON enumtypid = atttypid ORDER BY e.oid),
+        ARRAY(SELECT pg_relation_filenode(inhrelid) FROM children ORDER BY 1))) AS fingerprint
+) facts
+"""
+
+_PAGE: Final = """
+SELECT data, key FROM (
+    SELECT *, sum(octet_length(data)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(data) AS bytes_before FROM (
+        SELECT (SELECT to_json(r.*)::text FROM (SELECT {columns}) r) AS data, ARRAY[{key_texts}] AS key
+        FROM {relation} t WHERE {condition} ORDER BY {key} LIMIT {rows}
+    ) page
+) sized WHERE bytes_before < {bytes} ORDER BY bytes_before
+"""
+
+
+class SourceTable(msgspec.Struct, frozen=True):
+    """The catalog's facts about a followed table. `relation` is its quoted name, or empty if it doesn't exist."""
+
+    table: FollowedTable
+    relation: str = ""
+    is_ordinary: bool = False
+    columns: list[str] = []
+    is_readable: bool = False
+    unique_index: list[str] | None = None
+    is_captured: bool | None = None
+    fingerprint: str = ""
+
+    @property
+    def defect(self) -> str:
+        """The reason why the table can't be followed, if any."""
+        name = f"The table {self.table.source}"
+        if not self.relation:
+            return f"{name} doesn't exist. Create it, or add its schema to `follows=`."
+        if not self.is_ordinary:
+            return f"{name} is a view, or is foreign, unlogged or inherited from. Follow an ordinary table."
+        if missing := [column for column in self.table.columns if column not in self.columns]:
+            return f"{name} has no column {', '.join(missing)}. Add it, or change the fields of {self.table.name}."
+        if not self.unique_index:
+            key = ", ".join(self.table.key)
+            return f"{name} has no key on ({key}). Add one that is unique, NOT NULL and not deferrable."
+        if not self.is_readable:
+            return f"{name} is not fully readable. Give the link's role SELECT, and exempt it from row security."
+        return ""
+
+    @property
+    def problem(self) -> str:
+        """The reason why the table's changes may not arrive, if any."""
+        if self.defect or self.is_captured:
+            return self.defect
+        return f"The triggers on {self.table.source} are missing, disabled or outdated. Run `ropewalk link`."
+
+    async def pages(self, database: LinkedDatabase) -> AsyncIterator[list[bytes]]:
+        """Yield all rows as JSON. Each page is a transaction of its own, so a copy holds up no vacuum or DDL."""
+        index = self.unique_index or []
+        key, condition, count = column_list(index, "t."), "true", 16
+        while rows := await database.run(
+            _PAGE.format(
+                columns=column_list(self.table.columns, "t."),
+                key_texts=", ".join(f"t.{quoted_name(column)}::text" for column in index),
+                relation=self.relation,
+                condition=condition,
+                key=key,
+                rows=count,
+                bytes=FETCH_BYTES,
+            )
+        ):
+            yield [data.encode() for data, _ in rows]
+            condition = f"({key}) > ({', '.join(map(literal, rows[-1][1]))})"
+            count = min(2 * len(rows), FETCH_ROWS)
+
+
+async def inspect_source(database: LinkedDatabase, schema: str, table: FollowedTable) -> SourceTable:
+    """Read a table's facts, without locking it."""
+    captured = {"key": [*table.key], "columns": [*table.columns]}
+    rows = await database.run(
+        _INSPECT,
+        source=table.source,
+        function=capture_function(schema, table),
+        outbox=f"{schema}.outbox",
+        captured=msgspec.json.encode(captured).decode(),
+        **captured,
+    )
+    return SourceTable(table, **(rows[0][0] if rows else {}))
