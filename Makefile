@@ -33,9 +33,9 @@ test: .venv/collected  ## every test; as root with apt-get, first install the ou
 uncompiled: .venv/ready  ## the tests of the compiled modules, with their source instead
 	ROPEWALK_COMPILED=0 $(BIN)/python -m pytest -q -n 2 --dist worksteal tests/app/test_timeouts.py $$($(BIN)/python -m tools.compile --tests)
 
-quick: compile .venv/collected  ## unit tests and a few seeds of each simulation, with no outside program
+quick: compile .venv/collected  ## a sample of the tests, with no outside program; TEST=tests/app for all but its slow ones
 	@$(COMPILE_LEDGER)
-	$(BIN)/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(TEST)
+	$(BIN)/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(or $(TEST),--sample)
 
 programs:  ## install the outside programs that tests need; uses sudo for Debian's packages
 	@$(PYTHON) tests/programs.py
@@ -62,7 +62,7 @@ lowest:  ## every test with the oldest dependencies that pyproject.toml allows
 	.venv-lowest/bin/python -m pytest -q -n 2 $(TEST)
 
 # Without the extras' upper bounds too, to learn when one can be raised. Unoptimized extensions build sooner.
-newest:  ## the quick tests with the newest release of every dependency
+newest:  ## all but the slow tests, with the newest release of every dependency
 	$(PYTHON) -m venv --clear .venv-newest
 	$(PYTHON) -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["dev"], sep="\n")' \
 		| sed 's/,<[0-9.]*//' > .venv-newest/newest.txt

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 
-pytest_plugins = ["tests.requirements"]
+pytest_plugins = ["tests.requirements", "tests.sampling"]
 
 # Hundreds of processes read the bytecode that this one leaves, also where Python is told to leave none.
 sys.dont_write_bytecode = False

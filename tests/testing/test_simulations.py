@@ -1,4 +1,4 @@
-"""A few seeds of every simulation, for `make quick`. Other files run more seeds, and `make prove` thousands."""
+"""A few seeds of every simulation, one for `make quick`. Other files run more, and `make prove` thousands."""
 
 import pytest
 
@@ -6,7 +6,9 @@ from ropewalk.cli.prove_workloads import NAMES, run_seed
 from ropewalk.testing.verdict import Violation
 
 # Some names stand for two simulations, one for odd seeds and one for even ones.
-CASES = [(name, seed) for name in NAMES for seed in (1, 2, 3)]
+CASES = [
+    pytest.param(name, seed, marks=[pytest.mark.quick] if seed == 1 else []) for name in NAMES for seed in (1, 2, 3)
+]
 
 
 @pytest.mark.parametrize(("name", "seed"), CASES)

@@ -182,6 +182,7 @@ def test_a_deploy_during_a_split_loses_nothing(created, moment, change):
 
 
 @pytest.mark.parametrize("moment", MOMENTS)
+@pytest.mark.quick
 def test_a_split_goes_on_from_snapshots_as_from_the_log(moment):
     with (code := release()).app.test(partitions=2, now=NOW) as test:
         split_until(test, code, MOMENTS[moment])
