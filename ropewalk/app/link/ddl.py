@@ -24,6 +24,9 @@ OUTPUT_SETTINGS: Final = {
 }
 """With these, all sessions give a row the same JSON, and a policy that would hide rows raises an error."""
 
+_ARGUMENTS_MAX: Final = 100
+"""PostgreSQL's limit for a function call."""
+
 _LOCK: Final = """\
 -- Writers queue behind DDL that waits for a lock, so give up soon.
 SET LOCAL lock_timeout = '200ms';
@@ -40,17 +43,18 @@ END $ropewalk$;
 CREATE TABLE IF NOT EXISTS {schema}.outbox (
     id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
     created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    transaction xid8 NOT NULL DEFAULT pg_current_xact_id(),
     kind text NOT NULL DEFAULT 'call',
     source text,
     data text,
-    old_key text
+    old_key text,
+    UNIQUE (transaction, id)
 ) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000, vacuum_truncate = false);
 
 CREATE TABLE IF NOT EXISTS {schema}.state (
-    format integer PRIMARY KEY DEFAULT 1,
     outbox oid NOT NULL,
     batch bigint NOT NULL DEFAULT 0,
-    token text NOT NULL DEFAULT '',
+    token text PRIMARY KEY DEFAULT '',
     previous_token text NOT NULL DEFAULT '',
     claimed bigint[],
     delivered_at timestamptz,
@@ -111,11 +115,11 @@ BEGIN
     -- This block writes nothing, so it uses no subtransaction id.
     BEGIN
         IF TG_OP <> 'DELETE' THEN
-            SELECT to_json(r.*) INTO new_row FROM (SELECT {new_row}) r;
+            new_row := {new_row};
         END IF;
         IF TG_OP <> 'INSERT' THEN
-            SELECT to_json(r.*), to_json(k.*) INTO old_row, old_key
-            FROM (SELECT {old_row}) r, (SELECT {old_key}) k;
+            old_row := {old_row};
+            old_key := {old_key};
         END IF;
     EXCEPTION WHEN OTHERS THEN
         rereads := true;
@@ -208,7 +212,7 @@ def capture_function(schema: str, table: FollowedTable) -> str:
     return f"{schema}.capture_{_digest(table.source)}"
 
 
-def column_list(columns: Iterable[str], prefix: str = "") -> str:
+def column_list(columns: Iterable[str], prefix: str) -> str:
     """Return quoted names, separated by commas."""
     return ", ".join(prefix + quoted_name(column) for column in columns)
 
@@ -230,11 +234,18 @@ def _triggers_sql(schema: str, table: FollowedTable) -> str:
         source=literal(table.source),
         key=_array(table.key),
         columns=_array(table.columns),
-        new_row=column_list(table.columns, "NEW."),
-        old_row=column_list(table.columns, "OLD."),
-        old_key=column_list(table.key, "OLD."),
+        new_row=_json_of("NEW", table.columns),
+        old_row=_json_of("OLD", table.columns),
+        old_key=_json_of("OLD", table.key),
         comment=literal(json.dumps({"key": table.key, "columns": table.columns})),
     )
+
+
+def _json_of(record: str, columns: Collection[str]) -> str:
+    if 2 * len(columns) > _ARGUMENTS_MAX:
+        return f"(SELECT to_json(r.*) FROM (SELECT {column_list(columns, f'{record}.')}) r)"
+    # PL/pgSQL evaluates this without starting a query.
+    return f"json_build_object({', '.join(f'{literal(name)}, {record}.{quoted_name(name)}' for name in columns)})"
 
 
 def _array(texts: Iterable[str]) -> str:

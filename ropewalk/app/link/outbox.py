@@ -4,12 +4,15 @@ Ids don't commit in order, so there is no cursor on them. A batch claims the low
 deleted once the app has them. A long transaction's entries simply join a later batch. Changes of one row keep their
 order, since each takes its id under the row's lock.
 
+A long transaction also keeps deleted entries from being vacuumed. So that no poll has to pass them all, it looks only
+at what the last poll left, and at the transactions that have ended since.
+
 Promise:    a claimed batch never changes. Each write compares the last batch's token, so relays need no lock.
 Checked by: tests/app/link/test_relay.py
 """
 
 import secrets
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -24,11 +27,29 @@ FETCH_BYTES: Final = 4 * 1_048_576
 _HEAD: Final = """batch, token, previous_token, claimed IS NOT NULL, resumes,
     outbox <> '{schema}.outbox'::regclass, fingerprints"""
 
+_FIRST_ID: Final = """(SELECT min(id) FROM (
+    (SELECT id FROM {schema}.outbox
+     WHERE id >= CASE WHEN pg_postmaster_start_time()::text = %(server)s THEN %(first_id)s ELSE 0 END
+     ORDER BY id LIMIT 1)
+    UNION ALL SELECT id FROM {schema}.outbox
+    WHERE transaction >= pg_snapshot_xmax(%(snapshot)s) AND transaction < pg_snapshot_xmax(pg_current_snapshot())
+    UNION ALL SELECT id FROM {schema}.outbox WHERE transaction = ANY (ARRAY(
+        SELECT running FROM pg_snapshot_xip(%(snapshot)s) running
+        WHERE pg_visible_in_snapshot(running, pg_current_snapshot())))
+    OFFSET 0) candidates)"""
+"""The lowest visible id, given any earlier `_Poll`. OFFSET keeps the planner from walking the primary key."""
+
+_POLL: Final = f"""
+SELECT date_part('epoch', clock_timestamp()) - date_part('epoch', created_at),
+    id, pg_current_snapshot()::text, pg_postmaster_start_time()::text
+FROM (SELECT) always LEFT JOIN {{schema}}.outbox ON id = {_FIRST_ID}"""
+
 _CLAIM: Final = f"""
 batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARRAY(
     SELECT id FROM (
         SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM (
-            SELECT id, coalesce(octet_length(data), 0) AS size FROM {{schema}}.outbox ORDER BY id LIMIT {FETCH_ROWS}
+            SELECT id, coalesce(octet_length(data), 0) AS size FROM {{schema}}.outbox
+            WHERE id >= {_FIRST_ID} ORDER BY id LIMIT {FETCH_ROWS}
         ) oldest
     ) sized WHERE bytes_before < {FETCH_BYTES} ORDER BY id)"""
 
@@ -67,33 +88,44 @@ class OutboxHead(msgspec.Struct, frozen=True):
     fingerprints: dict[str, str]
 
 
+class _Poll(NamedTuple):
+    """The lowest id in a snapshot. Another `server`, as behind a pooler, may have reused its transaction ids."""
+
+    first_id: int | None = None
+    snapshot: str | None = None
+    server: str = ""
+
+
 class LinkOutbox:
     """One relay's view of an outbox. Its writes raise NotAccepted if another has moved `head` since `read`."""
 
-    head: OutboxHead
-
     def __init__(self, database: LinkedDatabase, schema: str) -> None:
         self.database, self.schema = database, schema
+        self.head, self._poll = OutboxHead(0, "", "", False, False, False, {}), _Poll()
 
     async def read(self) -> OutboxHead:
         """Refresh `head`. Raises NotLinked."""
         exists = await self._run("SELECT 1 WHERE to_regclass('{schema}.state') <> to_regclass('{schema}.outbox')")
-        if not (rows := exists and await self._run(f"SELECT {_HEAD} FROM {{schema}}.state")):
+        query = f"SELECT {_HEAD} FROM {{schema}}.state"
+        # The index avoids the row's dead versions.
+        rows = exists and (
+            await self._run(f"{query} WHERE token = %(token)s", token=self.head.token) or await self._run(query)
+        )
+        if not rows:
             raise NotLinked("The database has no outbox for this app. Create it with `ropewalk link MODULE:APP URL`.")
-        self.head = OutboxHead(*rows[0])
-        return self.head
+        if (head := OutboxHead(*rows[0])) != self.head:
+            self.head, self._poll = head, _Poll()
+        return head
 
     async def oldest_age_s(self) -> float | None:
         """Return the age of the first entry, or None if the outbox is empty."""
-        rows = await self._run(
-            "SELECT date_part('epoch', clock_timestamp()) - date_part('epoch', created_at) "
-            "FROM {schema}.outbox ORDER BY id LIMIT 1"
-        )
-        return max(0.0, rows[0][0]) if rows else None
+        [[age_s, *poll]] = await self._run(_POLL, **self._poll._asdict())
+        self._poll = _Poll(*poll)
+        return None if age_s is None else max(0.0, age_s)
 
     async def claim(self) -> None:
         """Make the oldest entries the next batch."""
-        await self._update(_CLAIM, next_token=new_token())
+        await self._update(_CLAIM, next_token=new_token(), **self._poll._asdict())
 
     async def entries(self) -> tuple[list[LinkEntry], set[str]]:
         """Return the pending batch: its entries for the app, and the tables to copy after them."""
@@ -117,8 +149,8 @@ class LinkOutbox:
     async def has_later_copy(self, source: str) -> bool:
         """Return True if a copy of a table is queued behind the pending batch."""
         statement = """SELECT 1 FROM {schema}.outbox WHERE kind = 'copy' AND source = %(source)s
-            AND id > (SELECT claimed[cardinality(claimed)] FROM {schema}.state) LIMIT 1"""
-        return bool(await self._run(statement, source=source))
+            AND id > (SELECT claimed[cardinality(claimed)] FROM {schema}.state WHERE token = %(token)s) LIMIT 1"""
+        return bool(await self._run(statement, source=source, token=self.head.token))
 
     async def _update(self, assignments: str, *, first: str = "", **parameters: object) -> None:
         statements = f"""{first} UPDATE {{schema}}.state SET {assignments}

@@ -157,7 +157,7 @@ class _OutboxRelay:
     async def _relay_for(self, outbox: LinkOutbox, duration_s: float) -> None:
         clock = asyncio.get_running_loop().time
         ends_s = clock() + duration_s
-        while (began_s := clock()) < ends_s and not self._receiver.state.uncopied:
+        while clock() < ends_s and not self._receiver.state.uncopied:
             age_s = await outbox.oldest_age_s()
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
             if age_s is not None and not outbox.head.is_pending:
@@ -165,8 +165,7 @@ class _OutboxRelay:
             if outbox.head.is_pending:
                 await self._deliver(outbox)
             else:
-                # Polls get slow while a long transaction keeps deleted entries from being vacuumed.
-                await asyncio.sleep(min(max(_POLL_S, 2 * (clock() - began_s)), _CHECK_S))
+                await asyncio.sleep(_POLL_S)
             self._outage, self._logged = None, ""
 
     async def _deliver(self, outbox: LinkOutbox) -> None:

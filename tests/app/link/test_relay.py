@@ -1,5 +1,6 @@
 """The link between a real PostgreSQL and an open app."""
 
+import asyncio
 import shutil
 import subprocess
 
@@ -10,6 +11,7 @@ import pytest
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.app.following.receiver import LinkReceiver
 from ropewalk.app.link.administration import resume
+from ropewalk.app.link.database import open_database
 from ropewalk.app.link.outbox import LinkOutbox
 from ropewalk.errors import NotAccepted
 from tests.app.link.conftest import OUTBOX
@@ -54,11 +56,49 @@ def test_a_long_transaction_is_neither_skipped_nor_waited_for(app, team):
         app.rent.enqueue_in(slow, "undone")
         slow.rollback()
         slow.execute("INSERT INTO customer VALUES (7, 'eve')")
-        app.rent.enqueue_in(slow, "slow ", customer=7)
+        with slow.transaction():
+            app.rent.enqueue_in(slow, "slow ", customer=7)
         app.rent.enqueue_in(team.connection, "fast \0")
         wait_for_calls(app, "fast \0")
         slow.commit()
         wait_for_calls(app, "fast \0", "slow eve")
+
+
+@pytest.mark.parametrize("analyzes", [False, True])
+def test_a_batch_does_not_read_the_dead_rows_that_a_long_transaction_keeps(app, team, analyzes):
+    async def rows_read_by_a_batch():
+        async with open_database(team.url) as database:
+            outbox, totals = LinkOutbox(database, "ropewalk_link_rentals"), []
+            await outbox.read()
+            for _ in range(2):
+                app.rent.enqueue_in(team.connection, "a")
+                await outbox.oldest_age_s()
+                await outbox.claim()
+                assert len((await outbox.entries())[0]) == 1
+                await outbox.acknowledge()
+                await database.run("SELECT pg_stat_force_next_flush()")
+                totals += await database.run("SELECT sum(idx_tup_read) FROM pg_stat_user_indexes")
+            return totals[1][0] - totals[0][0]
+
+    team(f"VACUUM ANALYZE {OUTBOX}")
+    with psycopg.connect(team.url) as slow:
+        app.rent.enqueue_in(slow, "slow")
+        team(f"INSERT INTO {OUTBOX} (data) SELECT '' FROM generate_series(1, 5000); DELETE FROM {OUTBOX}")
+        team(f"ANALYZE {OUTBOX};" * analyzes + "SELECT pg_stat_force_next_flush()")
+        assert 0 < asyncio.run(rows_read_by_a_batch()) < 100
+
+
+def test_entries_in_the_first_format_are_delivered(app, team):
+    team(f"""INSERT INTO {OUTBOX} (kind, source, data, old_key) VALUES
+        ('truncate', 'customer', NULL, NULL),
+        ('upsert', 'customer', '{{"id" : 3, "name" : "eve"}}', NULL),
+        ('upsert', 'customer', '{{"id" : 4, "name" : "max"}}', NULL),
+        ('upsert', 'customer', '{{"id" : 5, "name" : "max"}}', '{{"id" : 4}}'),
+        ('delete', 'customer', '{{"id" : 3}}', NULL),
+        ('call', NULL, '{{"name":"rent","arguments":{{"note":"a"}},"key":"k","at":"2020-01-01T00:00:00Z"}}', NULL)""")
+    with app.open("memory:", link=team.url):
+        wait_for_calls(app, "a")
+        assert app.rows() == [[5, "max"]]
 
 
 def test_jobs_and_workflows_arrive_behind_invalid_entries(app, team):
@@ -191,3 +231,14 @@ def test_the_link_stops_after_a_restore_until_it_is_resumed(app, team, tmp_path,
         team.link(app, resume)
         wait_until_equal(app, team)
         wait_for_calls(app, "a")
+
+
+def test_a_wide_table_is_copied_by_a_composite_key(team):
+    numbers = [f"n{each}" for each in range(60)]
+    row = msgspec.defstruct("Wide", [("data", str), ("id", int), *((name, int) for name in numbers)])
+    team(f"""CREATE TABLE wide (data text, id int, {" int DEFAULT 1, ".join(numbers)} int, PRIMARY KEY (id, data));
+        INSERT INTO wide (data, id, n59) SELECT n || '''\\$%', n % 2, n FROM generate_series(10, 70) n""")
+    app = team.link(rentals(follows="wide", row=row, key=("data", "id")))
+    team("UPDATE wide SET id = 2 WHERE n59 = 10")
+    with app.open("memory:", link=team.url):
+        wait_until_equal(app, team, "TABLE wide ORDER BY n59")
