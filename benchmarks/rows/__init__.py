@@ -47,6 +47,8 @@ ROWS: Final = {
     "mirror-lag": Row("mirrors", 240, function="run_lag"),
     "mirror-sum": Row("mirrors", 400, function="run_sum"),
     "mirror-memory": Row("mirrors", 1_800, function="run_memory"),
+    "link": Row("links", 240),
+    "link-memory": Row("links", 600, function="run_memory"),
     "archive-cost": Row("archive", 300, function="run_cost"),
     "archive-lag": Row("archive", 180, function="run_lag"),
     "archive-memory": Row("archive", 1_800, function="run_memory"),
