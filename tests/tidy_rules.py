@@ -38,6 +38,7 @@ HTTPX_SENDERS = {
 SUPERVISORS = {
     "ropewalk/runtime/archive/archiver.py::Archiving._prune",
     "ropewalk/app/cli/mirror_command.py::open_run",
+    "ropewalk/app/calls/outbox_writers.py::_explained",
     "ropewalk/http/request_cycle.py::RequestCycle.run",
     "ropewalk/core/trace_context.py::_contained",
     "ropewalk/core/trace_context.py::_contained.contained",

@@ -140,7 +140,7 @@ def _explained(app: str) -> Iterator[None]:
     """Explain a missing outbox. Other errors keep their types, for the caller's retries."""
     try:
         yield
-    except BaseException as error:
+    except Exception as error:
         codes = [getattr(each, name, None) for each in (error, error.__cause__) for name in ("sqlstate", "pgcode")]
         if any(code in _UNDEFINED for code in codes) and link_schema(app) in str(error):
             mistake = f"This database has no outbox for {app}. Create it with `ropewalk link MODULE:APP URL`."

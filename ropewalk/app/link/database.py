@@ -9,8 +9,8 @@ Checked by: tests/app/link/test_relay.py
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Final
 
 import psycopg
@@ -19,6 +19,7 @@ from psycopg import errors
 from ropewalk.app.link.ddl import OUTPUT_SETTINGS
 from ropewalk.app.sql.postgresql import connection_options
 from ropewalk.errors import NotAccepted, Rejected, sentence
+from ropewalk.host.tasks import open_tasks
 from ropewalk.net.urls import without_password
 
 _TIMEOUT_S: Final = 30
@@ -53,20 +54,28 @@ class LinkedDatabase:
 
     async def run(self, statements: str, /, **parameters: object) -> list[Any]:
         """Run statements as one transaction, and return the rows of the last. Raises NotAccepted or Rejected."""
-        with _translated(self._place):
-            running = asyncio.create_task(self._cursor.execute(_BEGIN + statements, parameters or None))
+        async with open_tasks() as tasks:
+            running = tasks.create_task(self._outcome(statements, parameters))
             try:
                 await asyncio.wait([running], timeout=_TIMEOUT_S + 5)
             finally:
                 # If cancelled, psycopg would wait for the server, which may hang.
                 if not running.done():
                     self._disconnect()
-                with suppress(psycopg.Error):
                     await running
-            cursor = running.result()
+        if isinstance(outcome := running.result(), psycopg.Error):
+            raise _translated(outcome, self._place) from outcome
+        return outcome
+
+    async def _outcome(self, statements: str, parameters: dict[str, object]) -> list[Any] | psycopg.Error:
+        """Return the rows or the error. Raising that would hide the caller's cancellation."""
+        try:
+            cursor = await self._cursor.execute(_BEGIN + statements, parameters or None)
             while cursor.nextset():
                 pass
             return await cursor.fetchall() if cursor.description else []
+        except psycopg.Error as error:
+            return error
 
     def _disconnect(self) -> None:
         with suppress(OSError, psycopg.Error), socket.socket(fileno=os.dup(self._cursor.connection.fileno())) as ours:
@@ -78,20 +87,18 @@ async def open_database(url: str) -> AsyncIterator[LinkedDatabase]:
     """Connect to the primary among the URL's hosts."""
     place = without_password(url)
     options = {"application_name": "ropewalk link", "target_session_attrs": "read-write", **connection_options(url)}
-    with _translated(place):
+    try:
         connection = await psycopg.AsyncConnection.connect(autocommit=True, prepare_threshold=None, **options)
+    except psycopg.Error as error:
+        raise _translated(error, place) from error
     try:
         yield LinkedDatabase(connection, place)
     finally:
         await connection.close()
 
 
-@contextmanager
-def _translated(place: str) -> Iterator[None]:
-    try:
-        yield
-    except psycopg.Error as error:
-        message = f"{place}: {sentence(' '.join((error.diag.message_primary or str(error)).split()))}"
-        if isinstance(error, errors.LockNotAvailable | errors.DeadlockDetected):
-            raise TableBusy(message) from error
-        raise (NotAccepted if isinstance(error, psycopg.OperationalError) else Rejected)(message) from error
+def _translated(error: psycopg.Error, place: str) -> NotAccepted | Rejected:
+    message = f"{place}: {sentence(' '.join((error.diag.message_primary or str(error)).split()))}"
+    if isinstance(error, errors.LockNotAvailable | errors.DeadlockDetected):
+        return TableBusy(message)
+    return NotAccepted(message) if isinstance(error, psycopg.OperationalError) else Rejected(message)

@@ -19,9 +19,9 @@ from typing import Final
 
 from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkState
-from ropewalk.app.following.receiver import LinkReceiver
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, new_token
+from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.app.link.sources import SourceTable, inspect_source
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence

@@ -9,7 +9,7 @@ import msgspec
 from ropewalk import App, Flow
 from ropewalk.app.background.event_delivery import wait_for_inbox
 from ropewalk.app.following.messages import LinkedCall, RowDeletion, RowUpsert
-from ropewalk.app.following.receiver import LinkReceiver
+from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.http.dead_letter_routes import listed_aside
 
 

@@ -9,10 +9,10 @@ import psycopg
 import pytest
 
 from ropewalk.advice.measurement.postgresql import installed
-from ropewalk.app.following.receiver import LinkReceiver
 from ropewalk.app.link.administration import resume
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.outbox import LinkOutbox
+from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.errors import NotAccepted
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
