@@ -67,7 +67,7 @@ SUPERVISORS = {
     "ropewalk/app/execution/repairs.py::_is_usable",
     "ropewalk/app/repairs/previews.py::preview",
     "ropewalk/app/repairs/previews.py::preview.write",
-    "ropewalk/app/following/steps.py::_StepRun._take_call",
+    "ropewalk/app/execution/link_steps.py::_StepRun._take_call",
     "ropewalk/app/repairs/savepoints.py::write_each",
     "ropewalk/compat/app_views.py::TableView.page",
     "ropewalk/app/exports/export.py::ExportedTable._migrated",

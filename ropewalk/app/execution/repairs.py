@@ -15,10 +15,10 @@ import msgspec
 from ropewalk.app.deploys.deploy_checks import lost_paths
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.imports import IMPORT, run_import
+from ropewalk.app.execution.link_steps import run_link_letter, run_link_step
 from ropewalk.app.execution.mirror_reports import REPORT_MIRROR, store_report
 from ropewalk.app.following.messages import LINK_LETTER, LINK_STEP
 from ropewalk.app.following.ownership import check_owned
-from ropewalk.app.following.steps import run_link_letter, run_link_step
 from ropewalk.app.limits import HISTORY_REMOVAL_BYTES
 from ropewalk.app.registry import Registry
 from ropewalk.app.repairs import journal

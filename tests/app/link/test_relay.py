@@ -132,7 +132,7 @@ def test_a_reply_that_is_lost_at_any_step_repeats_nothing(app, team, monkeypatch
         wait_for_calls(app, *"abcd")
 
 
-def test_writes_survive_migrations_and_the_table_catches_up(app, team, caplog):
+def test_writes_survive_migrations_and_the_table_catches_up(app, team):
     alter, write = "ALTER TABLE customer", "UPDATE customer SET name = name || '.'"
     with app.open("memory:", link=team.url):
         for migration in [
@@ -145,12 +145,18 @@ def test_writes_survive_migrations_and_the_table_catches_up(app, team, caplog):
         ]:
             team(migration)
             wait_until_equal(app, team)
-        team(f"{alter} DROP name; INSERT INTO customer VALUES (3)")
+
+
+def test_a_dropped_column_or_table_is_reported_and_calls_go_on(app, team, caplog):
+    app.rent.enqueue_in(team.connection, "before")
+    with app.open("memory:", link=team.url):
+        wait_for_calls(app, "before")
+        team("ALTER TABLE customer DROP name; INSERT INTO customer VALUES (3)")
         until_sync(lambda: "has no column name" in caplog.text)
         app.rent.enqueue_in(team.connection, "meanwhile")
-        wait_for_calls(app, "meanwhile")
+        wait_for_calls(app, "before", "meanwhile")
         team("DROP TABLE customer; CREATE TABLE customer AS SELECT 9 AS id, 'new' AS name")
-        team(f"{alter} ADD PRIMARY KEY (id)")
+        team("ALTER TABLE customer ADD PRIMARY KEY (id)")
         until_sync(lambda: "triggers on customer are missing" in caplog.text)
         team.link(app)
         wait_until_equal(app, team)
