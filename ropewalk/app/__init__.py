@@ -5,7 +5,7 @@ tables             `store`, `rows`, `transactions`
 calls              `calls`, `execution`, and the `machine` that applies their results; `live` queries
 background work    `background`
 serving            `serving`, `client`, `admin`
-data in and out    `deploys`, `imports`, `exports`, `sql`
+data in and out    `deploys`, `imports`, `exports`, `sql`; `link` and `following` for a team's PostgreSQL
 partitions         `sharding`, `locking`, `partitions`, `cross_partition`; `resharding`, `split_control`
 """
 

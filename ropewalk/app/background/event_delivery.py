@@ -79,7 +79,12 @@ async def wait_before_purge(code: Registry, node: Node) -> None:
 
 
 async def wait_for_inbox(
-    node: Node, handlers: Sequence[str] = (), since_ns: int = 0, progressed: Callable[[], None] = lambda: None
+    node: Node,
+    handlers: Sequence[str] = (),
+    since_ns: int = 0,
+    progressed: Callable[[], None] = lambda: None,
+    *,
+    poll_s: float = _POLL_S,
 ) -> int:
     """Wait until the commands that are due have run, or only the events for `handlers` from a time on.
 
@@ -97,14 +102,14 @@ async def wait_for_inbox(
         async with asyncio.timeout(PATIENCE_S) as patience:
             until_ns, _ = await _QUEUE_HEAD.of(first, None, on_leader=True)
             start = QUEUE + (since_ns if since_ns <= until_ns else 0).to_bytes(8)
-            await _wait_until_run(first, handlers, start, until_ns, note_progress)
+            await _wait_until_run(first, handlers, start, until_ns, note_progress, poll_s)
             for other in (await active_partitions(node))[1:]:
                 awaited = f"the messages of {first.log_name} to {other.log_name}"
                 sent = await first.last_sent(other.log_name)
                 while await other.last_accepted(first.log_name) < sent:
                     await asyncio.sleep(_POLL_S)
                 awaited = f"the queue of {other.log_name}"
-                await _wait_until_run(other, handlers, start, until_ns, note_progress)
+                await _wait_until_run(other, handlers, start, until_ns, note_progress, poll_s)
             return until_ns
     raise NotAccepted(
         f"{node.name} has not yet run the events and commands that it has received. It waits for {awaited}."
@@ -112,9 +117,14 @@ async def wait_for_inbox(
 
 
 async def _wait_until_run(
-    partition: PartitionHandle, handlers: Sequence[str], start: bytes, until_ns: int, progressed: Callable[[], None]
+    partition: PartitionHandle,
+    handlers: Sequence[str],
+    start: bytes,
+    until_ns: int,
+    progressed: Callable[[], None],
+    pause_s: float,
 ) -> None:
-    pause_s, stop, awaited = _POLL_S, QUEUE + (until_ns + 1).to_bytes(8), b""
+    stop, awaited = QUEUE + (until_ns + 1).to_bytes(8), b""
     while (head := (await _QUEUE_HEAD.of(partition, None, on_leader=True))[1]) and head < stop:
         is_waiting = True
         if handlers:

@@ -61,6 +61,7 @@ _FIRST_VERSION: Final = 4
 _DIVISIBLE: Final = ("too_large", "timeout")
 """The refusals that a smaller step may avoid."""
 
+_POLL_S: Final = 0.001
 _DEPTH_MAX: Final = NESTING_MAX + 2
 _NOT_BRACKETS: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^][{}"]++')
 _ENTRY: Final[msgspec.json.Decoder[LinkEntry]] = msgspec.json.Decoder(LinkEntry)
@@ -105,6 +106,8 @@ class LinkReceiver:
         await self._send(BeginCopy(source))
         async for page in pages:
             await self._take([RowUpsert(source, Raw(row)) for row in page], None)
+        if self.state.stored.pending:
+            await self._wait_for_commands()
         await self._sweep(source)
 
     async def _take(self, given: Sequence[LinkEntry], cursor: LinkCursor | None) -> None:
@@ -175,7 +178,8 @@ class LinkReceiver:
 
     async def _wait_for_commands(self) -> None:
         names = [name for name, each in self._code.commands.items() if not each.is_internal]
-        await under_one_map(self._node, lambda *_: wait_for_inbox(self._node, names, self.state.stored.pending_ns))
+        node, since_ns = self._node, self.state.stored.pending_ns
+        await under_one_map(node, lambda *_: wait_for_inbox(node, names, since_ns, poll_s=_POLL_S))
 
     async def _sweep(self, source: str) -> None:
         while any(
