@@ -6,24 +6,26 @@ Promise:    the function and the loop never run at once, and the thread ends wit
 Checked by: tests/host/test_suspendable.py
 """
 
+import queue
 import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextvars import ContextVar, copy_context
-from queue import SimpleQueue
 from typing import Any, Final, TypeVar
 
 from ropewalk.host.watchdog import unwatched
 
 T = TypeVar("T")
 
-_Requests = SimpleQueue[tuple[Callable[[], Awaitable[Any]], Future[Any]] | None]
+_Requests = queue.SimpleQueue[tuple[Callable[[], Awaitable[Any]], Future[Any]] | None]
 _REQUESTS: Final[ContextVar[_Requests]] = ContextVar("ropewalk_suspendable")
 
 
 async def run_suspendable(work: Callable[[], T]) -> T:
     """Return the result of a function that may call `wait_on_loop`."""
-    requests, outcome = _Requests(), Future[T]()
+    # gevent may have replaced the class after this module was imported.
+    requests: _Requests = queue.SimpleQueue()
+    outcome = Future[T]()
 
     def run() -> None:
         _REQUESTS.set(requests)

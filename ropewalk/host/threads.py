@@ -11,10 +11,10 @@ Checked by: tests/host/test_threads.py
 """
 
 import asyncio
+import queue
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from queue import SimpleQueue
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -24,7 +24,8 @@ class WorkThread:
     """A worker thread that runs blocking calls in order, until `close` is called or the process exits."""
 
     def __init__(self, name: str) -> None:
-        self._given: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = SimpleQueue()
+        # The class is looked up now, since gevent may have replaced it after this module was imported.
+        self._given: queue.SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = queue.SimpleQueue()
         self._is_closed = False
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
