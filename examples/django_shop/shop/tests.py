@@ -1,0 +1,15 @@
+"""Tests of the shop's job, for `python manage.py test`."""
+
+from django.test import TestCase, override_settings
+
+from shop.models import Order, Stock
+from shop.tasks import app
+
+
+@override_settings(ROOT_URLCONF="shop.views.jobs")
+class Orders(TestCase):
+    def test_a_job_confirms_an_order(self) -> None:
+        Stock.objects.create(sku="rope", units=1)
+        with app.test(), self.captureOnCommitCallbacks(execute=True):
+            self.client.post("/buy/rope")
+        assert Order.objects.get().status == "confirmed"

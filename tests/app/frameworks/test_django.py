@@ -1,0 +1,29 @@
+"""Jobs that use Django's ORM, and Django's setup by the command line."""
+
+import pytest
+
+from tests.app.frameworks.conftest import EXAMPLE
+
+pytestmark = pytest.mark.slow
+
+
+def test_jobs_return_their_connections_and_share_a_test_cases_transaction(project):
+    assert "Ran 5 tests" in project.python("manage.py", "test", "shop", "tests.app.frameworks.django_cases")
+
+
+def test_models_without_settings_are_refused_with_advice(project, tmp_path):
+    words = "-m", "ropewalk", "serve", "shop.tasks:app", "--engine", "memory:", "--port", "0"
+    said = project.python(*words, exit_code=2, folder=tmp_path, PYTHONPATH=str(EXAMPLE))
+    assert "Set DJANGO_SETTINGS_MODULE" in said
+
+
+def test_an_app_without_django_never_imports_it_even_in_a_project(project):
+    script = """
+import sys
+from ropewalk.cli.serve import found_app
+app = found_app("examples.first_app:app")
+with app.test():
+    app.code.jobs["send_ticket"].call_sync("ada", "A1")
+print(sorted({"django", "asgiref", "gevent"} & sys.modules.keys()))
+"""
+    assert project.python("-c", script).splitlines()[-1] == "[]"
