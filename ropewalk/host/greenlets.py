@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
 
-_HIDDEN: Final[dict[object, tuple[asyncio.AbstractEventLoop | None, Any]]] = {}
-"""For each isolated greenlet, the loop and the hooks for async generators that its next switch puts in force."""
+_HIDDEN: Final[dict[object, tuple[asyncio.AbstractEventLoop | None, asyncio.Task[Any] | None, Any]]] = {}
+"""For each isolated greenlet, the loop, task and hooks for async generators that its next switch puts in force."""
 
 
 def has_green_threads() -> bool:
@@ -31,7 +31,7 @@ def isolated_loop() -> Iterator[None]:
     greenlet = sys.modules["greenlet"]
     if not isinstance(previous := greenlet.gettrace(), _Tracer):
         greenlet.settrace(_Tracer(previous))
-    _HIDDEN[current := greenlet.getcurrent()] = None, (None, None)
+    _HIDDEN[current := greenlet.getcurrent()] = None, None, (None, None)
     tracer = greenlet.gettrace()
     tracer.isolated.add(current)
     _swap(current)
@@ -58,7 +58,13 @@ class _Tracer:
 
 
 def _swap(greenlet: object) -> None:
-    loop, hooks = _HIDDEN[greenlet]
-    _HIDDEN[greenlet] = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+    loop, task, hooks = _HIDDEN[greenlet]
+    old_loop, old_task = asyncio._get_running_loop(), None
+    # Since Python 3.14, the current task belongs to the system thread too.
+    if old_loop is not None and (old_task := asyncio.current_task()) is not None:
+        asyncio._leave_task(old_loop, old_task)
+    _HIDDEN[greenlet] = old_loop, old_task, sys.get_asyncgen_hooks()
     asyncio._set_running_loop(loop)
+    if loop is not None and task is not None:
+        asyncio._enter_task(loop, task)
     sys.set_asyncgen_hooks(*hooks)

@@ -57,3 +57,20 @@ with app.open("sqlite:{tmp_path}/data", partitions=2):
 def test_an_app_that_was_opened_before_the_fork_says_what_to_do(project):
     with project.gunicorn(WSGI, "--preload", ENGINE="memory:", OPERATOR_PORT=str(*free_ports(1))) as client:
         assert "without --preload" in client.get("/").json()["error"]
+
+
+def test_two_loops_under_gevent_may_switch_inside_their_tasks(project):
+    script = """
+import gevent.monkey
+gevent.monkey.patch_all()
+import asyncio, contextlib, threading
+from ropewalk.host.background_loop import BackgroundLoop
+barrier = threading.Barrier(2)
+async def meet(_):
+    task = asyncio.current_task()
+    barrier.wait()
+    return asyncio.current_task() is task
+loops = [BackgroundLoop(contextlib.nullcontext, name=each) for each in "ab"]
+print([each.result() for each in [loop.submit(meet) for loop in loops]], asyncio._get_running_loop())
+"""
+    assert project.python("-c", script) == "[True, True] None\n"
