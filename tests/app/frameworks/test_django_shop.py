@@ -64,11 +64,11 @@ def test_a_shop_adopts_ropewalk_and_leaves_without_losing_an_order_or_a_unit(pro
         with project.gunicorn("shop.wsgi", "-w2", "--preload", STAGE="moved", ROPEWALK_URL=node.url) as web:
             assert all(buyers.map(partial(buy, web), ["rope", "knot"] * 5))
             wait(is_settled)
+            [(now,)] = sql("SELECT now()")
             assert web.get("/stock/knot").json() == {"units": 0}
 
         with project.gunicorn("shop.wsgi") as web:
             assert not buy(web)
-            [(now,)] = sql("SELECT now()")
             wait(
                 lambda: (
                     sql("SELECT to_regclass('stock')")[0][0]

@@ -9,6 +9,7 @@ import pytest
 from ropewalk.host.system import free_ports
 from tests.app.frameworks.conftest import EXAMPLE
 from tests.cli.running import ropewalk, running
+from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
 
@@ -37,8 +38,8 @@ def test_embedded_workers_share_an_app_and_its_port_follows_the_leader(project, 
         assert visits(client) == [*range(16)]
         os.kill(client.get("/").json()["leader"], signal.SIGKILL)
         assert client.get("/").json()["visit"] == 17
-        counted = ropewalk("sql", "--csv", "select count(*) n from Visit", "--url", f"http://127.0.0.1:{port}")
-        assert counted.stdout.split() == ["n", "18"], counted.stderr
+        words = "sql", "--csv", "select count(*) n from Visit", "--url", f"http://127.0.0.1:{port}"
+        assert until_sync(lambda: ropewalk(*words).stdout).split() == ["n", "18"]
         project.master.terminate()
         assert project.master.wait(60) == 0
 
