@@ -10,6 +10,6 @@ from shop.tasks import app
 class Orders(TestCase):
     def test_a_job_confirms_an_order(self) -> None:
         Stock.objects.create(sku="rope", units=1)
-        with app.test(), self.captureOnCommitCallbacks(execute=True):
+        with app.test():
             self.client.post("/buy/rope")
         assert Order.objects.get().status == "confirmed"
