@@ -3,7 +3,7 @@
 the entrance       `application`, with `registry`, `jobs` and `workflows`; `embedded` and `testing` run an app
 tables             `store`, `rows`, `transactions`
 calls              `calls`, `execution`, and the `machine` that applies their results; `live` queries
-background work    `background`
+background work    `background`, `frameworks`
 serving            `serving`, `client`, `admin`
 data in and out    `deploys`, `imports`, `exports`, `sql`; `link` and `following` for a team's PostgreSQL
 partitions         `sharding`, `locking`, `partitions`, `cross_partition`; `resharding`, `split_control`
