@@ -127,6 +127,22 @@ def test_later_migrations_reach_the_replaced_values(fields, options, left):
         assert (MARKER in str(stored(test))) == bool(left)
 
 
+@SHAPES
+def test_a_field_that_an_upgrade_removed_can_be_dropped_later(shape):
+    def without_note(row):
+        return {"id": row["id"], "cents": row["cents"]}
+
+    b, fields = books(**shape), {"id": int, "cents": int}
+    with b.app.test() as test:
+        b.put.call_sync([b.row(1, 1, MARKER)])
+        b.add.call_sync([1], 1)
+        deploy(test, fields, upgrade=without_note, **shape)
+        assert MARKER in str(stored(test))
+        b = deploy(test, fields, dropped=["note"], **shape)
+        assert b.replaced.call_sync(1) == [(2, {}), (1, {})]
+        assert MARKER not in str(stored(test))
+
+
 def test_a_dropped_nested_field_is_not_kept():
     old, new = (make_dataclass("Line", [(name, str) for name in names]) for names in (["text", "fax"], ["text"]))
     b = books(FIELDS | {"note": list[old]})

@@ -118,7 +118,10 @@ def _reconciled_table(
     before: TableSchema, definition: TableDefinition, numbers: Iterator[int], *, has_rows: bool, inherits: bool
 ) -> TableSchema:
     upgrade = [name for name in upgrade_of(definition) if name not in before.upgrades]
-    migrates = bool(upgrade) or not definition.has_fields_of(before)
+    erases = bool({*before.removed} & {*definition.dropped})
+    migrates = bool(upgrade) or erases or not definition.has_fields_of(before)
+    in_history = [*before.removed, *(before.fields if upgrade and (before.history or definition.history_ns) else ())]
+    removed = {renamed_path(path, definition.renamed) for path in in_history} if migrates else {*before.removed}
     retyped = retyped_fields(before, definition)
     indexes = {name: each for name, each in before.indexes.items() if inherits and definition.can_inherit(name, each)}
     for index in definition.indexes:
@@ -179,6 +182,7 @@ def _reconciled_table(
         history=_reconciled_history(before.history, definition.history_ns, numbers, inherits=inherits),
         backfill=backfill,
         former_names=sorted({*before.former_names, *definition.renamed} - definition.fields.keys()),
+        removed=sorted(removed - {*definition.fields, *definition.dropped}),
         classes=class_names(definition.codec),
         positions=positions_of(definition.codec),
         validators=definition.unique_validators,

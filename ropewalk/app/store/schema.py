@@ -210,6 +210,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """A checksum of the class's hooks. When it changes, a pass looks for rows that break them."""
     follows: str = ""
     """The table in PostgreSQL that owns the rows, if any."""
+    removed: list[str] = []
+    """The fields that upgrades have removed, and whose values the history may hold until they are `dropped`."""
 
     @property
     def epochs(self) -> dict[str, int]:
