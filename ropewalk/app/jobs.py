@@ -344,6 +344,8 @@ class Job(QueuedFunction[P, R]):
         if (size := len(arguments)) > JOB_DATA_BYTES_MAX:
             detail = f"The arguments of {self.name} have {size} bytes, over the limit of {JOB_DATA_BYTES_MAX}."
             raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
+        if self.arguments.types.json:
+            arguments = self.arguments.with_types(arguments, JOB_DATA_BYTES_MAX - 1)
         if options.key is not None and size < JOB_DATA_BYTES_MAX:
             arguments = self.arguments.with_given_nulls(arguments)
         due_ns = 0

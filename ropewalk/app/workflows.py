@@ -26,6 +26,7 @@ from ropewalk.app import messages
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.calls.member_order import with_order
 from ropewalk.app.calls.step_results import is_stamped, upgraded
+from ropewalk.app.calls.type_stamps import split_result
 from ropewalk.app.embedded import request_id_for
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.jobs import (
@@ -196,8 +197,13 @@ class Workflow(QueuedFunction[P, R]):
 
     def input_of(self, call: Call) -> object:
         """Return a call's arguments as a run's input. Raises Refuse if they can't be stored."""
-        arguments = msgspec.json.decode(self.arguments.with_exact_decimals(self.arguments.stamped(call.arguments)))
-        return self._storable(with_order(arguments, self.arguments.layout))
+        json = self.arguments.with_exact_decimals(self.arguments.stamped(call.arguments))
+        layout = self.arguments.layout
+        if self.arguments.types.json:
+            # Arguments that fit only without their types do without them.
+            with suppress(Refuse):
+                return self._storable(with_order(msgspec.json.decode(self.arguments.with_types(json)), layout))
+        return self._storable(with_order(msgspec.json.decode(json), layout))
 
     def is_started_by(self, view: View | None, command: Start) -> bool:
         """Return True if a run has the input of this start, in another spelling."""
@@ -299,7 +305,7 @@ class Workflow(QueuedFunction[P, R]):
         elif state is JobState.FAILED:
             error = summary.state
         elif page is not None and page.entries[0].what is What.COMPLETED:
-            if is_stamped(json := as_json(page.entries[0].value)):
+            if is_stamped(json := split_result(as_json(page.entries[0].value))[0]):
                 json = self.results.encode(self.results.decode_whole(upgraded(self.results, json)[0]))
             result = msgspec.Raw(json)
         return messages.RESULT + to_json(RunOutcome(state, msgspec.Raw(to_json(result)), error))

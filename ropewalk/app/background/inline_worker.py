@@ -18,6 +18,7 @@ import msgspec
 from ropewalk.app.background.job_service import command_call, kinds_of, run_job
 from ropewalk.app.background.steps import MISTAKES, definitions_of
 from ropewalk.app.calls.functions import Backend, Options
+from ropewalk.app.calls.step_results import with_types
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.frameworks.django_connections import sharing_transactions
 from ropewalk.app.jobs import Job, QueuedFunction, encode_refusal, outcome_in
@@ -210,7 +211,9 @@ class InlineWorker:
 
     def _run_command(self, leased: LeasedJob) -> bytes | BaseException:
         try:
-            return check_result_size(value_in(self._backend.call_sync(*command_call(self._code, leased))))
+            command, call, options = command_call(self._code, leased)
+            reply = self._backend.call_sync(command, call, options)
+            return check_result_size(with_types(command.results, value_in(reply)))
         except Exception as error:  # noqa: BLE001 - recorded, and then raised
             return error
 

@@ -26,7 +26,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.app.calls.functions import Command, Options
-from ropewalk.app.calls.step_results import recorded, with_stamp_request
+from ropewalk.app.calls.step_results import recorded, with_stamp_request, with_types
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import (
@@ -188,7 +188,7 @@ async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | N
         if inspect.isawaitable(returned):
             result = await hooks.run_in_task(lambda: returned)
     encoded = job.encoded_result(result)
-    return encoded if is_job_id(leased.id) else recorded(job.results, encoded)
+    return encoded if is_job_id(leased.id) else with_types(job.results, recorded(job.results, encoded))
 
 
 def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:
@@ -226,7 +226,9 @@ async def _handle_job(job: Job[Any, Any], context: WorkerContext, leased: Leased
 
 
 async def _handle_command(code: Registry, context: WorkerContext, leased: LeasedJob) -> bytes:
-    return value_in(await EmbeddedBackend(cast(ServiceHandle, context.at)).call(*command_call(code, leased)))
+    command, call, options = command_call(code, leased)
+    reply = await EmbeddedBackend(cast(ServiceHandle, context.at)).call(command, call, options)
+    return with_types(command.results, value_in(reply))
 
 
 async def _awaited(work: Callable[[], object]) -> object:

@@ -23,7 +23,7 @@ import msgspec
 
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
-from ropewalk.app.calls.step_results import is_stamped, recorded, upgraded, with_stamp_request
+from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import KEY_REUSED, value_in
@@ -43,6 +43,7 @@ from ropewalk.coordination.jobs.messages import Enqueue
 from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
 from ropewalk.coordination.workflows.flow import Call, Child, Flow, GaveUp, this_step
+from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
 from ropewalk.core.json_layouts import Layout, spellings
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
@@ -82,7 +83,10 @@ async def _run(
             cast(replay.Replay, flow._asks).compares_arguments = False
         result = await cast(Any, workflow.function)(_AppFlow(flow.id, flow._asks), **arguments)
         json = _encoded(workflow.results.encode, result, workflow.function)
-        json = recorded(workflow.results, json) if is_child_id(flow.id) else json
+        if is_child_id(flow.id):
+            json = recorded(workflow.results, json)
+            if workflow.results.types.json:
+                return replay.JsonResult(with_types(workflow.results, json))
         # The journal sorts the keys of plain data.
         return replay.JsonResult(json) if workflow.returns_dicts or is_stamped(json) else msgspec.json.decode(json)
     except Exception as error:
@@ -156,7 +160,8 @@ class _FunctionStep:
         elif isinstance(function, Workflow):
             target = Child(function.name, function.input_of(call))
         elif is_internal:
-            arguments = to_json(CommandStep(call.name, msgspec.Raw(function.arguments.stamped(call.arguments))))
+            json = function.arguments.with_types(function.arguments.stamped(call.arguments), DATA_BYTES_MAX)
+            arguments = to_json(CommandStep(call.name, msgspec.Raw(json)))
             target = Enqueue("step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS)
         else:
             target = partial(_call, function, call)
@@ -211,7 +216,7 @@ class _PlainStep:
                     f"The step {self._function.__name__} ({line_of(self._function)}) returns a value that its "
                     "workflow gets as JSON data, such as text for a Decimal. Annotate its return type, without Any."
                 )
-            return recorded(codec, json)
+            return with_types(codec, recorded(codec, json))
         except (AssertionError, AppUsageError) as error:
             _report(error)
             raise
@@ -232,14 +237,14 @@ async def _call(function: Function[Any, Any], call: AppCall) -> bytes:
         raise
     if reply == KEY_REUSED:
         raise RuntimeError(f"An earlier attempt has called {function.name} with other arguments.")
-    return value_in(reply)
+    return with_types(function.results, value_in(reply))
 
 
 def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
-    json, is_upgraded = upgraded(results, json)
+    value, is_upgraded = read_recorded(results, json)
     if is_upgraded:
         run.compares_arguments = False
-    return results.decode_whole(json)
+    return value
 
 
 @lru_cache(4_096)

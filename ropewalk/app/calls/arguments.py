@@ -11,6 +11,7 @@ Checked by: tests/app/test_arguments.py, test_equal_calls.py
 """
 
 import inspect
+import math
 import re
 from collections.abc import Mapping
 from contextlib import suppress
@@ -22,6 +23,7 @@ from msgspec import Raw
 
 from ropewalk.app.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.calls.member_order import ORDER, in_order
+from ropewalk.app.calls.type_stamps import TypeStamp, stamp_in
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import NESTING_MAX
 from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of
@@ -32,7 +34,7 @@ from ropewalk.app.rows.origins import all_rows, marks_of
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.transactions.row_copies import STAMP_REQUEST, UPGRADES, AppTables, RowCopies
-from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.core.json_layouts import Layout, LayoutNode, are_equal, decode_exactly
 from ropewalk.errors import described
 
@@ -99,6 +101,11 @@ class Arguments:
         return RowCopies({**fields, VALIDATED: DeclaredField(fields)}, self._code)
 
     @cached_property
+    def types(self) -> TypeStamp:
+        """The stamp of the parameters' types."""
+        return TypeStamp(self._codecs)
+
+    @cached_property
     def _with_rows(self) -> dict[str, set[str]]:
         """The parameters that have rows, with the names of their tables."""
         tables = {name: {*RowCopies(each.type, self._code).tables} for name, each in self._codecs.items()}
@@ -113,10 +120,12 @@ class Arguments:
         """Return the values of an object that `accept` or `encode` has made."""
         if parsed := self.parse_usual(json, True):
             return parsed[1]
+        if self.types.json and json.endswith(self.types.last_member) and ORDER.encode() not in json:
+            return self.decode(json.removesuffix(self.types.last_member) + b"}")
         given, values = self._members(current := self._current(json)), {}
         if ORDER in given:
             return self.decode(msgspec.json.encode(in_order(decode_exactly(json))))
-        if UPGRADES in given:
+        if is_stamped := UPGRADES in given:
             given = self._upgraded(given, current)
         for name, raw in self._members(bytes(given.pop(VALIDATED))).items() if VALIDATED in given else ():
             self._check_names(given)
@@ -124,7 +133,11 @@ class Arguments:
                 values[name] = self._codecs[name].exact.load_exact(bytes(given[name] if raw == _IN_PLACE else raw))
             except INVALID as error:
                 raise self._invalid_value(name, error) from error
-        return self._validated(given, values)
+        values = self._validated(given, values)
+        if is_stamped and (stamp := stamp_in(json)):
+            upgraded = [self.rows.tables[name].row_type for name in self.rows.missed_upgrades(json)]
+            self.types.check(stamp, values, upgraded)
+        return values
 
     def accept(self, json: bytes, *, is_stored: bool) -> tuple[bytes, dict[str, Any]]:
         """Validate a caller's JSON. Return the object and its values. It `is_stored` if the function runs later."""
@@ -177,6 +190,19 @@ class Arguments:
         validated = self._members(bytes(given.pop(VALIDATED, b"{}")))
         self._add_stored_rows(given, self.decode(json), validated)
         return self.rows.stamped(self._object(given, {}, validated, is_stored=False), None)
+
+    def with_types(self, json: bytes, bytes_max: float = math.inf) -> bytes:
+        """Return an object for a later run with its `types`, if they fit and release 0.3.0 need not read it."""
+        if not self.types.json:
+            return json
+        schema = self._code.accepted_schema
+        if schema and any(each.omits_stamps or not schema.history for each in schema.tables.values()):
+            return json
+        if len(stamped := self.types.add_to_arguments(json)) > bytes_max:
+            return json
+        if (enqueuer := CURRENT.get()) is not None:
+            enqueuer.inherited_bytes += len(stamped) - len(json)
+        return stamped
 
     def _add_stored_rows(
         self, given: Mapping[str, Raw], values: Mapping[str, Any], validated: dict[str, Raw]

@@ -677,6 +677,8 @@ class Command(EnqueuableFunction[P, R]):
             self._check_options("`enqueue`", "key", "after", "at")
         call = self._call_of(args, kwargs, is_enqueued=True)
         seed = next_seed(transaction, self.app_name, call, self.arguments) if transaction.seed else b""
+        if self.arguments.types.json:
+            call = Call(call.name, self.arguments.with_types(call.arguments), call.partition_key)
         if self.app_name not in ("", transaction.place.service):
             call = Call(call.name, call.arguments, call.partition_key or self.routing_rule.key_of(call.arguments))
             due_ns = queue.due_ns_for(transaction, options.after or options.at)

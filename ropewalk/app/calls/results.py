@@ -16,6 +16,7 @@ from uuid import UUID
 
 import msgspec
 
+from ropewalk.app.calls.type_stamps import TypeStamp
 from ropewalk.app.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.rows.codecs import INVALID, Codec
 from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, same
@@ -110,6 +111,11 @@ class ResultCodec:
     def decode_whole(self, json: bytes) -> Any:
         """Return the value of `encode_whole`."""
         return self.codec.exact.load(self._rows.renamed(json)) if json.endswith(MARK) else self.decode(json)
+
+    @cached_property
+    def types(self) -> TypeStamp:
+        """The stamp of the return type."""
+        return TypeStamp({"result": self.codec})
 
     @cached_property
     def _row_encoder(self) -> Callable[[Any], bytes] | None:

@@ -1,15 +1,19 @@
 """The results of a workflow's steps as its journal has them, so that a table's `upgrade` reaches their rows.
 
-Checked by: tests/app/test_deploys.py
+Checked by: tests/app/test_deploys.py, test_type_stamps.py
 """
 
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
 from ropewalk.app.calls.results import ResultCodec
+from ropewalk.app.calls.type_stamps import split_result
+from ropewalk.app.errors import Refuse
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import INVALID
+from ropewalk.app.rows.forms import same
 from ropewalk.app.transactions.row_copies import UPGRADES
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.coordination.jobs.limits import JOB_DATA_BYTES_MAX
@@ -38,6 +42,32 @@ def recorded(results: ResultCodec, json: bytes, transaction: Transaction | None 
             if is_stamped(stamped) and len(stamped) < min(DATA_BYTES_MAX, JOB_DATA_BYTES_MAX):
                 return stamped
     return json
+
+
+def with_types(results: ResultCodec, json: bytes) -> bytes:
+    """Return a step's result with the stamp of its type, if it needs one and has room for it."""
+    if results.types.json:
+        with suppress(AttributeError, *INVALID):
+            stamped = results.types.add_to_result(json)
+            # Release 0.4.0 decodes it with the stamp, and then can't tell that validators undo its serializers.
+            is_alike = results.codec.is_plain or json.endswith(MARK) or same(*map(results.decode, (json, stamped)))
+            if is_alike and len(stamped) < min(DATA_BYTES_MAX, JOB_DATA_BYTES_MAX):
+                return stamped
+    return json
+
+
+def read_recorded(results: ResultCodec, json: bytes) -> tuple[Any, bool]:
+    """Return the value of a step's result, and whether a row needed an upgrade. Raises one of `INVALID`."""
+    json, stamp = split_result(json)
+    json, is_upgraded = upgraded(results, json)
+    value = results.decode_whole(json)
+    if stamp:
+        converted = [each.row_type for each in results._code.tables.values() if is_upgraded and each.upgrade]
+        try:
+            results.types.check(stamp, {"result": value}, converted)
+        except Refuse as refusal:
+            raise ValueError(refusal.detail) from None
+    return value, is_upgraded
 
 
 def is_stamped(json: bytes) -> bool:

@@ -218,6 +218,8 @@ def _start_and_claim(
     )
     if is_scheduled and type(start) is Start:
         start = StartWithOptions(start.id, start.workflow, start.input, nonce=1)
+    if isinstance(start, Start) and isinstance(start.input, dict) and (run := _run(state, start.id)):
+        start = _as_first_stamped(state, run, start)
     applied = _apply_to_run(state, entry, start)
     if not applied.writes:
         return applied
@@ -233,6 +235,21 @@ def _start_and_claim(
         writes |= changed.writes
         effects += changed.effects
     return Applied(applied.reply, writes, effects)
+
+
+def _as_first_stamped(state: Mapping[str, Value], run: Run, start: Start) -> Start:
+    """Return a repeated start with the first one's input, if they differ only by `app.calls.type_stamps`."""
+    first: Any = None
+    if isinstance(run, QueuedRun) and run.successor:
+        first = _SUCCESSOR.decode(run.successor[0]).input
+    elif not run.is_cancelled and (started := _noted(state, start.id, run, What.STARTED)):
+        first = plain(started.value)
+    match first, start.input:
+        case ({"$upgrades": {"$types": _}}, dict()) | (dict(), {"$upgrades": {"$types": _}}):
+            ignored = dict.fromkeys(("$upgrades", "$order"))
+            if encode_value(first | ignored) == encode_value(cast(Any, start.input) | ignored):
+                return msgspec.structs.replace(start, input=first)
+    return start
 
 
 def _apply_to_run(

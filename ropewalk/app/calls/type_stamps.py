@@ -1,0 +1,106 @@
+"""The enum numbers and field positions under which a waiting call or a step's result was written.
+
+No deploy check sees the work that other nodes hold or add later. So the work carries a stamp, and code that would
+misread it fails instead. Types without numbered enums and arrays have none.
+
+Release 0.4.0 must ignore a stamp. In arguments it is therefore the entry `$types` of `$upgrades`. A result may be a
+bare number, so its stamp follows it as whitespace, two bits a character.
+
+Checked by: tests/app/test_type_stamps.py
+"""
+
+from collections.abc import Collection, Mapping
+from itertools import product
+from typing import Any, Final
+
+import msgspec
+
+from ropewalk.app.deploys.type_changes import TypeChanges
+from ropewalk.app.rows.codec import MARK
+from ropewalk.app.rows.codecs import Codec
+from ropewalk.app.rows.fingerprints import parameter_types
+from ropewalk.app.store.schema import ParameterTypes
+from ropewalk.app.transactions.row_copies import UPGRADES
+
+_TYPES: Final = "$types"
+
+_MEMBERS_MAX: Final = 32
+"""A larger enum would add about a kilobyte to each call."""
+
+_BLANKS: Final = [bytes(each) for each in product(b" \t\n\r", repeat=4)]
+_BYTES: Final = {blanks: byte for byte, blanks in enumerate(_BLANKS)}
+_END: Final = b"\r"
+_OBJECT: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
+
+
+class _StoredTypes(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A stamp. It has pairs, since a deploy check may take an object with the names of fields for a row."""
+
+    enums: list[tuple[str, list[tuple[str, str]]]] = []
+    positions: list[tuple[str, list[tuple[str, list[str]]]]] = []
+
+
+class TypeStamp:
+    """This code's stamp for some named values. Its `json` is empty if they need none."""
+
+    def __init__(self, codecs: Mapping[str, Codec]) -> None:
+        self._types = types = parameter_types(codecs)
+        stored = _StoredTypes(
+            [(path, sorted(each.items())) for path, each in sorted(types.enums.items()) if _is_stamped(each)],
+            [(path, sorted(each.items())) for path, each in sorted(types.positions.items())],
+        )
+        self.json = msgspec.json.encode(stored) if stored.enums or stored.positions else b""
+        self.last_member = b"," + msgspec.json.encode({UPGRADES: {_TYPES: stored}})[1:]
+        """The end of an object of arguments that has no other stamp."""
+        self._trailer = b"".join(_BLANKS[each] for each in self.json) + _END
+
+    def add_to_arguments(self, json: bytes) -> bytes:
+        """Return an object of arguments with the stamp."""
+        if UPGRADES.encode() not in json:
+            return json if json == b"{}" else json[:-1] + self.last_member
+        members = _OBJECT.decode(json)
+        stamps = {_TYPES: msgspec.Raw(self.json), **_OBJECT.decode(members.get(UPGRADES, b"{}"))}
+        return msgspec.json.encode({**members, UPGRADES: stamps})
+
+    def add_to_result(self, json: bytes) -> bytes:
+        """Return a result with the stamp."""
+        return json.rstrip() + self._trailer + MARK * json.endswith(MARK)
+
+    def check(self, stamp: bytes, values: Mapping[str, Any], upgraded: Collection[type]) -> None:
+        """Raise Refuse if values meant something else under their stamp, except inside `upgraded` rows."""
+        if stamp and stamp != self.json:
+            TypeChanges(_decoded(stamp), self._types, upgraded).check(values)
+
+
+def stamp_in(arguments: bytes) -> bytes:
+    """Return the stamp in an object of arguments, or no bytes."""
+    if _TYPES.encode() not in arguments:
+        return b""
+    return bytes(_OBJECT.decode(_OBJECT.decode(arguments).get(UPGRADES, b"{}")).get(_TYPES, b""))
+
+
+def stamped_paths(arguments: bytes) -> set[str]:
+    """Return the paths whose former types an object of arguments names itself."""
+    types = _decoded(stamp_in(arguments) or b"{}")
+    return {*types.enums, *types.positions}
+
+
+def split_result(json: bytes) -> tuple[bytes, bytes]:
+    """Return a result without its stamp, and the stamp or no bytes."""
+    if not json.endswith((_END, _END + MARK)):
+        return json, b""
+    value = json.rstrip()
+    stamp = bytes(_BYTES[json[at : at + 4]] for at in range(len(value), len(json) - 4, 4))
+    return value + MARK * json.endswith(MARK), stamp
+
+
+def _is_stamped(members: Mapping[str, str]) -> bool:
+    return len(members) <= _MEMBERS_MAX and not all(value.startswith('"') for value in members.values())
+
+
+def _decoded(stamp: bytes) -> ParameterTypes:
+    stored = msgspec.json.decode(stamp, type=_StoredTypes)
+    return ParameterTypes(
+        enums={path: dict(each) for path, each in stored.enums},
+        positions={path: dict(each) for path, each in stored.positions},
+    )

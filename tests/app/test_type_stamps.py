@@ -1,0 +1,148 @@
+"""Work that no deploy check has seen is never read under other enum numbers or field positions."""
+
+from contextlib import nullcontext
+from datetime import timedelta
+from enum import Enum, Flag
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from pydantic import create_model
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.app.background import job_deploys
+from ropewalk.app.calls.type_stamps import split_result
+from ropewalk.app.deploys import deploy_checks
+from ropewalk.errors import Failed
+from tests.app.test_deploys import AB, BA, taking, version
+
+STATE, SWAPPED, GROWN = (Enum("State", each) for each in ("NEW PAID SENT", "PAID NEW SENT", "NEW PAID SENT LOST"))
+RIGHTS, MORE_RIGHTS = (Flag("Rights", each) for each in ("READ WRITE", "ADMIN READ WRITE"))
+ORDER, SWAPPED_ORDER = (create_model("Order", state=(each, ...)) for each in (STATE, SWAPPED))
+
+CHANGES = pytest.mark.parametrize(
+    ("old", "value", "new", "message"),
+    [
+        (STATE, STATE.PAID, Enum("State", "NEW SENT"), "PAID in .* would be read as SENT"),
+        (ORDER, ORDER(state=STATE.PAID), SWAPPED_ORDER, "would be read as NEW"),
+        (RIGHTS, RIGHTS.READ | RIGHTS.WRITE, MORE_RIGHTS, "would be read as ADMIN"),
+        (list[AB], [AB(1, 2)], list[BA], "has moved"),
+        (STATE, STATE.SENT, SWAPPED, ""),
+        (dict[str, STATE], {"z": STATE.NEW, "a": STATE.PAID}, dict[str, GROWN], ""),
+    ],
+)
+
+
+def deploy_unchecked(test, app):
+    """Deploy as a node does that has no replica of the waiting work."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(job_deploys, "job_problems", lambda *_, **__: [])
+        patch.setattr(deploy_checks, "queue_problems", lambda *_: [])
+        test.restart(app)
+
+
+def returning(hint, kind, value):
+    app, seen = App("shop"), []
+
+    def make() -> hint:
+        return value
+
+    async def plain() -> hint:
+        return value
+
+    async def child(flow: Flow) -> hint:
+        return value
+
+    decorators = {"job": app.job, "query": app.query, "internal": app.command(internal=True)}
+    step = plain if kind == "plain" else app.workflow(child) if kind == "child" else decorators[kind](make)
+
+    @app.workflow
+    async def main(flow: Flow) -> None:
+        result = await flow.do(step)
+        await flow.wait("go", timeout_s=60)
+        seen.append(result)
+
+    return SimpleNamespace(**locals())
+
+
+@CHANGES
+@pytest.mark.parametrize("kind", ["command", "job", "workflow"])
+def test_a_call_fails_only_if_it_would_be_misread(kind, old, value, new, message):
+    first, second = taking(old, kind, value), taking(new, kind, None)
+    with first.app.test() as test:
+        first.later.call_sync()
+        deploy_unchecked(test, second.app)
+        with pytest.raises((Refuse, ValueError), match=message) if message else nullcontext():
+            test.advance(days=1)
+        assert repr(second.seen) == repr([] if message else [value])
+
+
+@CHANGES
+@pytest.mark.parametrize("kind", ["plain", "job", "query", "internal", "child"])
+def test_a_run_is_stuck_only_if_it_would_misread_a_result(kind, old, value, new, message):
+    first, second = returning(old, kind, value), returning(new, kind, None)
+    with first.app.test() as test:
+        first.main.start_sync()
+        test.advance(seconds=1)
+        with pytest.raises(Failed, match=message) if message else nullcontext():
+            test.restart(second.app)
+            test.advance(minutes=1)
+        assert repr(second.seen) == repr([] if message else [value])
+
+
+@pytest.mark.parametrize("kind", ["command", "job", "workflow"])
+def test_the_code_that_wrote_a_call_can_be_deployed_again(kind):
+    first = taking(STATE, kind, STATE.PAID)
+    with first.app.test() as test:
+        first.later.call_sync()
+        deploy_unchecked(test, taking(SWAPPED, kind, None).app)
+        test.restart(first.app)
+        test.advance(hours=1)
+        assert first.seen == [STATE.PAID]
+
+
+def test_an_upgrade_may_renumber_the_enum_of_a_waiting_row():
+    def swap(row):
+        return {**row, "x": 3 - row["x"]}
+
+    first, new = version(("x", STATE)), version(("x", SWAPPED), upgrade=swap)
+    with first.app.test() as test:
+        first.do(lambda: first.table.add(first.row(1, STATE.PAID)))
+        first.do(lambda: first.job.using(after=timedelta(hours=1)).enqueue(first.table[1]))
+        first.workflow.start_sync(source="query")
+        test.restart(new.app)
+        test.advance(hours=2)
+        assert new.seen == [new.row(1, SWAPPED.PAID)] * 2
+
+
+@pytest.mark.parametrize("kind", ["job", "workflow"])
+@pytest.mark.parametrize("old", [int, STATE])
+def test_a_keyed_call_with_another_stamp_is_a_repeat(kind, old, caplog):
+    def keyed(hint):
+        code = taking(hint, kind, None)
+
+        @code.app.command
+        def again() -> None:
+            code.function.using(key="k").enqueue(hint(2))
+
+        return code, again
+
+    (first, start), (second, repeat) = keyed(old), keyed(GROWN)
+    with first.app.test() as test:
+        start.call_sync()
+        test.restart(second.app)
+        repeat.call_sync()
+        test.advance(seconds=1)
+    assert (len(first.seen + second.seen), caplog.text) == (1, "")
+
+
+def test_the_stored_samples_are_read():
+    arguments = b'{"value":%b,"$upgrades":{"$types":{%b}}}'
+    for hint, sample in [
+        (SWAPPED, (b"2", b'"enums":[["value",[["NEW","1"],["PAID","2"]]]]')),
+        (BA, (b"[1,2]", b'"positions":[["value",[["Pair",["a","b"]]]]]')),
+    ]:
+        with pytest.raises(Refuse, match=r"read as NEW|has moved"):
+            taking(hint, "job", None).function.arguments_in(arguments % sample)
+    result = b"2\t\r\n\r\t\r\r\t\r "
+    assert (split_result(result), msgspec.json.decode(result)) == ((b"2 ", b"{}"), 2)
