@@ -56,7 +56,12 @@ from ropewalk.runtime.extensions import (
 from ropewalk.runtime.growth import Growth
 from ropewalk.runtime.guarded_clock import GuardedClock, guarded
 from ropewalk.runtime.handles import Answers, Keys, PartitionHandle, Reply, Types
-from ropewalk.runtime.older_partitions import check_folder
+from ropewalk.runtime.older_partitions import (
+    check_folder,
+    check_shared_logs,
+    check_shared_messages,
+    stamp_shared_logs,
+)
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.findings import replica_findings
 from ropewalk.runtime.partition.local import LocalPartition
@@ -71,7 +76,7 @@ from ropewalk.runtime.scatter_gather import ask_each, list_keys, merge_tokens
 from ropewalk.runtime.service import Companion, NoKey, Service
 from ropewalk.runtime.topology import TopologyView
 from ropewalk.runtime.worker import Stage, Worker
-from ropewalk.storage.engine import Engine
+from ropewalk.storage.engine import Engine, InspectableEngine
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 from ropewalk.storage.roster import PlacingEngine
@@ -202,6 +207,9 @@ async def open_nodes(
         folder = engine.folder if isinstance(engine, SqliteEngine) and worker is None and not apart else None
         if folder is not None:
             check_folder(folder, services)
+        shared = engine if isinstance(engine, InspectableEngine) and not apart else None
+        if shared is not None:
+            await check_shared_logs(shared, services, roster)
         if worker is None:
             services = [await as_stored(each, engine, roster) for each in services]
         everything = [each for service in services for each in service.together()]
@@ -210,6 +218,10 @@ async def open_nodes(
         nodes = {each.name: await process.run(each) for each in services}
         if folder is not None:
             stamp_start(folder, process.nodes)
+        if shared is not None:
+            if not accept_replay:
+                await check_shared_messages(process.replicas.local)
+            stamp_shared_logs(shared, process.replicas.local.values())
         for partition in process.replicas.local.values() if apart else ():
             partition.metrics.hide()
         coordinators = [each for each in process.nodes.values() if READ_DECIDED.of(each.service) is not None]

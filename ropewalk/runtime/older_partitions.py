@@ -1,26 +1,46 @@
 """Refuses a start on data that is not from one moment: a partition that was restored alone, or a lost service.
 
-The evidence is the numbers of the messages between partitions, and the stamps of `ropewalk.storage.start_stamps`.
+The evidence is the numbers of the messages between partitions, and the stamps of `ropewalk.storage.start_stamps`. A
+cluster's roster and its nodes' folders show which services have run.
 
-Not given:  a check of shared logs, which other nodes extend while they are read.
-Checked by: tests/runtime/test_older_partitions.py
+Not given:  in a cluster, noticing an older partition that has forgotten no message and has no newer checkpoint.
+Checked by: tests/runtime/test_older_partitions.py, test_older_shared_logs.py
 """
 
+import asyncio
 import logging
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from ropewalk.core.chain import START
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.core.partitioning import log_name
-from ropewalk.errors import Damaged
+from ropewalk.core.placement import Roster
+from ropewalk.errors import Damaged, RopewalkError
+from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.service import Service
+from ropewalk.storage.engine import InspectableEngine
+from ropewalk.storage.read_levels import STRONG
+from ropewalk.storage.roster import replica_folder
 from ropewalk.storage.start_stamps import lost_services, missed_starts, older_among
 
 LOG = logging.getLogger("ropewalk")
 
 _ACCEPT: Final = "ROPEWALK_ACCEPT_LOSS"
+
+_WRITTEN: Final = "written"
+"""An empty file in a replica's folder, which says that its shared log has had records."""
+
+_BEHIND_S: Final = 10.0
+"""How long a log must seem empty to count as lost. Its server may be behind."""
+
+_POLL_S: Final = 0.2
+
+_CONFIRM_S: Final = 5.0
+"""How long a start waits for the current state of the replicas that seem older."""
 
 
 def check_folder(folder: Path, services: Sequence[Service]) -> None:
@@ -38,11 +58,56 @@ def check_folder(folder: Path, services: Sequence[Service]) -> None:
             LOG.warning("The data of %s is a copy from before its last start in %s.", service.name, folder)
 
 
+async def check_shared_logs(engine: InspectableEngine, services: Sequence[Service], roster: Roster) -> None:
+    """Raise Damaged if a service has run in this cluster or on this node, but its first log is empty."""
+    folder, now_s = getattr(engine, "folder", None), asyncio.get_running_loop().time
+    for service in services:
+        has_run_here = folder is not None and any(folder.glob(f"{service.name}/[0-9]*/{_WRITTEN}"))
+        if has_run_here or any(service.name in entry.services for entry in roster.values()):
+            ends_s = now_s() + _BEHIND_S
+            while not await engine.has_records(service.name, 0):
+                if now_s() >= ends_s:
+                    problem = f"{service.name} has run in this cluster, but its log is missing."
+                    _refuse(f"{problem} Check the engine's URL.", "start without its data")
+                    break
+                await asyncio.sleep(_POLL_S)
+
+
+def stamp_shared_logs(engine: InspectableEngine, replicas: Iterable[LocalPartition]) -> None:
+    """Note in the node's folder which logs have records, unless the disk is full."""
+    if (folder := getattr(engine, "folder", None)) is not None:
+        for each in replicas:
+            if each.partition.applied.position > START:
+                with suppress(OSError):
+                    (replica_folder(folder, each.identity.service, each.identity.partition) / _WRITTEN).touch()
+
+
+async def check_shared_messages(replicas: Mapping[str, LocalPartition]) -> None:
+    """Raise Damaged if a running replica of a shared log has forgotten messages that another remembers.
+
+    A replica may only be behind. So its counts after a Strong read are compared with the others' from before that
+    read. If its leader doesn't answer, nothing is proved.
+    """
+    before = {log: each.partition.mailbox.counts() for log, each in replicas.items() if not each.partition.only_shows}
+    ends_s = asyncio.get_running_loop().time() + _CONFIRM_S
+    for log in dict(forgotten_messages(before)):
+        suspect = replicas[log]
+        partition = suspect.partition
+        try:
+            async with asyncio.timeout_at(ends_s):
+                await suspect.read_snapshot(lambda *_: None, level=STRONG)
+        except (RopewalkError, TimeoutError):
+            continue
+        if suspect.partition is partition:
+            counts = {**before, log: partition.mailbox.counts()}
+            if evidence := dict(forgotten_messages(counts)).get(log):
+                _refuse_older(log, evidence)
+
+
 def check_messages(counts: Mapping[str, MailCounts]) -> None:
     """Raise Damaged if a partition has forgotten messages that another remembers."""
     if (first := next(forgotten_messages(counts), None)) is not None:
-        problem = f"The data of {first[0]} is older than the other partitions: {first[1]}."
-        _refuse(problem, "start anyway, although new messages between them will be lost or stuck")
+        _refuse_older(*first)
 
 
 def forgotten_messages(counts: Mapping[str, MailCounts]) -> Iterator[tuple[str, str]]:
@@ -56,7 +121,12 @@ def forgotten_messages(counts: Mapping[str, MailCounts]) -> Iterator[tuple[str, 
                 yield receiver, f"it has received {accepted} messages from {log}, which has delivered {settled}"
 
 
+def _refuse_older(log: str, evidence: str) -> None:
+    problem = f"The data of {log} is older than the other partitions: {evidence}."
+    _refuse(problem, "start anyway, although new messages between them will be lost or stuck")
+
+
 def _refuse(problem: str, alternative: str) -> None:
     if os.environ.get(_ACCEPT) != "1":
-        raise Damaged(f"{problem} Restore the whole folder from one backup. To {alternative}, set {_ACCEPT}=1.")
+        raise Damaged(f"{problem} Restore all data from one backup. To {alternative}, set {_ACCEPT}=1.")
     LOG.warning("%s Starting, since %s is set.", problem, _ACCEPT)
