@@ -38,6 +38,11 @@ def fields_of(type_: object) -> bytes:
     return _fields_of(type_) if isinstance(type_, Hashable) else _fields_of.__wrapped__(type_)
 
 
+def field_names_of(type_: object) -> bytes:
+    """Return an 8-byte fingerprint of the names and nesting of a type's fields. It needs no JSON schema."""
+    return _digest(msgspec.json.encode(_field_names(msgspec.inspect.type_info(type_), [])))
+
+
 def is_immutable(type_: object) -> bool:
     """Return True if every value that msgspec decodes as this type is deeply immutable."""
     return _is_immutable(msgspec.inspect.type_info(type_), set())
@@ -81,6 +86,26 @@ def _encoding_of(type_: object) -> bytes:
 def _fields_of(type_: object) -> bytes:
     schema = _schema_of(type_)
     return b"" if schema is None else _digest(msgspec.json.encode(schema, order="sorted"))
+
+
+def _field_names(described: object, seen: list[object]) -> object:
+    match described:
+        case (
+            msgspec.inspect.StructType(cls, fields)
+            | msgspec.inspect.DataclassType(cls, fields)
+            | msgspec.inspect.TypedDictType(cls, fields)
+            | msgspec.inspect.NamedTupleType(cls, fields)
+        ):
+            if cls in seen:
+                return seen.index(cls)
+            seen.append(cls)
+            types = {field.encode_name: field.type for field in fields}
+            return {name: _field_names(types[name], seen) for name in sorted(types)}
+        case msgspec.inspect.Type():
+            return _field_names(msgspec.structs.astuple(described), seen)
+        case tuple():
+            return [names for part in described if (names := _field_names(part, seen)) != []]
+    return []
 
 
 def _schema_of(type_: object) -> object:

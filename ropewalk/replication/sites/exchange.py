@@ -352,6 +352,7 @@ class Exchange:
             reaches=self.reaches(),
             takes_calls=self.calls.handler is not None,
             fields=self.schema.fields,
+            field_names=self.schema.field_names,
             **self.revoked_for(asked.knows),
         )
 
@@ -414,7 +415,7 @@ class Exchange:
         fresh = tuple(each for each in page.changes if _is_new(each, clock))
         if not fresh:
             return 0
-        self.schema.check_changes(page.site, page.fields, fresh)
+        self.schema.check_changes(page.site, page.fields or page.field_names, fresh)
         seals: tuple[Seal, ...] = ()
         if self.proofs.own is not None:
             seals = proven_seals(self.proofs.own, self.service, fresh, page.seals, must=not self._trusts(by))

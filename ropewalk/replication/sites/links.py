@@ -165,7 +165,7 @@ class _Link:
         self._peer = self._hear(page)
         exchange.check_open(page.site)
         exchange.learn(page.urls, by=self._line.url)
-        self._own, self._takes_calls, self._fields = page.own, page.takes_calls, page.fields
+        self._own, self._takes_calls, self._fields = page.own, page.takes_calls, page.fields or page.field_names
         if page.lacks_state:
             await self._pull_state()
         else:

@@ -52,6 +52,7 @@ class Page(msgspec.Struct, frozen=True):
     - `revoked`, `knows` and `reaches` are as in `Asked`.
     - `takes_calls` means that the sender understands `Calls`.
     - `fields` is the fingerprint of the sender's value type. Earlier releases send none.
+    - `field_names` replaces it for a type without a JSON schema. In `fields`, 0.4.0 would take it for another type.
     """
 
     site: str
@@ -72,6 +73,7 @@ class Page(msgspec.Struct, frozen=True):
     reaches: tuple[str, ...] = ()
     takes_calls: bool = False
     fields: bytes = b""
+    field_names: bytes = b""
 
 
 class Call(msgspec.Struct, frozen=True):

@@ -3,7 +3,7 @@
 Between sites with equal types, an unknown field is one that both have removed. So every refusal ends with an upgrade.
 
 Pure:       no I/O, clock or randomness.
-Not given:  a check of peers that send no fingerprint: earlier releases, and value types without a JSON schema.
+Not given:  a check of peers that send no fingerprint, as earlier releases may.
 Checked by: tests/replication/sites/test_value_schema.py
 """
 
@@ -15,7 +15,7 @@ import msgspec
 
 from ropewalk.core.codec import encode_value
 from ropewalk.core.round_trip import UNREADABLE
-from ropewalk.core.schema_fingerprint import fields_of
+from ropewalk.core.schema_fingerprint import field_names_of, fields_of
 from ropewalk.core.unknown_fields import has_unknown
 from ropewalk.errors import Rejected
 from ropewalk.replication.sites.changes import Change
@@ -24,10 +24,11 @@ _ADVICE: Final = "Nothing is lost. Deploy the same program at both sites, and re
 
 
 class ValueSchema:
-    """The type of a site's values. `fields` is the fingerprint that it sends to its peers."""
+    """The type of a site's values. It sends its peers `fields`, or without a JSON schema `field_names`."""
 
     def __init__(self, site: str, value: object) -> None:
         self.fields = fields_of(value)
+        self.field_names = b"" if self.fields else field_names_of(value)
         self._site = site
         self._changes = msgspec.msgpack.Decoder(cast("type[Change[Any]]", GenericAlias(Change, (value,))))
 
@@ -42,7 +43,7 @@ class ValueSchema:
             raise Rejected(f"{peer} and {self._site} need a state transfer, but their value types differ. {_ADVICE}")
 
     def _differs(self, fields: bytes) -> bool:
-        return fields not in (b"", self.fields)
+        return fields not in (b"", self.fields, self.field_names)
 
     def _has_unknown(self, change: bytes) -> bool:
         try:

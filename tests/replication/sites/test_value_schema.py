@@ -92,3 +92,27 @@ def test_a_field_that_both_sites_have_removed_holds_nothing_back() -> None:
             assert await settled(node, "drink") == [Old("note")]
 
     run_virtual(main())
+
+
+class OldWithoutSchema(Old, frozen=True):
+    attachment: msgspec.msgpack.Ext | None = None
+    replies: "tuple[OldWithoutSchema, ...]" = ()
+
+
+class NewWithoutSchema(OldWithoutSchema, frozen=True):
+    text: str = ""
+
+
+@pytest.mark.parametrize("agreed", [NewWithoutSchema, OldWithoutSchema])
+def test_a_type_without_a_json_schema_waits_until_both_sites_agree(agreed) -> None:
+    north, south = Site("north"), Site("south")
+
+    async def main() -> None:
+        async with north.running(NewWithoutSchema) as newer, south.running(OldWithoutSchema, north) as older:
+            assert not north.exchange.schema.fields
+            await newer.call(Put("drink", "tea"))
+            assert await settled(older, "drink") is None
+        async with north.running(agreed), south.running(agreed, north) as node:
+            assert await settled(node, "drink") == [msgspec.convert({"title": "note", "text": "tea"}, agreed)]
+
+    run_virtual(main())
