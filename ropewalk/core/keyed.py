@@ -37,6 +37,7 @@ from ropewalk.core.effects import Effect, Replied
 from ropewalk.core.key_scan import page_of
 from ropewalk.core.limits import TIMERS_FIRED_MAX
 from ropewalk.core.machine import (
+    MUTATIONS_UNDONE,
     VALUES_CHECKED,
     Batch,
     Causes,
@@ -248,6 +249,10 @@ class KeyedMachine(Generic[V, C, Q]):
             cached=cached or self._caches_values,
         )
         self._state, self._store = self._value_store.state, self._value_store.store
+        self._undo_log = self._value_store.undo_log
+        self.kernel_rules_min = 0 if self._undo_log is None else MUTATIONS_UNDONE
+        self.misrouted: set[str] = set()
+        """The types of the messages that this process has seen write another partition's key."""
         self._effect_encoder = EffectEncoder(name, self._place, self._known)
         self._timers = TimerQueue(OrderedStore() if stores is None else stores("timers"))
         self._tombstones = TombstoneStore(OrderedStore() if stores is None else stores("tombstones"))
@@ -318,6 +323,7 @@ class KeyedMachine(Generic[V, C, Q]):
         replies, decode = self._replies, self._decode_request
         time_ns, position, version, settings = batch.time_ns, batch.position, batch.version, batch.settings
         apply, seen, do, site = self._apply, self._state, self._do, self._given_at
+        images = None if self._undo_log is None else self._undo_log.images
         for index, request in enumerate(batch.requests):
             try:
                 command = decode(request.command)
@@ -330,6 +336,8 @@ class KeyedMachine(Generic[V, C, Q]):
             if self._failed_before:
                 replies.append(self._tried(Step.REQUEST, index, entry))
                 continue
+            if images:
+                images.clear()
             try:
                 replies.append(do(apply(seen, entry)))
             except BaseException as error:  # noqa: BLE001 - whatever a service's own function raises
@@ -530,6 +538,8 @@ class KeyedMachine(Generic[V, C, Q]):
 
     def _tried(self, step: Step, index: int, entry: Entry[C], encoded: bytes = b"") -> bytes:
         """Apply a command and return its reply. If it raises now, or did originally, it changes nothing."""
+        if self._undo_log is not None:
+            self._undo_log.images.clear()
         failure = self._failed_before.get((step, index)) if self._failed_before else None
         if failure is None:
             try:
@@ -548,10 +558,16 @@ class KeyedMachine(Generic[V, C, Q]):
         """Return the `Failure` for an exception that a command raised. Re-raise fatal errors and interrupts."""
         if isinstance(error, _STOPPING) or not _is_own(error, lambda: self._apply(self._state, entry)):
             raise error
+        self._undo()
         line = "in what `apply` returned" if isinstance(error, InvalidResult) else _line_of(error)
         failure = Failure(step, index, described(error)[:_ERROR_MAX], line, encoded)
         self._errors[failure] = error
         return failure
+
+    def _undo(self) -> None:
+        """Undo the in-place changes of the current command, which a replay will skip."""
+        if self._undo_log is not None:
+            self._undo_log.undo(cast("dict[str, V]", self._state))
 
     def _instead(self, failure: Failure, entry: Entry[C]) -> bytes:
         """Record a failure, and return the reply of the `failed` handler, or empty bytes if there is none.
@@ -560,6 +576,8 @@ class KeyedMachine(Generic[V, C, Q]):
         """
         failed, reply, cause = self.failed, None, self._errors.get(failure)
         if failed is not None:
+            if self._undo_log is not None:
+                self._undo_log.images.clear()
             try:
                 instead = failed(self._state, entry, failure.error)
                 reply = None if instead is None else self._do(instead)
@@ -571,6 +589,8 @@ class KeyedMachine(Generic[V, C, Q]):
                 line = f"{failure.line}; then `failed` raised {described(error)[:_ERROR_MAX]}"
                 failure = msgspec.structs.replace(failure, line=line)
                 self._errors[failure] = cause or error
+            if reply is None:
+                self._undo()
         self._failures.append(msgspec.structs.replace(failure, is_answered=reply is not None))
         return b"" if reply is None else reply
 
@@ -578,6 +598,7 @@ class KeyedMachine(Generic[V, C, Q]):
         """Apply the messages in order and add their replies."""
         replies, step = self._replies, Step.MESSAGE
         time_ns, position, version, settings = batch.time_ns, batch.position, batch.version, batch.settings
+        written, checks_keys = self._value_store.written, self._place.partitions > 1 and not self._is_own_service
         for index, message in enumerate(batch.messages):
             try:
                 command = cast(C, _replied(message)) if message.is_reply else self._known.decode(message.command)
@@ -587,7 +608,23 @@ class KeyedMachine(Generic[V, C, Q]):
                 entry = Entry(
                     command, time_ns, position, message.sender, version, settings, message.tag, self._given_at
                 )
+                start = len(written)
                 replies.append(self._tried(step, index, entry))
+                if checks_keys and len(written) > start and not message.is_reply:
+                    self._note_misrouted(entry, written[start::2])
+
+    def _note_misrouted(self, entry: Entry[C], keys: Sequence[bytes]) -> None:
+        """Note a message that has written its own key, although another partition owns that.
+
+        It is not refused: a correct program may keep such a copy, and read it with a query about another key.
+        """
+        try:
+            key = self._key(entry.command)
+            home = self._home(key) if key.encode() in keys else None
+            if home is not None and self._place.partition_of(home) != self._place.partition:
+                self.misrouted.add(type(entry.command).__name__)
+        except Exception:  # noqa: BLE001 - a service's `key` need not know its messages
+            return
 
     def _receive_unreadable(self, index: int, message: Received, batch: Batch, error: Exception) -> bytes:
         """Record the failure of a message that can't be decoded, and return its reply."""

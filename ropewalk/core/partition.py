@@ -32,6 +32,7 @@ from ropewalk.core.event_feed import Feed
 from ropewalk.core.event_readers import restarted_cursors
 from ropewalk.core.logged_callers import join_callers
 from ropewalk.core.machine import (
+    KERNEL_RULES,
     LATER,
     VALUES_CHECKED,
     Batch,
@@ -255,6 +256,11 @@ class Partition:
         """The log position up to which every record has been applied or skipped."""
         # A record may be admitted and not yet applied: a leader's own, or that of one who has just deposed it.
         return self.read_through if self.head == self.applied else self.applied.position
+
+    @property
+    def program(self) -> Program:
+        """The versions that this process writes records with."""
+        return Program(max(KERNEL_RULES, getattr(self.machine, "kernel_rules_min", 0)), self.machine.version)
 
     @property
     def written_by(self) -> Program:

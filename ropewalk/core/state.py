@@ -19,6 +19,7 @@ import msgspec
 from ropewalk.core.key_scan import Ordered
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.tombstones import TombstoneStore
+from ropewalk.core.undo_log import UndoLog
 
 V = TypeVar("V")
 
@@ -189,11 +190,14 @@ class _ReadTracking(dict[str, Any]):
     __slots__ = ()
     keys_read: set[str] | None = None
     is_all_read = False
+    undo_log: UndoLog | None = None
 
     def __getitem__(self, key: str) -> Any:
         value = super().__getitem__(key)
         if self.keys_read is not None:
             self.keys_read.add(key)
+            if self.undo_log is not None:
+                self.undo_log.note_read(key, value)
         return value
 
     def get(self, key: str, default: Any = None, /) -> Any:

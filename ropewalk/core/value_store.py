@@ -23,6 +23,7 @@ import msgspec
 from ropewalk.core.chunked_encoder import STEP, array_head, elements, list_in_pieces
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import (
+    MUTATIONS_UNDONE,
     VALUES_CHECKED,
     Saved,
 )
@@ -41,6 +42,7 @@ from ropewalk.core.state import (
     TrackedInMemory,
     keys_after,
 )
+from ropewalk.core.undo_log import UndoLog
 from ropewalk.core.unknown_fields import has_unknown, keep_unknown
 from ropewalk.errors import (
     Damaged,
@@ -104,6 +106,8 @@ class ValueStore(ABC, Generic[V]):
 
     state: InMemory[V] | InTable[V]
     listed: Mapping[str, object]
+    undo_log: UndoLog | None = None
+    """Set if a user's `apply` gets the stored objects, and they are mutable."""
 
     def __init__(self, kind: ValueType[V], log_name: str, store: OrderedStore | None) -> None:
         self.decoder = kind.decoder
@@ -303,6 +307,7 @@ class MemoryValues(ValueStore[V]):
         self._is_unchecked = not kind.is_own_service and (kind.is_exact or not is_immutable(kind.decoder.type))
         if self._is_unchecked and store is not None:
             self.state = TrackedInMemory() if group is None else TrackedInGroups(group)
+            self.undo_log = None if is_immutable(kind.decoder.type) else UndoLog(kind.decoder)
         else:
             self.state = InMemory() if group is None else InGroups(group)
         self.listed = self.state
@@ -320,6 +325,7 @@ class MemoryValues(ValueStore[V]):
         super().begin(rules)
         if isinstance(self.state, TrackedInMemory):
             self.state.keys_read = self._dirty
+            self.state.undo_log = self.undo_log if rules >= MUTATIONS_UNDONE else None
 
     def end(self) -> None:
         """Copy the batch's changes into the ordered store."""
@@ -377,6 +383,9 @@ class MemoryValues(ValueStore[V]):
                 put(key, value)
                 if unread and key in unread:
                     unread[key] = encoded
+        if self.undo_log is not None and self.undo_log.large:
+            for key, encoded, _ in writes:
+                self.undo_log.note_write(key, encoded)
 
     def put_unencoded(self, key: str, value: V) -> None:
         """Store a valid value without adding it to `written`. It is encoded later."""
@@ -398,6 +407,8 @@ class MemoryValues(ValueStore[V]):
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
         """Restore from a snapshot, and decode all values."""
+        if self.undo_log is not None:
+            self.undo_log.large.clear()
         self._unread.clear()
         self._dirty.clear()
         super().load(parts)

@@ -247,7 +247,7 @@ def test_a_service_apart_is_left_to_a_node_with_older_rules(monkeypatch: pytest.
         shared = SharedMemory()
         old, new = shared.engine(), shared.engine()
         async with open_node(COUNTERS, old) as first, open_nodes([apart], old, apart=True):
-            rules = local.KERNEL_RULES
+            rules = first.replicas[0].program.rules
             monkeypatch.setattr(
                 local.LocalPartition,
                 "program",

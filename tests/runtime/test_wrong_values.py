@@ -466,7 +466,8 @@ def test_a_value_that_was_spoiled_in_place_reaches_no_snapshot(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     def apply(lists: Mapping[str, list[Any]], entry: Entry[Count]) -> Applied[list[Any]]:
-        numbers = lists.get("a", [])
+        # A value from a scan, since a change of any other is undone.
+        numbers = next(iter(lists.values()), [])
         numbers.append(1 if entry.command.key == "number" else "text")
         return Applied("added", {"a": numbers})
 

@@ -22,7 +22,7 @@ from ropewalk.core.chain import START, Position
 from ropewalk.core.dead_letters import DeadLetter
 from ropewalk.core.event_feed import NumberedEvent
 from ropewalk.core.limits import ASIDE_LISTED_MAX, DEADLINE_DEFAULT_S, EVENTS_READ_MAX
-from ropewalk.core.machine import KERNEL_RULES, Machine, Program, Request
+from ropewalk.core.machine import Machine, Program, Request
 from ropewalk.core.mailbox import Delivery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
@@ -450,7 +450,7 @@ class LocalPartition(PartitionLifecycle):
     @property
     def program(self) -> Program:
         """The kernel rules and machine version of the records that this process would write."""
-        return Program(KERNEL_RULES, self.partition.machine.version)
+        return self.partition.program
 
     @property
     def serves(self) -> bool:

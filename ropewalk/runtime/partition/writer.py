@@ -18,7 +18,7 @@ from ropewalk.core.chain import START, Head, Position
 from ropewalk.core.codec import Kind, Record, Stored, encode_record, stored_at
 from ropewalk.core.limits import APPEND_RETRY_DELAYS_S, TERM_ATTEMPTS_MAX
 from ropewalk.core.logged_callers import split_callers
-from ropewalk.core.machine import KERNEL_RULES, Configured, Request, Tabular
+from ropewalk.core.machine import Configured, Request, Tabular
 from ropewalk.core.mailbox import Note, Opening, Result, Settings
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, log_name
@@ -254,7 +254,7 @@ class Writer:
         """
         for _ in range(attempts_max):
             notes: list[Note] = [
-                Opening(self._identity.partitions, self._partition.shape, KERNEL_RULES),
+                Opening(self._identity.partitions, self._partition.shape, self._partition.program.rules),
                 self._partition.own_retention,
             ]
             if isinstance(machine := self._partition.machine, Configured) and machine.settings:

@@ -1,0 +1,74 @@
+"""A command that mutates a value and raises changes nothing, and a misrouted message needs attention."""
+
+from contextlib import suppress
+
+import msgspec
+import pytest
+
+from ropewalk import Applied, Service, open_node
+from ropewalk.core.codec import encode_value
+from ropewalk.core.effects import Send
+from ropewalk.core.machine import MUTATIONS_UNDONE, NO_ID, Request
+from ropewalk.errors import OutcomeUnknown
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual
+from tests.runtime.town import SOURCE, TARGET
+from tests.waiting import until
+
+
+class Append(msgspec.Struct, frozen=True, tag=True):
+    key: str
+    item: str
+    via: str = ""
+
+
+def apply(state, entry):
+    key, item, via = msgspec.structs.astuple(entry.command)
+    if via:
+        return Applied(None, effects=[Send(via, Append(key, item))])
+    items = state.get(key, [])
+    items.append(item)
+    if item == "bad":
+        raise ValueError(item)
+    return Applied(None, {} if item == "unwritten" else {key: [] if item == "clear" else items})
+
+
+def running(**options):
+    service = Service.keyed("lists", commands=Append, value=list[str], apply=apply, key=lambda it: it.key, **options)
+    return open_node(service, MemoryEngine(), check=False)
+
+
+async def after(*items, via="", **options):
+    """Append all items in one record, and return the list."""
+    async with running(**options) as node:
+        with suppress(OutcomeUnknown):
+            await node.submit([Request(NO_ID, encode_value(Append("a", each, via))) for each in items])
+        await until(lambda: not node.replicas[0].partition.mailbox.waiting)
+        return (await node.get("a")).value
+
+
+@pytest.mark.parametrize("via", ["", "a"])
+@pytest.mark.parametrize("failed", [None, lambda state, *_: state["a"].clear()])
+def test_only_the_mutations_of_a_command_that_raises_are_undone(via, failed):
+    items = run_virtual(after("first", "unwritten", "bad", "last", "bad", via=via, failed=failed))
+    assert items == ["first", "unwritten", "last"]
+
+
+def test_a_value_that_was_large_is_restored_again():
+    assert run_virtual(after("x" * 5_000, "clear", "bad")) == []
+
+
+def test_records_of_earlier_rules_are_applied_as_their_leader_applies_them(monkeypatch):
+    monkeypatch.setattr("ropewalk.core.keyed.MUTATIONS_UNDONE", MUTATIONS_UNDONE - 1)
+    assert run_virtual(after("first", "bad")) == ["first", "bad"]
+
+
+@pytest.mark.parametrize(("via", "home", "count"), [(TARGET, str, 1), (SOURCE, str, 0), (TARGET, lambda _: None, 0)])
+def test_a_message_that_writes_where_reads_do_not_look_needs_attention(via, home, count):
+    async def main():
+        async with running(partitions=5, partition_key=home) as node:
+            await node.call(Append(SOURCE, "first", via))
+            await until(lambda: not any(each.partition.mailbox.waiting for each in node.replicas))
+            return [each.problem for each in node.cluster.attention.entries() if each.kind == "routing"]
+
+    assert run_virtual(main()) == ["A message Append has written another partition's key in lists/2."] * count
