@@ -25,6 +25,7 @@ from ropewalk.cli.repartition import Program, next_step, to_divide
 from ropewalk.cli.restored_work import PendingWork, hold_app_timers, mark_restored_apps, pending_work
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console, say
+from ropewalk.console.backup import restore_console
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.errors import RopewalkError, reason_of, sentence
@@ -36,6 +37,7 @@ from ropewalk.runtime.restore import restore as restore_whole
 from ropewalk.runtime.service import Service
 from ropewalk.storage.backup_format import Frame, Head
 from ropewalk.storage.buckets import FolderBucket
+from ropewalk.storage.engine import Engine
 from ropewalk.storage.urls import folder_of, open_engine
 
 _READ_BYTES: Final = 1_048_576
@@ -233,7 +235,7 @@ async def _restore(
                         frames,
                         engine,
                         on_part=on_part,
-                        prepare=mark_restored,
+                        prepare=_prepare,
                         folder=folder_of(url),
                         on_blob=partial(on_part, ""),
                     )
@@ -248,7 +250,7 @@ async def _restore(
                         settle=program.settle,
                         folder=folder_of(url),
                         on_blob=partial(on_part, ""),
-                        prepare=mark_restored,
+                        prepare=_prepare,
                     )
         finally:
             await engine.close()
@@ -262,6 +264,11 @@ async def _restore(
             await engine.close()
         undo.pop_all()
     return done, work
+
+
+async def _prepare(engine: Engine, head: Head) -> None:
+    await mark_restored(engine, head)
+    await restore_console(engine, head)
 
 
 def _take_back(folder: Path, had: set[Path] | None) -> None:

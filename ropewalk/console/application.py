@@ -27,6 +27,7 @@ from starlette.responses import Response, StreamingResponse
 from ropewalk.console import actions as acting
 from ropewalk.console import login
 from ropewalk.console.access import Access, Entered, new_token
+from ropewalk.console.backup import export_console
 from ropewalk.console.discovery import Sources
 from ropewalk.console.formatting import hours
 from ropewalk.console.layout import PLACES, POLICY, Around, Section, Shown, framed, heading, menu
@@ -354,6 +355,9 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
         key = new_token() if worker is None else worker.secret
         access = Access(own, cookie=f"ropewalk-{'-'.join(nodes)}", key=key, guard=guard)
         async with background_tasks(watch.run()), AsyncExitStack() as stack:
+            if own is not None:
+                first.cluster.export_console = partial(export_console, own)
+                stack.callback(setattr, first.cluster, "export_console", None)
             if guard is not None:
                 guard.sources.append(access.reader)
                 stack.callback(guard.sources.remove, access.reader)

@@ -58,6 +58,8 @@ def apply(state: Mapping[str, Value], entry: Entry[messages.Command]) -> Applied
             return Applied(Done(), {_action_key(action.number): ended})
         case messages.Tell() as command:
             return _tell(state, command, now_ns=entry.time_ns)
+        case messages.Restore() as command:
+            return _restore(state, command)
 
 
 def answer(state: Mapping[str, Value], query: messages.Query) -> object:
@@ -206,6 +208,15 @@ def _tell(state: Mapping[str, Value], command: messages.Tell, *, now_ns: int) ->
     for number, told in enumerate(command.changes, start=numbers.changes + 1):
         writes[f"change:{number}"] = messages.Change(now_ns, told)
         writes[f"change:{number - CHANGES_KEPT}"] = None
+    return Applied(Done(), writes)
+
+
+def _restore(state: Mapping[str, Value], command: messages.Restore) -> Applied[Value]:
+    numbers = _numbers(state)
+    last = max([numbers.actions, *(each.number for each in command.actions)])
+    writes: dict[str, Value | None] = {_NUMBERS: msgspec.structs.replace(numbers, actions=last)}
+    writes |= {f"user:{each.name}": each for each in command.users}
+    writes |= {_action_key(each.number): each for each in command.actions}
     return Applied(Done(), writes)
 
 

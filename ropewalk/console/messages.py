@@ -191,7 +191,14 @@ class Tell(msgspec.Struct, frozen=True, tag=True):
     changes: Sequence[str] = ()
 
 
-Command = Invite | SignIn | SignOut | Remove | Begin | BeginAs | End | Tell
+class Restore(msgspec.Struct, frozen=True, tag=True):
+    """Add users and actions from a backup."""
+
+    users: Sequence[User] = ()
+    actions: Sequence[Action] = ()
+
+
+Command = Invite | SignIn | SignOut | Remove | Begin | BeginAs | End | Tell | Restore
 
 
 # Queries.

@@ -1,6 +1,6 @@
 """The console's own service, which runs on each node and stores users and actions in its own log.
 
-It is left out of cluster listings and backups, so a restore can't bring back a removed user. If its log can't be
+It is left out of cluster listings, and backups have only an extract (`ropewalk.console.backup`). If its log can't be
 opened, the node runs without it and the console is read-only.
 
 Checked by: tests/console/test_pages.py, test_cluster_pages.py

@@ -129,7 +129,8 @@ async def open_backup(node: Node) -> AsyncIterator["Backup"]:
         blobs |= await referenced()
         check_cut(cut)
         bases = {log: await source.base(cut[log].position) for log, source in sources.items() if log in cut}
-        yield Backup(_head(node, bases, cut, time_ns, blobs=len(blobs)), sources, list(blobs.values()))
+        head = await _with_console(node, _head(node, bases, cut, time_ns, blobs=len(blobs)))
+        yield Backup(head, sources, list(blobs.values()))
 
 
 @asynccontextmanager
@@ -252,6 +253,16 @@ def _head(
     omitted = tuple(name for each in _with_companions(node) for name in BACKUP_OMITS.of(each.service))
     format_ = FORMAT_WITH_BLOBS if blobs else FORMAT
     return Head(format_, _release(), time_ns, node.name, parts, _access_of(node), blobs, omitted, is_step)
+
+
+async def _with_console(node: Node, head: Head) -> Head:
+    """Add the console's part to a header. A console that is down must not prevent a backup."""
+    if (export := node.cluster.export_console) is None:
+        return head
+    try:
+        return msgspec.structs.replace(head, console=await export())
+    except RopewalkError:
+        return msgspec.structs.replace(head, omitted=(*head.omitted, "the console's users and actions"))
 
 
 @cache

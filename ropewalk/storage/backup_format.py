@@ -65,7 +65,7 @@ class Head(Frame, frozen=True):
     `access` is "open", "guarded" under access control, or "secured" if the data is marked so. 0.3.0 didn't write it.
     `blobs` counts the files of a blob store. `omitted` names what the service needs that is not in the backup.
     `is_step` marks a step, in which `base` is the reader's position. `restart` is "trimmed" or "diverged" in a full
-    backup that was sent in place of a step.
+    backup that was sent in place of a step. `console` has the console's users and actions, in a full backup.
     """
 
     format: int
@@ -78,6 +78,7 @@ class Head(Frame, frozen=True):
     omitted: tuple[str, ...] = ()
     is_step: bool = False
     restart: str = ""
+    console: bytes = b""
 
 
 class StepRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -143,7 +143,12 @@ class Recovery:
             for log, reached in sorted(moment.cut.items(), key=lambda each: each[0] in bases)
         }
         self.head = replace(
-            self.head, time_ns=moment.time_ns, partitions=parts, blobs=len(self._blobs), is_step=False
+            self.head,
+            time_ns=moment.time_ns,
+            partitions=parts,
+            blobs=len(self._blobs),
+            is_step=False,
+            console=self._base.head.console,
         )
         for file in dict.fromkeys([*files_of(self._base), *self._blobs.values()]):
             await self.timeline.verify(file)

@@ -83,6 +83,8 @@ class Cluster:
         """A function that returns how far the archive is behind, if this node has one."""
         self.stored_access = "open"
         """The `access` in the header of a backup, while this node runs without access control."""
+        self.export_console: Callable[[], Awaitable[bytes]] | None = None
+        """Set while the console runs: returns its part of a backup."""
         self.backup_notes: list[Callable[[Any], Awaitable[None]]] = []
         """Hooks awaited with the request before a full backup is served: see `Service.note_backup`."""
         self._partitions = partitions
