@@ -32,6 +32,7 @@ nodes: 3
 # false: anybody may do anything, on port 80.
 # auto: true if a Secret is named below. Otherwise an upgrade keeps what runs, and an installation is secured if one of
 # the two Secrets exists. `helm template` can't see the cluster, so there it means true.
+# A cluster that is open with auto says so in /health and `ropewalk status`, until you choose true or false.
 access: auto
 
 # true: refuse an installation or upgrade that would be open, or whose Secrets don't exist yet.

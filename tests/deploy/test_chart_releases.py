@@ -66,6 +66,7 @@ def namespace(server, monkeypatch):
     ("objects", "values", "is_secured"),
     [
         pytest.param(set(), "", False, id="the installation of 0.2.0"),
+        pytest.param(set(), "access=false", False, id="open by choice"),
         pytest.param(SECRETS, "", True, id="the installation of 0.3.0"),
         pytest.param({"seats-nats"}, "", True, id="a forgotten Secret"),
         pytest.param(SECRETS, "requireSecrets=true", True, id="required Secrets"),
@@ -80,6 +81,7 @@ def test_a_release_is_wholly_open_or_wholly_secured(namespace, objects, values, 
     secured = ["--access=", "secretName", "port: 443", "HTTPS", "https", "tls_cert=", "verify_and_map", "nats-tls"]
     open_ = ["port: 80\n", "scheme: HTTP ", "http: 8222", "monitor=127.0.0.1:8222\n"]
     assert [each for each in secured + open_ if each in made] == (secured if is_secured else open_)
+    assert ("ROPEWALK_HELM_ACCESS" in made) == (not is_secured and not values)
 
 
 @pytest.mark.parametrize(

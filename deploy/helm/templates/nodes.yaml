@@ -109,6 +109,10 @@ spec:
             # The node checks its own liveness. A livenessProbe would kill it during a long command that is allowed.
             - name: ROPEWALK_LIVENESS_TIMEOUT
               value: {{ .Values.livenessTimeoutSeconds | default 0 | toString | quote }}
+            {{- if and (not $secured) (ne (toString .Values.access) "false") }}
+            # Nobody has chosen an open cluster, so the node lists that in /health.
+            - { name: ROPEWALK_HELM_ACCESS, value: auto }
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}

@@ -90,7 +90,8 @@ async def gossiping(
         if advertise:
             own_host, own_port = await _advertised(advertise, own_port)
         own = checked(Member(name, now_ns() // _INCARNATION_NS, own_host, own_port, url, tuple(services), version))
-        if not key and not all(ip_address(each).is_loopback for each in (own.host, listener.getsockname()[0])):
+        is_local = all(ip_address(each).is_loopback for each in (own.host, listener.getsockname()[0]))
+        if not key and not is_local:
             LOG.warning(
                 "%s gossips without a key. Anyone who can reach port %d can join and send false data. "
                 "Use --access, or give all members one key: ROPEWALK_GOSSIP_KEY, or `key=` in a program.",
@@ -102,7 +103,7 @@ async def gossiping(
         await loop.create_datagram_endpoint(lambda: wire, sock=listener)
         try:
             async with background_tasks(wire.find(every_s=_LOOK_UP_PERIODS * period_s)):
-                yield Members(wire)
+                yield Members(wire, is_local=is_local)
         finally:
             wire.leave()
 
@@ -110,7 +111,8 @@ async def gossiping(
 class Members:
     """The local member's view of the other members of its gossip group."""
 
-    def __init__(self, wire: "_Wire") -> None:
+    def __init__(self, wire: "_Wire", *, is_local: bool = False) -> None:
+        self._is_local = is_local
         self._wire = wire
         self._gossip = wire.gossip
 
@@ -118,6 +120,11 @@ class Members:
     def own(self) -> Member:
         """Return this member's published record."""
         return self._gossip.own
+
+    @property
+    def is_open(self) -> bool:
+        """True if other machines can join without a key."""
+        return not self._is_local and not all(self._wire.keys)
 
     def alive(self, service: str | None = None) -> list[Member]:
         """Return the other live members, optionally only those that offer `service`.

@@ -27,6 +27,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from ropewalk.core.attention import Finding
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
 from ropewalk.host.tasks import background_tasks
@@ -139,7 +140,15 @@ class Group:
             yield ""
             return
         async with self.joined(url, Role.NODE, cluster=node.cluster, zone=zone) as place:
-            yield place
+            with node.cluster.attention.watching(self._findings):
+                yield place
+
+    def _findings(self) -> Iterator[Finding]:
+        if self._members is not None and self._members.is_open:
+            name = self._members.own.name
+            reason = "Anybody who reaches its UDP port can join as an edge node, and send false data."
+            action = f"Use --access, or give all nodes the same {_KEY}."
+            yield Finding("access", name, f"{name} gossips without a key.", reason, action)
 
     async def watch(self, changed: Callable[[], None]) -> None:
         """Call `changed` now and after each membership change, until cancelled."""
