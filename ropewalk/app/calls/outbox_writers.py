@@ -9,10 +9,10 @@ import inspect
 import re
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
-from functools import partial
 from importlib import import_module
 from typing import Any, Final
 
+from ropewalk.app.calls import commit_callbacks
 from ropewalk.app.errors import AppUsageError
 from ropewalk.core.codec import checksum
 
@@ -45,19 +45,18 @@ def insert_call(connection: Any, app: str, call: str) -> Pending:
 
 
 def run_in_test(connection: Any, run: Callable[[], None]) -> Pending:
-    """Stand in for `insert_call` in `app.test()`. Only Django reports commits, so other calls run at once."""
+    """Stand in for `insert_call` in `app.test()`: call `run` if the connection's transaction commits."""
     write, connection = _writer_for(connection)
-
-    async def run_async() -> None:
-        run()
-
-    if inspect.iscoroutinefunction(write):
-        return run_async()
-    if write is _django:
-        _on_django_commit(connection, run)
-    else:
-        run()
-    return None
+    on_commit: dict[object, Callable[[Any, Callable[[], None]], Pending]] = {
+        _django: commit_callbacks.on_django_commit,
+        _sqlalchemy: commit_callbacks.on_sqlalchemy_commit,
+        _sqlalchemy_async: commit_callbacks.on_async_sqlalchemy_commit,
+        _psycopg: commit_callbacks.on_psycopg_commit,
+        _psycopg_async: commit_callbacks.on_async_psycopg_commit,
+        _dbapi: commit_callbacks.on_psycopg2_commit,
+        _asyncpg: commit_callbacks.on_asyncpg_commit,
+    }
+    return on_commit[write](connection, run)
 
 
 def _writer_for(given: Any) -> tuple[Callable[[Any, str, str], Any], Any]:
@@ -146,31 +145,3 @@ def _explained(app: str) -> Iterator[None]:
             mistake = f"This database has no outbox for {app}. Create it with `ropewalk link MODULE:APP URL`."
             raise AppUsageError(mistake) from error
         raise
-
-
-def _on_django_commit(connection: Any, run: Callable[[], None]) -> None:
-    """Do as `on_commit` does. A TestCase never commits, so the outermost block of the tested code counts instead."""
-    outer = sum(block._from_testcase for block in connection.atomic_blocks)
-    if not outer:
-        connection.on_commit(run)
-    elif outer == len(connection.atomic_blocks) or not (savepoint := connection.savepoint_ids[outer - 1]):
-        run()
-    else:
-        connection.on_commit(_TestHook(run))
-        if not isinstance(connection.savepoint_commit, _TestHook):
-            connection.savepoint_commit = _TestHook(_release, connection, connection.savepoint_commit, savepoint)
-
-
-class _TestHook(partial[None]):
-    """A callback of ours among Django's."""
-
-
-def _release(connection: Any, release: Callable[[str], None], outermost: str, savepoint: str) -> None:
-    release(savepoint)
-    if savepoint == outermost:
-        del connection.savepoint_commit
-        # Rollbacks have removed their hooks by now.
-        hooks = [each[1] for each in connection.run_on_commit if isinstance(each[1], _TestHook)]
-        connection.run_on_commit = [each for each in connection.run_on_commit if each[1] not in hooks]
-        for hook in hooks:
-            hook()

@@ -4,7 +4,7 @@ import asyncio
 import json
 import subprocess
 import sys
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import timedelta
 
 import asyncpg
@@ -109,6 +109,60 @@ def test_a_sessions_new_rows_precede_the_call(app, team):
 def test_djangos_rollbacks_count_in_production_and_in_tests(app, team):
     output = subprocess.check_output([sys.executable, "-c", DJANGO, team.name, str(team.server.port)], text=True)
     assert (notes_in(team), output) == (["a", "b"], "a b a b\n")
+
+
+@pytest.mark.parametrize("kind", ["psycopg", "connection", "session", "fixture"])
+def test_rollbacks_and_savepoints_count_in_tests(team, kind):
+    outer = psycopg.connect(team.url) if kind == "psycopg" else engine_for(team, "psycopg2").connect()
+    if kind == "fixture":
+        outer.begin()
+    is_session = kind in ("session", "fixture")
+    connection = orm.Session(outer, join_transaction_mode="create_savepoint") if is_session else outer
+    savepoint = connection.transaction if kind == "psycopg" else connection.begin_nested
+    with APP.test(), outer:
+        for end in connection.rollback, connection.commit:
+            APP.rent.enqueue_in(connection, "a")
+            with suppress(KeyError), savepoint():
+                with savepoint():
+                    APP.rent.enqueue_in(connection, "undone")
+                raise KeyError
+            with savepoint():
+                APP.remind.enqueue_in(connection, "b")
+            assert APP.rented() == []
+            end()
+        assert APP.rented() == ["a", "b"]
+
+
+@pytest.mark.filterwarnings("error::asyncpg.InterfaceWarning")
+def test_async_rollbacks_count_in_tests(team):
+    async def write():
+        for connection in [
+            await psycopg.AsyncConnection.connect(team.url),
+            await engine_for(team, "psycopg", create_async_engine).connect(),
+            AsyncSession(engine_for(team, "asyncpg", create_async_engine)),
+        ]:
+            for end in "rollback", "commit":
+                await APP.rent.enqueue_in(connection, end)
+                await getattr(connection, end)()
+            await connection.close()
+        async with asyncpg.create_pool(team.url, min_size=1) as pool, pool.acquire() as connection:
+            for end in "rollback", "commit":
+                await connection.execute("BEGIN")
+                await APP.remind.enqueue_in(connection, end)
+                await connection.execute(end)
+            return APP.rented()
+
+    with APP.test():
+        assert asyncio.run(write()) == ["commit"] * 4
+
+
+def test_a_transaction_of_psycopg2_is_refused_in_tests(team):
+    with APP.test(), closing(psycopg2.connect(team.url)) as connection:
+        connection.autocommit = True
+        APP.rent.enqueue_in(connection, "a")
+        with pytest.raises(AppUsageError, match="link=URL"), connection:
+            APP.rent.enqueue_in(connection, "b")
+        assert APP.rented() == ["a"]
 
 
 def test_keys_and_delays_apply(team):
