@@ -44,7 +44,7 @@ async def install(url: str, app: str, code: Registry) -> None:
         if defects := [source.defect for source in sources if source.defect]:
             raise Rejected("\n".join(defects))
         await _run_ddl(database, installation_sql(schema, [source.table for source in sources]))
-        # Without a first fingerprint, the relay would copy a busy table twice.
+        # Without a first fingerprint, the relay would discard changes that waiting calls may need.
         first = {source.table.source: source.fingerprint for source in await _sources(database, schema, code)}
         await database.run(
             f"UPDATE {schema}.state SET fingerprints = %(first)s || fingerprints",

@@ -7,7 +7,7 @@ order, since each takes its id under the row's lock.
 A long transaction also keeps deleted entries from being vacuumed. So that no poll has to pass them all, it looks only
 at what the last poll left, and at the transactions that have ended since.
 
-Promise:    a claimed batch never changes. Each write compares the last batch's token, so relays need no lock.
+Promise:    a claimed entry keeps its position. Each write compares the last token, so relays need no lock.
 Checked by: tests/app/link/test_relay.py
 """
 
@@ -58,13 +58,26 @@ SELECT kind, source, data, old_key
 FROM (SELECT unnest(claimed) AS id FROM {schema}.state WHERE token = %(token)s) claimed
 LEFT JOIN LATERAL (SELECT * FROM {schema}.outbox WHERE id = claimed.id LIMIT 1) entry ON true ORDER BY claimed.id"""
 
-_DELETE: Final = """
-DELETE FROM {schema}.outbox
-WHERE id = ANY ((SELECT claimed FROM {schema}.state WHERE token = %(token)s FOR UPDATE)::bigint[]);"""
+_IS_UNMOVED: Final = """token = %(token)s AND (claimed IS NOT NULL) = %(is_pending)s
+    AND fingerprints = %(fingerprints)s AND outbox = '{schema}.outbox'::regclass"""
 
-_REQUEST_COPY: Final = """
-INSERT INTO {schema}.outbox (kind, source) SELECT 'copy', %(source)s
-WHERE %(always)s OR EXISTS (SELECT FROM {schema}.outbox WHERE source = %(source)s);"""
+_CLAIMED: Final = f"""(
+    SELECT coalesce(claimed, ARRAY[0]) FROM {{schema}}.state WHERE {_IS_UNMOVED} FOR UPDATE)::bigint[]"""
+"""The pending batch's ids. It is NULL, and so matches no entry, if another relay has moved the head."""
+
+_DELETE: Final = f"DELETE FROM {{schema}}.outbox WHERE id = ANY ({_CLAIMED});"
+
+_DISCARD_ROWS: Final = 50_000
+_DISCARD: Final = f"""
+UPDATE {{schema}}.outbox SET source = '', data = 'null', old_key = NULL
+WHERE id = ANY ({_CLAIMED}) AND source = %(source)s AND kind <> 'call';
+WITH deleted AS (
+    DELETE FROM {{schema}}.outbox WHERE {_CLAIMED} IS NOT NULL AND id = ANY (ARRAY(
+        SELECT id FROM {{schema}}.outbox WHERE id <= %(last_id)s AND source = %(source)s AND kind <> 'call'
+        ORDER BY id LIMIT %(limit)s))
+    RETURNING id)
+SELECT 1 FROM deleted HAVING count(*) = %(limit)s"""
+"""Claimed changes keep their positions, as changes of no table. It returns a row if more may be left."""
 
 _CALLS: Final = msgspec.json.Decoder(LinkedCall)
 _JSON: Final = msgspec.json.Decoder(msgspec.Raw)
@@ -128,8 +141,10 @@ class LinkOutbox:
         await self._update(_CLAIM, next_token=new_token(), **self._poll._asdict())
 
     async def entries(self) -> tuple[list[LinkEntry], set[str]]:
-        """Return the pending batch: its entries for the app, and the tables to copy after them."""
-        rows = await self._run(_ENTRIES, token=self.head.token)
+        """Return the pending batch: its entries for the app, and the tables whose triggers ask for a copy."""
+        if not (rows := await self._run(_ENTRIES, token=self.head.token)):
+            # An empty batch must not be confused with one that a failover behind a pooler has lost.
+            await self._update("batch = batch")
         entries = [_entry(*row) for row in rows if row[0] != "copy"]
         return entries, {source for kind, source, *_ in rows if kind == "copy"}
 
@@ -141,22 +156,26 @@ class LinkOutbox:
         """Begin a new chain. Claimed entries go back to the queue."""
         await self._update("token = %(next_token)s, claimed = NULL, resumes = false", next_token=token)
 
-    async def request_copy(self, source: str, fingerprint: str, *, always: bool) -> None:
-        """Store a table's fingerprint, and queue a copy behind its waiting changes, or `always`."""
+    async def store_fingerprint(self, source: str, fingerprint: str) -> None:
+        """Store the fingerprint for which the app's table and its waiting changes are complete."""
         assignment = "fingerprints = fingerprints || jsonb_build_object(%(source)s, %(fingerprint)s)"
-        await self._update(assignment, first=_REQUEST_COPY, source=source, fingerprint=fingerprint, always=always)
+        await self._update(assignment, source=source, fingerprint=fingerprint)
 
-    async def has_later_copy(self, source: str) -> bool:
-        """Return True if a copy of a table is queued behind the pending batch."""
-        statement = """SELECT 1 FROM {schema}.outbox WHERE kind = 'copy' AND source = %(source)s
-            AND id > (SELECT claimed[cardinality(claimed)] FROM {schema}.state WHERE token = %(token)s) LIMIT 1"""
-        return bool(await self._run(statement, source=source, token=self.head.token))
+    async def discard_changes(self, source: str) -> None:
+        """Drop a table's waiting changes. It then needs a copy, which only this relay can mark as complete."""
+        await self.store_fingerprint(source, new_token())
+        [[last_id]] = await self._run("SELECT max(id) FROM {schema}.outbox")
+        # Each round starts at the lowest id, or a late commit might keep only the earlier change of a row.
+        while await self._run(_DISCARD, source=source, last_id=last_id, limit=_DISCARD_ROWS, **self._expected()):
+            pass
+
+    def _expected(self) -> dict[str, object]:
+        fingerprints = msgspec.json.encode(self.head.fingerprints).decode()
+        return {"token": self.head.token, "is_pending": self.head.is_pending, "fingerprints": fingerprints}
 
     async def _update(self, assignments: str, *, first: str = "", **parameters: object) -> None:
-        statements = f"""{first} UPDATE {{schema}}.state SET {assignments}
-            WHERE token = %(token)s AND (claimed IS NOT NULL) = %(is_pending)s
-            AND outbox = '{{schema}}.outbox'::regclass RETURNING {_HEAD}"""
-        rows = await self._run(statements, token=self.head.token, is_pending=self.head.is_pending, **parameters)
+        statements = f"{first} UPDATE {{schema}}.state SET {assignments} WHERE {_IS_UNMOVED} RETURNING {_HEAD}"
+        rows = await self._run(statements, **self._expected(), **parameters)
         if not rows:
             raise NotAccepted("Another node has read the outbox, or the database was restored.")
         self.head = OutboxHead(*rows[0])

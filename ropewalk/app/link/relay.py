@@ -8,21 +8,22 @@ After any crash the app is at the last claimed batch, or just before it while th
 means that one side has lost history, or that this app is not the linked one. The relay then waits for an operator.
 
 Promise:    each committed entry reaches the app once, even with two relays at a time.
+            A call waits while a followed table may lack a change from before its commit.
             Findings quote no error, which might have a row or an address. The node's log does.
 Checked by: tests/app/link/test_relay.py
 """
 
 import asyncio
 import logging
-from collections.abc import Iterator, Mapping
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from typing import Final
 
 from ropewalk.app.calls.outbox_writers import link_schema
-from ropewalk.app.following.messages import FollowedTable, LinkState
+from ropewalk.app.following.messages import FollowedTable, LinkedCall, LinkState
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, new_token
 from ropewalk.app.link.receiver import LinkReceiver
-from ropewalk.app.link.sources import SourceTable, inspect_source
+from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.runtime.node import Node
@@ -69,7 +70,8 @@ class _OutboxRelay:
         self._current_ns = self._now_ns()
         self._sources: dict[str, SourceTable] = {}
         self._outage: Finding | None = None
-        self._logged = ""
+        self._logged = self._catalog = ""
+        self._has_copied = False
 
     def findings(self) -> Iterator[Finding]:
         yield self._outage or Finding(
@@ -119,10 +121,12 @@ class _OutboxRelay:
         divergence, is_new = _divergence(head, app), not head.token and app.batch == 0
         if (is_new or head.resumes) and not head.is_recreated:
             if app.is_paused:
-                self._note_outage("is waiting.", "The app was restored with --paused.", "Resume the app.")
+                action = "If this is the right app, run `ropewalk job resume-timers`."
+                self._note_outage("is waiting.", "The app was restored with --hold-timers.", action)
                 return False
-            if head.is_pending and app.token == head.token:
-                await self._deliver(outbox)
+            has_begun = head.is_pending and app.token == head.token
+            if has_begun and not (await self._check_tables(outbox) and await self._deliver(outbox)):
+                return False
             await self._receiver.reset(head.batch, token := new_token())
             await outbox.restart(token)
         elif divergence:
@@ -131,28 +135,28 @@ class _OutboxRelay:
             return False
         return True
 
-    async def _check_tables(self, outbox: LinkOutbox) -> bool:
-        """Make or queue the copies that are due. Return False if calls must wait for a table."""
-        uncopied = [*self._receiver.state.uncopied]
+    async def _check_tables(self, outbox: LinkOutbox, requested: Collection[str] = ()) -> bool:
+        """Make the copies that are due or `requested`. Return False if the app lacks one that can't be made."""
+        self._catalog = await catalog_version(outbox.database, outbox.schema, self._sources.values())
         for name, table in self._tables.items():
             source, before = await inspect_source(outbox.database, outbox.schema, table), self._sources.get(name)
             self._sources[name] = source
             if source.problem and (before is None or before.problem != source.problem):
                 LOG.warning("The link of %s: %s", self._app, source.problem)
-            fingerprint = "" if source.problem else source.fingerprint
-            if fingerprint != outbox.head.fingerprints.get(name):
-                # Waiting changes may be older than one that no trigger saw, so this copy must follow them.
-                await outbox.request_copy(name, fingerprint, always=name not in uncopied)
-        if broken := [name for name in uncopied if self._sources[name].problem]:
-            self._note_outage("is waiting.", f"Calls stay in the outbox until {', '.join(broken)} can be copied.")
+            if source.problem and outbox.head.fingerprints.get(name):
+                await outbox.store_fingerprint(name, "")
+        if self._waits_for(self._receiver.state.uncopied):
             return False
-        for name in uncopied:
-            self._outage = None
-            await self._copy(outbox, name)
-        if uncopied and not outbox.head.is_pending:
-            # Even an empty batch exposes a later restore to a time before the copy.
-            await outbox.claim()
+        for name, source in self._sources.items():
+            has_gap = name in requested or source.fingerprint != outbox.head.fingerprints.get(name)
+            if not source.problem and (has_gap or name in self._receiver.state.uncopied):
+                await self._copy(outbox, source, has_gap=has_gap)
         return True
+
+    def _waits_for(self, names: Collection[str]) -> bool:
+        if broken := [name for name in names if self._sources[name].problem]:
+            self._note_outage("is waiting.", f"Calls stay in the outbox until {', '.join(broken)} can be copied.")
+        return bool(broken)
 
     async def _relay_for(self, outbox: LinkOutbox, duration_s: float) -> None:
         clock = asyncio.get_running_loop().time
@@ -160,23 +164,46 @@ class _OutboxRelay:
         while clock() < ends_s and not self._receiver.state.uncopied:
             age_s = await outbox.oldest_age_s()
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
-            if age_s is not None and not outbox.head.is_pending:
+            # Even an empty batch exposes a later restore to a time before a copy.
+            if (age_s is not None or self._has_copied) and not outbox.head.is_pending:
                 await outbox.claim()
-            if outbox.head.is_pending:
-                await self._deliver(outbox)
-            else:
+                self._has_copied = False
+            if not outbox.head.is_pending:
                 await asyncio.sleep(_POLL_S)
+            elif not await self._deliver(outbox):
+                await asyncio.sleep(_CHECK_S)
+                return
             self._outage, self._logged = None, ""
 
-    async def _deliver(self, outbox: LinkOutbox) -> None:
-        entries, stale = await outbox.entries()
+    async def _deliver(self, outbox: LinkOutbox) -> bool:
+        """Deliver the pending batch. Return False if it must wait for a table."""
+        entries, requested = await outbox.entries()
+        has_calls = any(isinstance(entry, LinkedCall) for entry in entries)
+        # The batch's transactions have committed, so the catalog shows any change of theirs that fired no trigger.
+        if requested or (has_calls and await self._has_catalog_changed(outbox)):
+            if not await self._check_tables(outbox, requested):
+                return False
+            entries, _ = await outbox.entries()
+        if has_calls and self._waits_for(self._tables):
+            return False
         await self._receiver.deliver(outbox.head.batch, outbox.head.token, entries)
-        for name, source in self._sources.items():
-            # A table with a problem gets a new fingerprint, and so a copy, when it is repaired.
-            if name in stale and not source.problem and not await outbox.has_later_copy(name):
-                await self._copy(outbox, name)
         await outbox.acknowledge()
+        return True
 
-    async def _copy(self, outbox: LinkOutbox, name: str) -> None:
+    async def _has_catalog_changed(self, outbox: LinkOutbox) -> bool:
+        return self._catalog != await catalog_version(outbox.database, outbox.schema, self._sources.values())
+
+    async def _copy(self, outbox: LinkOutbox, source: SourceTable, *, has_gap: bool) -> None:
+        name, self._outage = source.table.source, None
+
+        async def pages() -> AsyncIterator[list[bytes]]:
+            if has_gap:
+                # Waiting changes may be older than one that no trigger saw. By now, the app knows that it lacks them.
+                await outbox.discard_changes(name)
+            async for page in source.pages(outbox.database):
+                yield page
+
         LOG.info("The link of %s is copying %s.", self._app, name)
-        await self._receiver.copy(name, self._sources[name].pages(outbox.database))
+        await self._receiver.copy(name, pages())
+        await outbox.store_fingerprint(name, source.fingerprint)
+        self._has_copied = True

@@ -6,7 +6,7 @@ leaves a trace in the catalog, if only a new `xmin`. A table's fingerprint cover
 Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Collection
 from typing import Final
 
 import msgspec
@@ -29,13 +29,20 @@ WITH RECURSIVE triggers AS (
     SELECT inhrelid FROM pg_inherits, root WHERE inhparent = root.oid
     UNION SELECT i.inhrelid FROM pg_inherits i, children WHERE inhparent = children.inhrelid
 ), columns AS (
-    SELECT a.xmin, attname, attnum, attnotnull, atttypid FROM pg_attribute a, root
+    SELECT a.xmin, attname, attnum, attnotnull, atttypid, attgenerated FROM pg_attribute a, root
     WHERE attrelid = root.oid AND attnum > 0 AND attname = ANY (%(columns)s)
+), types AS (
+    SELECT t.oid, typelem, typbasetype, typrelid FROM pg_type t JOIN columns ON t.oid = atttypid
+    UNION SELECT t.oid, t.typelem, t.typbasetype, t.typrelid FROM types whole, pg_type t WHERE t.oid = ANY (
+        ARRAY[whole.typelem, whole.typbasetype]
+        || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = whole.typrelid))
 )
 SELECT to_json(facts) FROM root, LATERAL (SELECT
     concat(relnamespace::regnamespace, '.', quote_ident(relname)) AS relation,
     relpersistence = 'p' AND (relkind = 'p' OR relkind = 'r' AND NOT EXISTS (SELECT FROM children)) AS is_ordinary,
     ARRAY(SELECT attname FROM columns) AS columns,
+    ARRAY(SELECT attname FROM columns WHERE attgenerated = 'v') AS virtual_columns,
+    root.oid || ARRAY(TABLE children UNION SELECT oid FROM types UNION SELECT typrelid FROM types) AS oids,
     NOT row_security_active(root.oid)
         AND true = ALL (SELECT has_column_privilege(root.oid, attnum, 'SELECT') FROM columns) AS is_readable,
     (SELECT names FROM pg_index, LATERAL (
@@ -50,9 +57,21 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
         root.oid, ' ', pg_relation_filenode(to_regclass(%(outbox)s)),
         ARRAY(SELECT xmin::text FROM triggers ORDER BY 1),
         ARRAY(SELECT xmin FROM columns ORDER BY attnum),
-        ARRAY(SELECT enumlabel FROM pg_enum e JOIN columns ON enumtypid = atttypid ORDER BY e.oid),
+        ARRAY(SELECT enumlabel FROM pg_enum e JOIN types ON enumtypid = types.oid ORDER BY e.oid),
+        ARRAY(SELECT attname FROM pg_attribute JOIN types ON attrelid = typrelid ORDER BY attrelid, attnum),
         ARRAY(SELECT pg_relation_filenode(inhrelid) FROM children ORDER BY 1))) AS fingerprint
 ) facts
+"""
+
+_CATALOG_VERSION: Final = """
+SELECT concat(pg_relation_filenode(to_regclass(%(outbox)s)), ' ', sum(hashtextextended(xmin::text, 0))) FROM (
+    SELECT xmin FROM pg_class WHERE oid = ANY (%(oids)s)
+    UNION ALL SELECT xmin FROM pg_attribute WHERE attrelid = ANY (%(oids)s)
+    UNION ALL SELECT xmin FROM pg_trigger WHERE tgrelid = ANY (%(oids)s)
+    UNION ALL SELECT xmin FROM pg_inherits WHERE inhparent = ANY (%(oids)s)
+    UNION ALL SELECT xmin FROM pg_enum WHERE enumtypid = ANY (%(oids)s)
+    UNION ALL SELECT xmin FROM pg_proc WHERE proname = ANY (%(functions)s)
+) traces
 """
 
 _PAGE: Final = """
@@ -72,6 +91,9 @@ class SourceTable(msgspec.Struct, frozen=True):
     relation: str = ""
     is_ordinary: bool = False
     columns: list[str] = []
+    virtual_columns: list[str] = []
+    oids: list[str] = []
+    """The ids of the table, its partitions and its columns' types."""
     is_readable: bool = False
     unique_index: list[str] | None = None
     is_captured: bool | None = None
@@ -87,6 +109,8 @@ class SourceTable(msgspec.Struct, frozen=True):
             return f"{name} is a view, or is foreign, unlogged or inherited from. Follow an ordinary table."
         if missing := [column for column in self.table.columns if column not in self.columns]:
             return f"{name} has no column {', '.join(missing)}. Add it, or change the fields of {self.table.name}."
+        if virtual := ", ".join(self.virtual_columns):
+            return f"{name} has the virtual column {virtual}, which triggers can't read. Make it STORED, or omit it."
         if not self.unique_index:
             key = ", ".join(self.table.key)
             return f"{name} has no key on ({key}). Add one that is unique, NOT NULL and not deferrable."
@@ -119,6 +143,19 @@ class SourceTable(msgspec.Struct, frozen=True):
             yield [data.encode() for data, _ in rows]
             condition = f"({key}) > ({', '.join(map(literal, rows[-1][1]))})"
             count = min(2 * len(rows), FETCH_ROWS)
+
+
+async def catalog_version(database: LinkedDatabase, schema: str, sources: Collection[SourceTable]) -> str:
+    """Return a text that changes with these tables' fingerprints, and is cheap enough to read for each batch."""
+    if not sources:
+        return ""
+    [[version]] = await database.run(
+        _CATALOG_VERSION,
+        outbox=f"{schema}.outbox",
+        oids=[oid for source in sources for oid in source.oids],
+        functions=[capture_function(schema, source.table).partition(".")[2] for source in sources],
+    )
+    return str(version)
 
 
 async def inspect_source(database: LinkedDatabase, schema: str, table: FollowedTable) -> SourceTable:

@@ -147,19 +147,57 @@ def test_writes_survive_migrations_and_the_table_catches_up(app, team):
             wait_until_equal(app, team)
 
 
-def test_a_dropped_column_or_table_is_reported_and_calls_go_on(app, team, caplog):
+def test_a_dropped_column_or_table_is_reported_and_calls_wait(app, team, caplog):
     app.rent.enqueue_in(team.connection, "before")
     with app.open("memory:", link=team.url):
         wait_for_calls(app, "before")
         team("ALTER TABLE customer DROP name; INSERT INTO customer VALUES (3)")
         until_sync(lambda: "has no column name" in caplog.text)
-        app.rent.enqueue_in(team.connection, "meanwhile")
-        wait_for_calls(app, "before", "meanwhile")
+        app.rent.enqueue_in(team.connection, "meanwhile ", 9)
+        until_sync(lambda: "Calls stay in the outbox" in caplog.text)
         team("DROP TABLE customer; CREATE TABLE customer AS SELECT 9 AS id, 'new' AS name")
         team("ALTER TABLE customer ADD PRIMARY KEY (id)")
         until_sync(lambda: "triggers on customer are missing" in caplog.text)
         team.link(app)
         wait_until_equal(app, team)
+        wait_for_calls(app, "before", "meanwhile new")
+
+
+def test_a_call_sees_changes_that_fired_no_trigger(app, team, monkeypatch):
+    monkeypatch.setattr("ropewalk.app.link.relay._CHECK_S", 600)
+    monkeypatch.setattr("ropewalk.app.link.outbox._DISCARD_ROWS", 100)
+    alter, write, notes = "ALTER TABLE customer", "UPDATE customer SET name = name || '.';", []
+    with app.open("memory:", link=team.url):
+        for migration in [
+            write,
+            f"{write} {alter} ALTER name TYPE varchar USING upper(name)",
+            f"{alter} RENAME id TO k; {write} {alter} RENAME k TO id",
+            f"{alter} RENAME name TO n; UPDATE customer SET n = 'eve'; {alter} RENAME n TO name",
+            f"""INSERT INTO customer SELECT n, n FROM generate_series(10, 2500) n; TRUNCATE customer;
+                {alter} DISABLE TRIGGER USER; INSERT INTO customer VALUES (1, 'max'); {alter} ENABLE TRIGGER USER""",
+            f"CREATE TYPE label AS ENUM ('max'); CREATE DOMAIN tag label; {alter} ALTER name TYPE tag USING 'max'",
+            "ALTER TYPE label RENAME VALUE 'max' TO 'tom'",
+        ]:
+            with team.connection.transaction():
+                team(migration)
+                app.rent.enqueue_in(team.connection, "", 1)
+            notes += team("SELECT name FROM customer WHERE id = 1")[0]
+            wait_for_calls(app, *notes)
+            wait_until_equal(app, team)
+
+
+def test_a_copy_is_not_complete_if_another_relay_has_discarded_changes(app, team):
+    async def overlap():
+        async with open_database(team.url) as database:
+            first, second = (LinkOutbox(database, "ropewalk_link_rentals") for _ in range(2))
+            for outbox in first, second:
+                await outbox.read()
+                await outbox.discard_changes("customer")
+            await second.store_fingerprint("customer", "complete")
+            with pytest.raises(NotAccepted):
+                await first.store_fingerprint("customer", "complete")
+
+    asyncio.run(overlap())
 
 
 def test_nested_triggers_leave_the_last_value(app, team):
