@@ -62,7 +62,7 @@ from ropewalk.storage.nats.reports import AccountReport, Monitors, RaftGroup, Se
 from ropewalk.storage.nats.retention import Members
 from ropewalk.storage.nats.rpc import NatsRpcTransport
 from ropewalk.storage.nats.security import OPTIONS, Security
-from ropewalk.storage.nats.streams import TooFewServers, warn_of_absent_replicas
+from ropewalk.storage.nats.streams import NO_STREAM, TooFewServers, warn_of_absent_replicas
 from ropewalk.storage.roster import delete_replica_folder, replica_folder
 from ropewalk.storage.snapshot_transfer import RemoteSnapshots, SnapshotServer, check_name, member_of
 from ropewalk.storage.snapshots import StoredSnapshots
@@ -459,8 +459,9 @@ async def _patiently(act: Callable[[], Awaitable[T]]) -> T:
         try:
             return await act()
         except (NotAccepted, OutcomeUnknown) as error:
-            is_lasting = isinstance(error, Refused) and error.error.err_code not in _ELECTING
-            if is_lasting:
+            code = error.error.err_code if isinstance(error, Refused) else None
+            # A busy server may not know yet of a stream that another has just created: nats-server #4600, #8410.
+            if code not in (None, NO_STREAM, *_ELECTING):
                 raise
             ends_s = began_s + _ELECTION_S
             if isinstance(error, TooFewServers):
@@ -468,7 +469,7 @@ async def _patiently(act: Callable[[], Awaitable[T]]) -> T:
                 too_few_since_s = min(too_few_since_s, now_s())
                 ends_s = too_few_since_s + RETURN_S
             if now_s() >= ends_s:
-                if isinstance(error, Refused):
+                if code in _ELECTING:
                     raise NotAccepted(
                         "The NATS servers have elected no leader. Most servers of the cluster must run, and reach "
                         f"each other, and be below their max_file_store. {error}"

@@ -497,3 +497,19 @@ def test_a_new_stream_waits_for_an_election_and_then_for_the_statistics_of_all_s
     assert 19 <= run_virtual(main(19)) < 20
     with pytest.raises(TooFewServers):
         run_virtual(main(60))
+
+
+def test_a_start_waits_until_the_servers_know_a_new_stream() -> None:
+    async def main(refusals: int) -> int:
+        attempts = count()
+
+        async def ask() -> int:
+            if (attempt := next(attempts)) < refusals:
+                raise Refused("STREAM.INFO.rw_needs", ApiError(404, 10059, "stream not found"))
+            return attempt
+
+        return await engine_module._patiently(ask)
+
+    assert run_virtual(main(3)) == 3
+    with pytest.raises(Refused, match="stream not found"):
+        run_virtual(main(1_000_000))
