@@ -1,180 +1,160 @@
 """Upgrade three nodes in turn under load: python -m tests.rolling_upgrade COMMIT.
 
-Every call must take effect exactly once, with its timer, job and workflow, and the replicas must agree.
+Each call goes to two nodes with one key, and some go again after each upgrade. The second node gets SIGKILL.
+Every call must take effect exactly once, every retry must get the first reply, and the replicas must agree.
 Then an old node is started again. It must refuse the new data or answer correctly, and must not harm the cluster.
 """
 
 import asyncio
-import os
 import shutil
-import subprocess
-import sys
+import signal
 import tempfile
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 
 import click
 
 from benchmarks import commits
-from ropewalk.host.system import end_with_parent, free_ports
-from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
-from tests.rolling_upgrade import tallies
-from tests.waiting import pause, pause_up_to, until
+from tests.rolling_upgrade import tallies, wallets
+from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
+from tests.rolling_upgrade.workloads import WORKLOADS
+from tests.waiting import pause_up_to, until
 
-NODES = range(3)
 CALLERS = 8
-TIMEOUT_S = 240
+LATE_RETRIES = 40
 
 
-class Cluster:
-    def __init__(self, folder, partitions, stack):
-        self.folder, self.partitions, self.stack = folder, partitions, stack
-        ports = iter(free_ports(12))
-        self.servers = LocalServers(folder, [Ports(next(ports), next(ports), next(ports)) for _ in NODES])
-        stack.callback(self.servers.stop_all)
-        self.ports = list(ports)
-        self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
-        self.processes = {}
-        self.http = httpx.AsyncClient(trust_env=False)
-        self.calls, self.longest_s, self.is_loaded = 0, 0.0, True
+class Load:
+    def __init__(self, workload):
+        self.workload = workload
+        self.replies = {}
+        self.calls, self.longest_s, self.is_running = 0, 0.0, True
 
-    def start(self, node, tree):
-        engine = f"nats://{','.join(self.servers.addresses)}?folder={self.folder}/node-{node}&name=node-{node}"
-        arguments = ["serve", "tallies:app", "--engine", engine, "--port", str(self.ports[node])]
-        with (self.folder / f"node-{node}.log").open("a") as log:
-            process = self.processes[node] = subprocess.Popen(
-                [sys.executable, "-m", "ropewalk", *arguments],
-                cwd=self.folder,
-                env=os.environ | {"PYTHONPATH": str(tree), "TALLY_PARTITIONS": str(self.partitions)},
-                stdout=log,
-                stderr=log,
-                preexec_fn=end_with_parent(),
-            )
-        self.stack.callback(process.wait)
-        self.stack.callback(process.kill)
+    async def run(self, rate):
+        while self.is_running:
+            await asyncio.gather(self.call_twice(), pause_up_to(2 * CALLERS / rate))
 
-    async def stop(self, node):
-        self.processes[node].terminate()
-        await asyncio.to_thread(self.processes[node].wait, TIMEOUT_S)
-
-    async def becomes_healthy(self, node, timeout_s=TIMEOUT_S):
-        deadline = time.monotonic() + timeout_s
-        while self.processes[node].poll() is None and time.monotonic() < deadline:
-            with suppress(httpx.TransportError):
-                if (await self.http.get(f"{self.urls[node]}/health")).is_success:
-                    return True
-            await pause_up_to(0.4)
-        return False
-
-    async def call(self):
-        """Send one command, and retry it on the next node as a load balancer would."""
-        node = number = self.calls = self.calls + 1
+    async def call_twice(self):
+        """Send a new call to two nodes, at once or in turn."""
+        number = self.calls = self.calls + 1
         began = time.monotonic()
-        async with asyncio.timeout(TIMEOUT_S):
-            while True:
-                with suppress(httpx.TransportError):
-                    response = await self.http.post(
-                        f"{self.urls[node % 3]}/commands/begin",
-                        json={"owner": "call", "number": number},
-                        headers={"Idempotency-Key": f"call-{number}"},
-                    )
-                    if response.is_success:
-                        break
-                    assert response.status_code in (429, 503, 504), response.text
-                node += 1
-                await pause()
+        if number % 4 < 2:
+            await asyncio.gather(self.call(number, number), self.call(number + 1, number))
+        else:
+            await self.call(number, number)
+            await self.call(number + 1, number)
         self.longest_s = max(self.longest_s, time.monotonic() - began)
 
-    async def load(self, rate):
-        while self.is_loaded:
-            await asyncio.gather(self.call(), pause_up_to(2 * CALLERS / rate))
+    async def call(self, node, number):
+        reply = await self.workload.call(node, number)
+        first = self.replies.setdefault(number, reply)
+        assert reply == first, f"Call {number} got {first}, and its retry {reply}."
+
+    async def retry_earlier_calls(self, node):
+        numbers = range(1, self.calls, self.calls // LATE_RETRIES | 1)
+        await asyncio.gather(*(self.call(node, number) for number in numbers))
 
     async def until_called(self, count):
         last = self.calls + count
-        await until(lambda: self.calls >= last)
+        await until(lambda: self.calls >= last, every_s=0.1)
 
-    async def counts(self, node):
-        """Return the number of calls that each kind of work has counted once, or None for a refusal."""
-        url = f"{self.urls[node]}/queries/counted_once"
-        return {
-            kind: (await self.http.post(url, json={"owner": kind})).json().get("answer") for kind in tallies.KINDS
-        }
-
-    async def check(self):
-        deadline = time.monotonic() + TIMEOUT_S
-        for node in NODES:
-            while (counts := await self.counts(node)) != dict.fromkeys(tallies.KINDS, self.calls):
-                assert time.monotonic() < deadline, f"{self.calls} calls, but node {node} counts {counts}"
-                await pause_up_to(2)
-        command = [sys.executable, "-m", "ropewalk", "verify", "--url", self.urls[0]]
-        while status := await asyncio.to_thread(subprocess.call, command, timeout=TIMEOUT_S):
-            assert status == os.EX_TEMPFAIL
-            assert time.monotonic() < deadline
+    async def differences(self, node):
+        """Return the expected and the observed value of each key for which they differ."""
+        expected, observed = self.workload.expected(self.replies), await self.workload.observed(node)
+        pairs = {key: (expected.get(key), observed.get(key)) for key in expected | observed}
+        return {key: pair for key, pair in pairs.items() if pair[0] != pair[1]}
 
 
-async def upgrade(cluster, old, calls, rate):
+async def upgrade(cluster, load, calls, rate):
     await cluster.servers.start_all()
     for node in NODES:
-        cluster.start(node, old)
+        cluster.start(node, "old")
     for node in NODES:
         assert await cluster.becomes_healthy(node)
+    await load.workload.prepare()
     async with asyncio.TaskGroup() as callers:
         for _ in range(CALLERS):
-            callers.create_task(cluster.load(rate))
-        await cluster.until_called(calls)
+            callers.create_task(load.run(rate))
+        await load.until_called(calls)
         for node in NODES:
-            cluster.longest_s = 0.0
-            await cluster.stop(node)
-            cluster.start(node, commits.ROOT)
+            load.longest_s = 0.0
+            await cluster.restart(node, "new", signal.SIGKILL if node == 1 else signal.SIGTERM)
             assert await cluster.becomes_healthy(node)
-            await cluster.until_called(calls)
-            click.echo(f"node-{node} is upgraded: {cluster.calls} calls, the longest took {cluster.longest_s:.1f} s")
-        cluster.is_loaded = False
-    await cluster.check()
+            await load.until_called(calls)
+            await load.retry_earlier_calls(node)
+            click.echo(f"node-{node} is upgraded: {load.calls} calls, the longest took {load.longest_s:.1f} s")
+        load.is_running = False
+    forward, back = cluster.retries["old", "new"], cluster.retries["new", "old"]
+    click.echo(f"Retries: {forward} from old to new, {back} from new to old; {cluster.lost_replies} lost replies.")
+    assert min(forward, back) > 0
+    await check(cluster, load)
 
 
-async def downgrade_one(cluster, old):
-    await cluster.stop(2)
-    cluster.start(2, old)
+async def downgrade_one(cluster, load):
+    await cluster.restart(2, "old")
     if await cluster.becomes_healthy(2, timeout_s=30):
-        counts = await cluster.counts(2)
-        assert set(counts.values()) <= {cluster.calls, None}, counts
-        click.echo(f"The old node answers {counts}")
+        try:
+            differences = await load.differences(2)
+        except httpx.HTTPStatusError as refusal:
+            click.echo(f"The old node refuses: {refusal.response.text}")
+        else:
+            assert not differences, differences
+            click.echo("The old node answers correctly.")
     else:
         click.echo(f"The old node refuses: {(cluster.folder / 'node-2.log').read_text().splitlines()[-1]}")
     for _ in NODES:
-        await cluster.call()
-    await cluster.stop(2)
-    cluster.start(2, commits.ROOT)
+        await load.call_twice()
+    await cluster.restart(2, "new")
     assert await cluster.becomes_healthy(2)
-    await cluster.check()
+    await check(cluster, load)
+
+
+async def check(cluster, load):
+    async def problem_of(node):
+        try:
+            return await load.differences(node)
+        except httpx.HTTPStatusError as refusal:
+            if refusal.response.status_code not in RETRYABLE:
+                raise
+            return refusal.response.text
+
+    deadline = time.monotonic() + TIMEOUT_S
+    for node in NODES:
+        while problem := await problem_of(node):
+            assert time.monotonic() < deadline, f"Node {node} differs from the replies: {problem}"
+            await pause_up_to(2)
+    for prefix in load.workload.prefixes:
+        await cluster.verify(prefix)
+
+
+async def run(name, old_tree, partitions, calls, rate):
+    folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
+    for module in (tallies, wallets):
+        shutil.copy(module.__file__, folder)
+    click.echo(f"{name}: after a failure, the logs stay in {folder}.")
+    arguments = WORKLOADS[name].command.format(partitions=partitions).split()
+    with ExitStack() as stack:
+        cluster = Cluster(folder, old_tree, arguments, partitions, stack)
+        load = Load(WORKLOADS[name](cluster))
+        async with cluster.http:
+            await upgrade(cluster, load, calls, rate)
+            await downgrade_one(cluster, load)
+    click.echo(f"{name}: the state agrees with the replies to all {load.calls} calls.")
+    shutil.rmtree(folder)
 
 
 @click.command(help=__doc__)
 @click.argument("commit")
+@click.option("--only", type=click.Choice(list(WORKLOADS)), multiple=True, help="wallets needs 0.4.0 or later.")
 @click.option("--partitions", default=4, show_default=True)
 @click.option("--calls", default=500, show_default=True, help="The number of calls after each step.")
-@click.option(
-    "--rate", default=40, show_default=True, help="Calls a second, each with a timer, a job and a workflow."
-)
-def main(commit, partitions, calls, rate):
-    old = commits.tree_of(commits.resolve(commit))
-    folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
-    shutil.copy(tallies.__file__, folder)
-    click.echo(f"After a failure, the logs stay in {folder}.")
-
-    async def run():
-        with ExitStack() as stack:
-            cluster = Cluster(folder, partitions, stack)
-            async with cluster.http:
-                await upgrade(cluster, old, calls, rate)
-                await downgrade_one(cluster, old)
-            click.echo(f"All {cluster.calls} calls took effect exactly once.")
-
-    asyncio.run(run())
-    shutil.rmtree(folder)
+@click.option("--rate", default=40, show_default=True, help="Calls a second.")
+def main(commit, only, partitions, calls, rate):
+    old_tree = commits.tree_of(commits.resolve(commit))
+    for name in only or WORKLOADS:
+        asyncio.run(run(name, old_tree, partitions, calls, rate))
 
 
 if __name__ == "__main__":

@@ -1,0 +1,107 @@
+"""Three nodes on NATS, each of which runs the old or the new release, and a client that retries among them."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections import Counter
+from contextlib import suppress
+
+from benchmarks import commits
+from ropewalk.host.system import end_with_parent, free_ports
+from ropewalk.storage.nats.local_servers import LocalServers, Ports
+from tests import patient_httpx as httpx
+from tests.waiting import Wait, pause_up_to
+
+NODES = range(3)
+TIMEOUT_S = 240
+RETRYABLE = (429, 503, 504)
+
+
+class Cluster:
+    def __init__(self, folder, old_tree, arguments, partitions, stack):
+        self.folder, self.arguments, self.partitions, self.stack = folder, arguments, partitions, stack
+        self.trees = {"old": old_tree, "new": commits.ROOT}
+        ports = iter(free_ports(12))
+        self.servers = LocalServers(folder, [Ports(next(ports), next(ports), next(ports)) for _ in NODES])
+        stack.callback(self.servers.stop_all)
+        self.ports = list(ports)
+        self.urls = [f"http://127.0.0.1:{port}" for port in self.ports]
+        self.processes, self.releases = {}, {}
+        self.http = httpx.AsyncClient(trust_env=False)
+        self.first_releases = {}
+        self.retries = Counter()  # By the releases that got a key first and that answered its retry.
+        self.lost_replies = 0
+
+    def start(self, node, release):
+        engine = f"nats://{','.join(self.servers.addresses)}?folder={self.folder}/node-{node}&name=node-{node}"
+        arguments = [*self.arguments, "--engine", engine, "--port", str(self.ports[node])]
+        variables = {"PYTHONPATH": str(self.trees[release]), "TALLY_PARTITIONS": str(self.partitions)}
+        with (self.folder / f"node-{node}.log").open("a") as log:
+            print(f"Starting the {release} release.", file=log, flush=True)
+            process = self.processes[node] = subprocess.Popen(
+                [sys.executable, "-m", "ropewalk", *arguments],
+                cwd=self.folder,
+                env=os.environ | variables,
+                stdout=log,
+                stderr=log,
+                preexec_fn=end_with_parent(),
+            )
+        self.releases[node] = release
+        self.stack.callback(process.wait)
+        self.stack.callback(process.kill)
+
+    async def restart(self, node, release, stop_signal=signal.SIGTERM):
+        self.processes[node].send_signal(stop_signal)
+        await asyncio.to_thread(self.processes[node].wait, TIMEOUT_S)
+        self.start(node, release)
+
+    async def becomes_healthy(self, node, timeout_s=TIMEOUT_S):
+        deadline = time.monotonic() + timeout_s
+        while self.processes[node].poll() is None and time.monotonic() < deadline:
+            with suppress(httpx.TransportError):
+                if (await self.http.get(f"{self.urls[node]}/health")).is_success:
+                    return True
+            await pause_up_to(0.4)
+        return False
+
+    async def send(self, node, path, body, key=None):
+        """Return the answer to a request, which is retried on the next node as a load balancer would."""
+        headers = {"Idempotency-Key": key} if key else {}
+        wait = Wait(f"an answer to {path} {body}", limit_s=TIMEOUT_S)
+        while True:
+            node %= len(NODES)
+            release = self.releases[node]
+            try:
+                response = await self.http.post(self.urls[node] + path, json=body, headers=headers)
+            except httpx.ConnectError:
+                pass
+            except httpx.TransportError:
+                self.lost_replies += 1
+            else:
+                if response.is_success:
+                    break
+                assert response.status_code in RETRYABLE, f"{release} node {node}: {response.text}"
+                self.lost_replies += response.status_code == 504
+            node += 1
+            await wait.pause(0.05)
+        if key in self.first_releases:
+            self.retries[self.first_releases[key], release] += 1
+        elif key:
+            self.first_releases[key] = release
+        return response.json()
+
+    async def read(self, node, path, body=None):
+        """Return this node's answer to a query. A refusal raises HTTPStatusError."""
+        response = await self.http.request("GET" if body is None else "POST", self.urls[node] + path, json=body)
+        return response.raise_for_status().json()
+
+    async def verify(self, prefix):
+        """Check that the replicas of the service under this path agree."""
+        command = [sys.executable, "-m", "ropewalk", "verify", "--url", self.urls[0] + prefix]
+        wait = Wait("replicas that can be compared", limit_s=TIMEOUT_S)
+        while status := await asyncio.to_thread(subprocess.call, command, timeout=TIMEOUT_S):
+            assert status == os.EX_TEMPFAIL
+            await wait.pause()

@@ -1,0 +1,143 @@
+"""The loads of a rolling upgrade, each with a model of the state that its replies imply.
+
+A call's number determines its request and its key, so a second call with that number is a retry.
+"""
+
+from abc import ABC, abstractmethod
+from collections import Counter
+from itertools import count
+from random import Random
+
+from ropewalk.core.partitioning import partition_of
+from ropewalk.systems.payments.ach.columns import check_digit
+from tests.rolling_upgrade import tallies
+from tests.waiting import until
+
+
+class Workload(ABC):
+    command = ""
+    prefixes = ("",)
+
+    def __init__(self, cluster):
+        self.cluster = cluster
+
+    async def prepare(self):  # noqa: B027
+        """Create the data that calls need."""
+
+    @abstractmethod
+    async def call(self, node, number):
+        """Return a reply, which every retry must repeat."""
+
+    @abstractmethod
+    def expected(self, replies):
+        """Return the state that these replies, by call number, imply."""
+
+    @abstractmethod
+    async def observed(self, node):
+        """Return the state as a node reports it."""
+
+
+class Tallies(Workload):
+    """Commands with a timer, a job and a workflow each."""
+
+    command = "serve tallies:app"
+
+    async def call(self, node, number):
+        body = {"owner": "call", "number": number}
+        return (await self.cluster.send(node, "/commands/begin", body, f"call-{number}"))["reply"]
+
+    def expected(self, replies):
+        return dict.fromkeys(tallies.KINDS, len(replies))
+
+    async def observed(self, node):
+        return {
+            kind: (await self.cluster.read(node, "/queries/counted_once", {"owner": kind}))["answer"]
+            for kind in tallies.KINDS
+        }
+
+
+class Wallets(Workload):
+    """Payments among a few wallets on all partitions, and a subscriber. Each amount is its call's number."""
+
+    command = "serve wallets:app wallets:audit --partitions {partitions}"
+    prefixes = ("/wallets", "/audit")
+    names = tuple(f"wallet-{number}" for number in range(32))
+
+    async def call(self, node, number):
+        source, target = Random(number).sample(self.names, 2)
+        body = {"source": source, "target": target, "amount": number}
+        response = await self.cluster.send(node, "/wallets/commands/pay", body, f"call-{number}")
+        if number % 20 == 0:
+            balances = (await self.cluster.send(node, "/wallets/queries/balances", {}))["answer"]
+            assert sum(balances.values()) == 0, f"A query saw half of a payment: {balances}"
+        return response["reply"]
+
+    def expected(self, replies):
+        changes = sorted(
+            (wallet["id"], wallet["version"], wallet["balance"], change)
+            for amount, (source, target) in replies.items()
+            for wallet, change in ((source, -amount), (target, amount))
+        )
+        versions, balances = Counter(), Counter()
+        for name, version, balance, change in changes:
+            versions[name] += 1
+            balances[name] += change
+            assert (version, balance) == (versions[name], balances[name]), f"{name} forks at version {version}"
+        return {**balances, **{str(number): 1 for number in replies}}
+
+    async def observed(self, node):
+        balances = await self.cluster.read(node, "/wallets/queries/balances", {})
+        deliveries = await self.cluster.read(node, "/audit/queries/deliveries", {})
+        return balances["answer"] | deliveries["answer"]
+
+
+class Payments(Workload):
+    """Transfers among two accounts of each shard. Each id and amount is its call's number."""
+
+    command = "up payments --partitions {partitions}"
+    totals = ("debits_posted", "credits_posted", "debits_pending", "credits_pending")
+
+    async def prepare(self):
+        cluster, self.accounts = self.cluster, []
+        routings = (f"{first}{check_digit(str(first))}" for first in count(99100000))
+        for shard in range(cluster.partitions):
+            routing = next(each for each in routings if partition_of(each, cluster.partitions) == shard)
+            await cluster.send(0, "/institutions", {"routing": routing, "name": f"BANK {shard}"}, routing)
+            for name in ("ada", "ben"):
+                account = {"routing": routing, "number": name, "overdraft": True}
+                await cluster.send(0, "/accounts", [account], routing + name)
+                self.accounts.append((await cluster.read(0, f"/institutions/{routing}/accounts/{name}"))["ledger_id"])
+
+    async def call(self, node, number):
+        """Return whether the money moved. It doesn't if the other shard is away for too long."""
+        debit, credit = Random(number).sample(self.accounts, 2)
+        transfer = {"id": str(number), "amount": str(number), "ledger": 840, "code": 1}
+        transfer |= {"debit_account_id": debit, "credit_account_id": credit}
+        key = f"call-{number}" if number % 2 else None  # The id alone must make a retry safe too.
+
+        async def decision():
+            (result,) = (await self.cluster.send(node, "/ledger/transfers", [transfer], key))["results"]
+            return None if result["status"] in ("prepared", "exists_undecided") else result["status"]
+
+        status = await until(decision, every_s=0.1)
+        assert status in ("created", "exists", "not_decided_in_time", "id_already_failed"), status
+        return status in ("created", "exists")
+
+    def expected(self, replies):
+        amounts = [number for number, has_moved in replies.items() if has_moved]
+        assert len(amounts) > 0.9 * len(replies), f"Only {len(amounts)} of {len(replies)} transfers were made."
+        state = {(account, total): 0 for account in self.accounts for total in self.totals}
+        for amount in amounts:
+            debit, credit = Random(amount).sample(self.accounts, 2)
+            state[debit, "debits_posted"] += amount
+            state[credit, "credits_posted"] += amount
+        return state | {"imbalance": 0}
+
+    async def observed(self, node):
+        accounts = await self.cluster.read(node, "/ledger/accounts/lookup", self.accounts)
+        books = await self.cluster.read(node, "/reports/trial-balance")
+        state = {(account["id"], total): int(account[total]) for account in accounts for total in self.totals}
+        return state | {"imbalance": books["debit_cents"] - books["credit_cents"]}
+
+
+WORKLOADS = {"tallies": Tallies, "wallets": Wallets, "payments": Payments}
