@@ -19,6 +19,7 @@ import click
 import msgspec
 
 from ropewalk.cli import workflow_runs as runs
+from ropewalk.cli_toolkit.app_option import add_app_option
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
@@ -306,3 +307,4 @@ _add_switch(job, "pause", "Start no more jobs of a queue. Running ones go on.")
 _add_switch(job, "resume", "Start the jobs of a paused queue again.")
 _add_switch(schedule, "pause", "Pause a schedule. Times that pass meanwhile don't run.")
 _add_switch(schedule, "resume", "Resume a paused schedule at its next time.")
+add_app_option(*job.commands.values(), *schedule.commands.values())

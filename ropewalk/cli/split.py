@@ -64,6 +64,7 @@ class Split(msgspec.Struct, frozen=True):
 @click.option("--cancel", is_flag=True, help="Cancel a running app's split, unless it has switched.")
 @click.option("--folder", type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
               help="Split a stopped service, in the folder that `--engine sqlite:FOLDER` names.")  # fmt: skip
+@click.option("--app", metavar="NAME", help="Which running app, if several run together.")
 @client_options
 def split(
     *,
@@ -74,6 +75,7 @@ def split(
     dry_run: bool,
     cancel: bool,
     folder: Path | None,
+    app: str | None,
     url: str,
     as_json: bool,
 ) -> None:
@@ -87,10 +89,12 @@ def split(
     in FOLDER.before-split.
     """
     url_source = click.get_current_context().get_parameter_source("url")
+    if app is not None and (service is not None or folder is not None):
+        raise click.UsageError("--app names a running app. Leave out SERVICE and --folder.")
     if cancel:
         if dry_run or any(each is not None for each in (partitions, key, table, folder)):
             raise click.UsageError("--cancel takes only --url, and the app's name if the node runs several.")
-        cancel_online(url, service, as_json=as_json)
+        cancel_online(url, app or service, as_json=as_json)
         return
     if (partitions is None) == (key is None):
         raise click.UsageError("Give either --partitions or --key.")
@@ -102,7 +106,7 @@ def split(
             raise click.UsageError(
                 "Give --folder for a stopped service. For a running app, give --url and no module."
             )
-        split_online(url, SplitRequest(partitions, key, table, service, dry_run), as_json=as_json)
+        split_online(url, SplitRequest(partitions, key, table, app or service, dry_run), as_json=as_json)
     elif partitions is None or dry_run or url_source is ParameterSource.COMMANDLINE:
         raise click.UsageError(
             "--url, --key and --dry-run are for a running app, and --folder for a stopped service."

@@ -10,6 +10,7 @@ import click
 import msgspec
 
 from ropewalk.cli.serve import found_service
+from ropewalk.cli_toolkit.app_option import add_app_option
 from ropewalk.cli_toolkit.client import (
     URL,
     CommandClient,
@@ -145,3 +146,6 @@ def misfit(service: Service, id_: str, name: str, journal: Sequence[Entry]) -> s
     replay = replayed(id_, workflow_of(function), journal)
     replay.close()
     return replay.misfit
+
+
+add_app_option(*workflow.commands.values())

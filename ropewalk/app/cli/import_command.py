@@ -7,6 +7,7 @@ Promise:    rows are applied in the file's order, as `serving.batches` keeps it,
 Checked by: tests/app/test_import.py, test_import_runs.py
 """
 
+import re
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import tzinfo
@@ -33,6 +34,7 @@ from ropewalk.app.imports.messages import (
 from ropewalk.app.imports.row_files import Row, RowReader
 from ropewalk.app.imports.runs import ImportRun, Intent
 from ropewalk.app.imports.spool import RowSpool, parents_first
+from ropewalk.cli_toolkit.app_option import add_app_option
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
@@ -58,6 +60,9 @@ _BATCH_ROWS: Final = 250
 _BATCH_BYTES: Final = 512 * 1_024
 _PATIENCE_S: Final = 60.0
 """How long one batch is retried, through overload or a failover."""
+
+_COPY_MARKS: Final = re.compile(r"^Copy of |(?: -)? [Cc]opy(?: \d+)?| ?\(\d+\)")
+"""The additions of browsers, file managers and spreadsheets to the name of a copy."""
 
 _DESCRIBED: Final = json_with(commands={str: json_with(properties=dict, required=[str])}, components={str: dict})
 _RESULTS: Final = json_with(results=[dict])
@@ -91,7 +96,8 @@ def import_rows(
     Refused rows are listed with their line, and the exit code is then 1.
 
     After Ctrl-C, or after correcting rows, run it again: no row takes effect twice while the app remembers request
-    ids, which is a day by default. Another file with the same name and some equal rows needs --again or --resume.
+    ids, which is a day by default. Later it needs --again or --resume, as does another file with the same name and
+    some equal rows.
     """
     if resume and again:
         raise click.UsageError("Use either --resume or --again.")
@@ -106,7 +112,7 @@ def import_rows(
             renamed=renamed,
             ignored=ignored,
             notation=Notation(decimal_mark, date_order, dialect=dialect, zone=zone),
-            exported_fields=described.get("tables", {}).get(file.name.partition(".")[0], ()),
+            exported_fields=described.get("tables", {}).get(_COPY_MARKS.sub("", file.name.partition(".")[0]), ()),
             validated_tables={table: described["tables"][table] for table in validated},
             warn=warn,
         )
@@ -129,6 +135,9 @@ def import_rows(
         print_result(run.counts, _summary(run.counts, again=again), as_json=as_json)
     if run.counts.refused:
         raise click.exceptions.Exit(1)
+
+
+add_app_option(import_rows)
 
 
 def _description(client: CommandClient, command: str, url: str) -> Mapping[str, Any]:
@@ -183,8 +192,6 @@ class _Import:
             self._is_recorded = False
             return
         self._run.follow(last.record, last.age_s, intent)
-        if self._run.notice:
-            warn(self._run.notice)
         if checks_zones and (fields := rows.naive & {*last.aware_fields}):
             self._check_zones(fields)
         for table in last.self_references:
