@@ -43,7 +43,7 @@ from ropewalk.app.store.read_sets import note_clock
 from ropewalk.app.testing import AppTest
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import cancel_in
-from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints
+from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints, update_implied_references
 from ropewalk.app.transactions.tables import Table, check_fields
 from ropewalk.app.transactions.transaction import current
 from ropewalk.app.workflows import Workflow
@@ -169,8 +169,9 @@ class App:
         of a `replicated` table: reads are local, and a write is atomic in all.
 
         `references={"customer": customers}` refuses a row whose customer doesn't exist, and the deletion of a
-        customer that has rows. With `on_delete={"customer": "cascade"}`, those rows are deleted too. `expires` names
-        a datetime field, at which a row is deleted. None in any of these fields exempts a row.
+        customer that has rows. With `on_delete={"customer": "cascade"}`, those rows are deleted too, and with
+        "set_null" their field becomes None. `expires` names a datetime field, at which a row is deleted. None in any
+        of these fields exempts a row.
 
         `follows` names a table in the linked PostgreSQL database. This one then has a read-only copy of the columns
         that are named like its fields. Without the option again, the app owns the rows.
@@ -220,6 +221,7 @@ class App:
         add_constraints(definition, self.code.tables.values(), references or {}, on_delete or {}, expires)
         add_implied_indexes(definition)
         self.code.tables[name] = definition
+        update_implied_references(self.code.tables.values())
         return Table(definition)
 
     @overload
@@ -781,13 +783,16 @@ class App:
 
         return lifespan
 
-    def router(self, *functions: Function[Any, Any], get: bool = True, **options: Any) -> "APIRouter":
+    def router(
+        self, *functions: Function[Any, Any], get: bool = True, by_alias: bool = False, **options: Any
+    ) -> "APIRouter":
         """Return a FastAPI router for these commands and queries, at the paths of `ropewalk serve`.
 
         `options` are those of `APIRouter`, such as `prefix`, `tags` and `dependencies`. `needs` and `owner` are
         checked for the `Caller` that a dependency sets as `request.state.caller`. Without one, they are checked for
         the request's credential if the app was opened with a strict `access=` folder, and otherwise not at all.
-        With `get=False` queries answer only POST, and so can't be live.
+        With `get=False` queries answer only POST, and so can't be live. With `by_alias`, results have the aliases
+        of Pydantic's models, as on FastAPI's own routes.
         """
         from ropewalk.app.serving.fastapi_routes import router_of
 
@@ -796,7 +801,7 @@ class App:
             raise AppUsageError(f"List commands and queries of {self.name}, without `using`: `app.router(f, g)`.")
         if internal := [each.name for each in functions if isinstance(each, Command) and each.is_internal]:
             raise AppUsageError(f"{internal[0]} is internal, so it can't have a route. Leave it out.")
-        return router_of(functions, self._opened, get=get, **options)
+        return router_of(functions, self._opened, get=get, by_alias=by_alias, **options)
 
     def asgi(self, *, allow: "Allow | None" = None, imports: bool = False) -> "ASGIApp":
         """Return an ASGI application with the console, health, metrics, backup and webhooks, to mount at any prefix.

@@ -88,12 +88,16 @@ class EmbeddedBackend:
 
     def call_sync(self, function: Function[Any, Any], call: Call, options: Options) -> bytes:
         """Send a command or query from another thread, and block until it is answered."""
+        return self.call_with_token_sync(function, call, options)[0]
+
+    def call_with_token_sync(self, function: Function[Any, Any], call: Call, options: Options) -> tuple[bytes, str]:
+        """Do as `call_sync` does, and return the token too."""
         if asyncio._get_running_loop() is self._loop:
             raise AppUsageError(
                 f"`call_sync` would block the event loop that must answer it. Use `await {function.name}.call(…)`."
             )
         self._check_process()
-        return asyncio.run_coroutine_threadsafe(self.call(function, call, options), self._loop).result()
+        return asyncio.run_coroutine_threadsafe(self.call_with_token(function, call, options), self._loop).result()
 
     def watch(self, function: Function[Any, Any], call: Call, options: Options) -> Updates:
         """Subscribe to a query from any event loop."""

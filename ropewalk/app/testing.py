@@ -319,6 +319,10 @@ class AppTest:
         """Run a command or query at once. The token is empty, since every read sees all writes."""
         return self.call_sync(function, call, options), ""
 
+    def call_with_token_sync(self, function: Function[Any, Any], call: Call, options: Options) -> tuple[bytes, str]:
+        """Do as `call_sync` does, and return an empty token too."""
+        return self.call_sync(function, call, options), ""
+
     def watch(self, function: Function[Any, Any], call: Call, options: Options) -> Updates:
         """Subscribe to a query. A new result is ready when the call that has caused it returns."""
         feed = self._feeds.setdefault(function.home_of(call, self._partitioning), InlineFeed())

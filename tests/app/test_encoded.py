@@ -360,3 +360,25 @@ def test_a_retry_with_an_encrypted_argument_gets_the_first_reply(hint, kind, par
             call(row(id=1, x="other"))
         assert seen == ["secret"]
         assert b"secret" not in logged(test)
+
+
+@pytest.mark.parametrize("shape", ["bare", "model", "dataclass"])
+def test_a_ciphertext_does_not_choose_the_partition_of_a_call(shape):
+    app, seen = App("visits"), []
+    classes = {"model": create_model("Visit", x=ENCRYPTED), "dataclass": make_dataclass("Visit", [("x", ENCRYPTED)])}
+    hint = classes.get(shape, ENCRYPTED)
+
+    @app.command
+    def note(given: hint) -> None:
+        seen.append(given)
+        later.using(after=timedelta(1)).enqueue()
+
+    @app.command
+    def later() -> None:
+        pass
+
+    with app.test(partitions=4) as test:
+        for _ in range(5):
+            note.using(key="once").call_sync("secret" if shape == "bare" else hint(x="secret"))
+        assert len(seen) == 1
+        assert not any(each in logged(test) for each in (b"secret", b"secret".hex().encode()))

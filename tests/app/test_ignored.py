@@ -8,8 +8,8 @@ import msgspec
 import pytest
 from pydantic import AfterValidator, BaseModel
 
-from ropewalk import App, Flow
-from ropewalk.app import Stored
+from ropewalk import App, Flow, Refuse
+from ropewalk.app import AppUsageError, Stored
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.ignored import warn_once
 from tests.app.test_deploys import machine_of, version
@@ -33,6 +33,29 @@ def test_a_private_attribute_that_is_not_sent_is_named_once(caplog):
     session._token = "secret"
     returned(list[Session], [session, session])
     assert (caplog.text.count("`_token` of Session"), "secret" in caplog.text) == (1, False)
+
+
+def test_a_call_is_refused_if_it_reads_a_lost_private_attribute_that_is_no_cache():
+    class Cart(BaseModel):
+        _discount: int = 0
+        _total: int | None = None
+        _prices: dict = {}
+
+        @property
+        def total(self):
+            self._total = self._total or self._prices.setdefault("tea", 10)
+            return self._total - self._discount
+
+    @(app := App("carts")).command
+    def pay(carts: list[Cart]) -> int:
+        return sum(each.total for each in carts)
+
+    with app.test():
+        cart = Cart()
+        assert cart.total == pay.call_sync([cart]) == 10
+        cart._discount = 3
+        with pytest.raises(AppUsageError, match="`_discount` of Cart"):
+            pay.call_sync([cart])
 
 
 def test_a_result_that_loses_maxlen_is_reported(caplog):
@@ -91,7 +114,7 @@ def test_rows_that_a_new_hook_refuses_are_named_until_they_are_corrected():
     ("lookup", "right", "wrong"),
     [("get", "1", (1,)), ("__contains__", 1, b"1"), ("find", None, b"1"), ("tag", "a", ["a"]), ("code", 7, 7.5)],
 )
-def test_a_lookup_by_a_type_that_has_no_conversion_is_reported(caplog, lookup, right, wrong):
+def test_a_lookup_by_a_type_that_has_no_conversion_is_refused(caplog, lookup, right, wrong):
     app, values = App("lookups"), [wrong, right]
     table = app.table(msgspec.defstruct("Item", [("id", int), ("tags", list[str]), ("code", str | None)]))
     indexes = {"tag": table.index(each="tags").find, "code": table.unique("code").get}
@@ -102,8 +125,8 @@ def test_a_lookup_by_a_type_that_has_no_conversion_is_reported(caplog, lookup, r
 
     with app.test():
         assert (exists.call_sync(), caplog.text) == (False, "")
-        assert not exists.call_sync()
-    assert f"a lookup by {type(wrong).__name__} finds nothing (" in caplog.text
+        with pytest.raises(Refuse, match=f"compared with this {type(wrong).__name__}"):
+            exists.call_sync()
 
 
 @pytest.mark.parametrize(

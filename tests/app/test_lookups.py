@@ -64,13 +64,12 @@ def lookups(hint, stored, given, partitions):
         (int | str, 7, "7", 0),
         (Decimal, Decimal("-1.1"), "-1.10", 1),
         (str, "7", 7, 1),
-        (str, "1", True, 0),
+        (UUID, ID, 7, 0),
         (str, str(ID), ID, 1),
         (UUID, ID, str(ID), 1),
         (UUID, ID, "new", 0),
         (date, DAY, "2027-04-01", 1),
         (date, DAY, NAIVE, 1),
-        (date, DAY, NAIVE.replace(hour=9), 0),
         (datetime, AWARE, "2027-04-01T02:00:00+02:00", 1),
         (datetime, AWARE, AWARE.replace(hour=9), 0),
         (datetime, NAIVE, NAIVE, 1),
@@ -84,3 +83,9 @@ def lookups(hint, stored, given, partitions):
 def test_all_lookups_agree(hint, stored, given, outcome, partitions):
     with lookups(hint, stored, given, partitions) as (count, ways):
         assert {way: count.call_sync(way) for way in ways} == dict.fromkeys(ways, outcome)
+
+
+@pytest.mark.parametrize(("stored", "given"), [("1", True), (DAY, NAIVE.replace(hour=9)), (AWARE, 1_806_537_600)])
+def test_a_value_without_an_equal_in_the_declared_type_is_refused(stored, given):
+    with lookups(type(stored), stored, given, 2) as (count, ways):
+        assert [*map(count.call_sync, ways)] == [0 if "computed" in way else "invalid_key" for way in ways]

@@ -373,6 +373,8 @@ def test_a_change_that_a_hook_undoes_is_refused_but_not_one_that_it_normalizes(k
         for name, value in ("balance", 5), ("notes", ["a"]):
             with pytest.raises(Refuse, match=f"overwrites `{name}`"):
                 do(**{name: value})
+            with pytest.raises(Refuse, match=f"overwrites `{name}`"):
+                do(code="b", **{name: value})
         do(code="A")
         do(updated=-1)
         assert (read().code, read().updated > 0) == ("a", True)

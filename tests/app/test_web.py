@@ -6,8 +6,11 @@ from decimal import Decimal
 
 import pytest
 from fastapi import Depends, FastAPI, HTTPException, Request, Response
+from pydantic import BaseModel, Field, computed_field, field_serializer
 
-from ropewalk.app import AppUsageError
+from ropewalk.app import App, AppUsageError, Page
+from ropewalk.app.serving.schemas import FIELD_NAMES
+from ropewalk.storage.read_levels import AtLeast
 from tests.app.bank import KINDS, bank
 
 with warnings.catch_warnings():
@@ -196,3 +199,37 @@ def test_the_operators_paths_reach_an_app_in_another_thread():
         client = local(program(b))
         assert client.post("/commands/register", json={"id": "ada"}).json()["reply"] == ADA
         assert client.get("/my/ops/console").status_code == 200
+
+
+def test_results_can_have_aliases_without_being_serialized_twice():
+    class Price(BaseModel):
+        net_cents: int = Field(0, serialization_alias="netCents")
+        doubled = field_serializer("net_cents")(lambda cents: cents * 2)
+
+    class Offer(BaseModel):
+        by_shop: dict[str, Price] = Field(alias="byShop")
+
+        @computed_field(alias="shopCount")
+        def shop_count(self) -> int:
+            return len(self.by_shop)
+
+    @(app := App("offers")).query
+    def listed(offer: Offer) -> Page[Offer]:
+        return Page([offer], None)
+
+    (api := FastAPI()).include_router(app.router(listed, by_alias=True))
+    given = {"byShop": {"by_shop": {"net_cents": 4}}}
+    with app.test():
+        for headers in {}, {FIELD_NAMES: "python"}:
+            answer = local(api).post("/queries/listed", json={"offer": given}, headers=headers).json()["answer"]
+            assert answer["items"] == [Offer(**given).model_dump(by_alias=not headers)]
+    assert [*api.openapi()["components"]["schemas"]["Offer"]["properties"]] == ["byShop", "shopCount"]
+
+
+@pytest.mark.slow
+def test_a_python_caller_reads_with_the_token_of_its_write():
+    b = bank("pydantic")
+    with local(program(b)) as client:
+        _, written = b.register.call_with_token_sync(**ADA)
+        account, read = client.portal.call(b.account.using(level=AtLeast(written)).call_with_token, "ada")
+    assert (account.balance, bool(written), read.merged(written)) == (10, True, read)

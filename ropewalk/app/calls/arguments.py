@@ -28,7 +28,6 @@ from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import NESTING_MAX
 from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of
 from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
-from ropewalk.app.rows.ignored import warn_of_private_attributes
 from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows, marks_of
 from ropewalk.app.rows.stored import is_stored_row
@@ -64,7 +63,7 @@ class Arguments:
         self.has_code = any(each.has_code and each.classes for each in self._codecs.values())
         self.restored = [name for name, each in self._codecs.items() if is_stored_row(each.type)]
         """The parameters of type `Stored[…]`."""
-        self._has_private = any(
+        self.has_private = any(
             getattr(cls, "__private_attributes__", None) for each in self._codecs.values() for cls in each.classes
         )
         self._unstable = [name for name, each in self._codecs.items() if each.has_code or each.has_factories]
@@ -173,9 +172,6 @@ class Arguments:
                 raise self._invalid_value(name, error) from error
             given[name] = Raw(json or stored)
         values = self._validated(given, exact)
-        if self._has_private:
-            for name, value in arguments.items():
-                warn_of_private_attributes(value, values[name], self._function_name)
         if enqueuer is None or not self._has_classes:
             return self._object(given, values, validated, is_stored=is_stored), values
         if not self.rows.may_stamp(enqueuer):

@@ -43,7 +43,7 @@ from ropewalk.app.errors import AppUsageError, Refuse, line_of, line_that_raised
 from ropewalk.app.limits import LINK_ENTRY_BYTES_MAX
 from ropewalk.app.messages import Call, value_in
 from ropewalk.app.rows.codecs import INVALID, Codec, is_invalid_model, reason_of, to_json
-from ropewalk.app.rows.ignored import warn_once
+from ropewalk.app.rows.ignored import check_private_attributes, warn_once
 from ropewalk.app.rows.origins import TRACKED, nested_rows, note_restored, remember_argument
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.sharding.routing import BATCH_KEY, RoutingRule, default_rule, hinted_rule, possible_rules
@@ -59,6 +59,7 @@ from ropewalk.core.earlier_ids import EarlierId
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.partitioning import Partitioning, partition_of
 from ropewalk.core.signatures import signature_of
+from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.arguments import as_priority, as_request_id, check_deadline, check_level
@@ -125,6 +126,10 @@ class Backend(Protocol):
         self, function: "Function[Any, Any]", call: Call, options: Options
     ) -> tuple[bytes, str]:
         """Do as `call` does, and also return the token of the state that answered."""
+        ...
+
+    def call_with_token_sync(self, function: "Function[Any, Any]", call: Call, options: Options) -> tuple[bytes, str]:
+        """Do as `call_sync` does, and also return the token."""
         ...
 
     def watch(self, function: "Function[Any, Any]", call: Call, options: Options) -> Updates:
@@ -212,6 +217,27 @@ class Function(Generic[P, R]):
         """Do as `call` does, and block until it is done. For scripts, tests, Django and other threads."""
         call = self._outgoing(args, kwargs)
         return self.result_in(self._backend().call_sync(self, call, self._options))
+
+    @property
+    def call_with_token(self) -> Callable[P, Coroutine[Any, Any, tuple[R, VectorClock]]]:
+        """Do as `call` does for a command or query, and also return a token for `using(level=AtLeast(token))`."""
+        self._check_has_token()
+        return self._call_with_token
+
+    async def _call_with_token(self, *args: P.args, **kwargs: P.kwargs) -> tuple[R, VectorClock]:
+        reply, token = await self._backend().call_with_token(self, self._outgoing(args, kwargs), self._options)
+        return self.result_in(reply), VectorClock.parse(token)
+
+    def call_with_token_sync(self, *args: P.args, **kwargs: P.kwargs) -> tuple[R, VectorClock]:
+        """Do as `call_with_token` does, and block until it is done."""
+        self._check_has_token()
+        reply, token = self._backend().call_with_token_sync(self, self._outgoing(args, kwargs), self._options)
+        return self.result_in(reply), VectorClock.parse(token)
+
+    def _check_has_token(self) -> None:
+        self._check_outside()
+        if not isinstance(self, Command | Query):
+            raise AppUsageError(f"Only commands and queries have tokens. Use `{self.name}.call(…)`.")
 
     def using(
         self,
@@ -384,7 +410,7 @@ class Function(Generic[P, R]):
         parameters = self.signature.parameters
         if (name := self.partition_by) is not None:
             return hinted_rule(name, self.codecs[name], parameters[name].default)
-        required = {name: self.codecs[name].type for name in parameters if name in self._required}
+        required = {name: self.codecs[name] for name in parameters if name in self._required}
         return default_rule(required, self.code.tables.values())
 
     def home_of(self, call: Call, partitions: Partitioning) -> int:
@@ -499,6 +525,9 @@ class Function(Generic[P, R]):
             except TypeError as error:
                 raise TypeError(f"{self.name}(): {error}") from None
         encoded = self.arguments.encode(values, is_stored=is_enqueued or self.may_be_async, enqueuer=CURRENT.get())
+        if self.arguments.has_private:
+            for name, value in values.items():
+                check_private_attributes(value, encoded[1][name], self.function, self.name)
         if is_enqueued:
             return Call(self.name, encoded[0], "" if self.partition_by is None else self.partition_key(encoded[1]))
         return self._call_with(*encoded)
@@ -700,13 +729,14 @@ class Command(EnqueuableFunction[P, R]):
             raise AppUsageError(f"{call.name} is internal, so only the app can enqueue it.")
 
     def _repeatable(self, call: Call) -> Call:
-        """Return the call without random ciphertexts, so its retry is equal, unless that exposes their values."""
+        """Return the call without random ciphertexts, so that its retry is equal."""
         if (json := self.arguments.repeatable(call.arguments)) == call.arguments:
             return call
         # Enqueued commands store the routing key.
         if not call.partition_key and self.routing_rule.key_of(json) != self.routing_rule.key_of(call.arguments):
-            warn_once(f"{self.name} is routed by a ciphertext, so a retry can't find its reply. Set `partition_by`.")
-            return call
+            raise AppUsageError(
+                f"{self.name} is routed by a ciphertext, so a retry may run again. Set `partition_by`."
+            )
         return call if getattr(self._backend(), "is_remote", False) else self.stored_call(json)
 
     def _inherited_key(self, enqueuer: Call) -> str:

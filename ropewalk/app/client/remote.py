@@ -31,7 +31,7 @@ from ropewalk.app.errors import AppUsageError
 from ropewalk.app.jobs import RESULT_WAIT_S, STARTS_MAX, AnswerCall, Job, KeyedStart, QueuedFunction, ResultCall
 from ropewalk.app.messages import Call
 from ropewalk.app.serving.routes import path_of
-from ropewalk.app.serving.schemas import result_member
+from ropewalk.app.serving.schemas import FIELD_NAMES, result_member
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, sentence
 from ropewalk.host.background_loop import BackgroundLoop
@@ -91,7 +91,7 @@ class Connection:
             raise AppUsageError('Pass one or more URLs, as in `app.connect("http://a:8080", "http://b:8080")`.')
         for url in urls:
             check_url(url)
-        self._on_close = on_close
+        self._on_close, headers = on_close, {**headers, FIELD_NAMES: "python"}
         self._live, self._subscriptions = LiveClient(urls, headers, credentials), Subscriptions()
         self._thread = BackgroundLoop(partial(_open, name, urls, dict(headers), credentials), name="ropewalk client")
 
@@ -124,6 +124,10 @@ class Connection:
     def call_sync(self, function: Function[Any, Any], call: Call, options: Options) -> bytes:
         """Send a command or query, and block until it is answered."""
         return self._thread.resource().ask_sync(_remote_call(function, call, options))[0]
+
+    def call_with_token_sync(self, function: Function[Any, Any], call: Call, options: Options) -> tuple[bytes, str]:
+        """Do as `call_sync` does, and return the token too."""
+        return self._thread.resource().ask_sync(_remote_call(function, call, options))
 
     def watch(self, function: Function[Any, Any], call: Call, options: Options) -> Updates:
         """Subscribe to a query. The background thread reads its stream, so a slow watcher has no backlog."""

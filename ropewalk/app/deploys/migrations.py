@@ -86,10 +86,6 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
             )
         has_rows = row_count(before, store) > 0 or has_versions(before, store) or may_get_rows
         tables[name] = _reconciled_table(before, definition, numbers, has_rows=has_rows, inherits=is_earlier)
-        for index in definition.indexes:
-            if index.target is not None:
-                indexes = tables[name].indexes
-                indexes[index.name] = replace(indexes[index.name], target=tables[index.target.name].number)
         # Release 0.3.0 stored no types, and can't run code that sets `schema_version`.
         if before.omits_stamps or (name in stored.tables and not before.types):
             omits = code.schema_version.number == 1 and tables[name].upgrades == before.upgrades
@@ -97,6 +93,11 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
         if tables[name].upgrades != before.upgrades and stored.history:
             rules = stored.history[-1].rules[-1]
             tables[name] = replace(tables[name], outdated_rules="" if rules in code.schema_version.rules else rules)
+    for name, definition in code.tables.items():
+        for index in definition.indexes:
+            if index.target is not None:
+                indexes = tables[name].indexes
+                indexes[index.name] = replace(indexes[index.name], target=tables[index.target.name].number)
     dropped = [prefix_of(number) for number in sorted(_numbers(stored.tables) - _numbers(tables))]
     garbage = [(start, start + END) for prefix in dropped for start in (prefix, COUNTS + prefix)]
     expiring = [each for table in stored.tables.values() for each in table.indexes.values() if each.expires]

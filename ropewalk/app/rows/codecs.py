@@ -285,8 +285,14 @@ class Codec:
         """As `json_schema`, for `dump_public`."""
         if self._adapter is None or not (self.has_code or self.has_decimals):
             return self.json_schema
+        return self.serialization_schema(by_alias=False)
+
+    def serialization_schema(self, *, by_alias: bool) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return the schema of what the type's library writes."""
+        if self._adapter is None:
+            return self.json_schema
         template = _REFERENCE.format("{model}")
-        schema = self._adapter.json_schema(by_alias=False, ref_template=template, mode="serialization")
+        schema = self._adapter.json_schema(by_alias=by_alias, ref_template=template, mode="serialization")
         return schema, schema.pop("$defs", {})
 
     @cached_property

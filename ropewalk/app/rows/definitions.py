@@ -55,6 +55,10 @@ class IndexDefinition(msgspec.Struct, eq=False, dict=True):
     target: "TableDefinition | None" = None
     """The table to which the fields refer. For this, `cascades` and `expires`, see `table_options`."""
     cascades: bool = False
+    nulled: Sequence[str] = ()
+    """The fields that become None when the referenced row is deleted."""
+    is_implied: bool = False
+    """True for a reference that only the row's class declares, as an SQL foreign key."""
     expires: bool = False
 
     def __post_init__(self) -> None:

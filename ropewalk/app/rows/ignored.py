@@ -3,12 +3,16 @@
 Checked by: tests/app/test_ignored.py
 """
 
+import dis
+import inspect
 import logging
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
+from ropewalk.app.errors import AppUsageError
 from ropewalk.app.rows.forms import contents, same
 from ropewalk.app.rows.origins import all_rows
 
@@ -21,18 +25,41 @@ def warn_once(message: str) -> None:
     LOG.warning("%s", message)
 
 
-def warn_of_private_attributes(sent: Any, received: Any, function_name: str) -> None:
-    """Warn if a model in an argument arrives with other private attributes than it had."""
+def check_private_attributes(sent: Any, received: Any, function: Callable[..., Any], function_name: str) -> None:
+    """Warn if a model in an argument loses a private attribute. Raise AppUsageError if the function reads it."""
     for old, new in zip(all_rows(sent), all_rows(received), strict=False):
         for name, value in (getattr(old, "__pydantic_private__", None) or {}).items():
             # The attribute may be any object, whose comparison may fail.
             with suppress(Exception):
                 if same(value, getattr(new, name)):
                     continue
-            warn_once(
-                f"The private attribute `{name}` of {type(old).__name__} is not sent to {function_name}. "
-                "If the function needs its value, make it a field or another argument."
-            )
+            loss = f"The private attribute `{name}` of {type(old).__name__} is not sent to {function_name}"
+            if _is_unassigned(new, name) and name in _attributes_only_read(function, type(new)):
+                raise AppUsageError(f"{loss}, which reads it. Make it a field or another argument.")
+            warn_once(f"{loss}. If the function needs its value, make it a field or another argument.")
+
+
+def _is_unassigned(model: Any, name: str) -> bool:
+    """Return True unless a private attribute is derived, made by a factory, or a collection, which may be a cache."""
+    declared = getattr(model, "__private_attributes__", {}).get(name)
+    return declared is not None and getattr(model, name, declared.default) is declared.default
+
+
+@lru_cache(maxsize=1_024)
+def _attributes_only_read(function: Callable[..., Any], cls: type) -> set[str]:
+    """Return the attributes that a function, and the methods of a class that it names, read but never assign."""
+    read, assigned = set[str](), set[str]()
+    codes = [getattr(inspect.unwrap(function), "__code__", None)]
+    for code in filter(None, codes):
+        codes += filter(inspect.iscode, code.co_consts)
+        for each in dis.get_instructions(code):
+            if each.opname == "STORE_ATTR":
+                assigned.add(each.argval)
+            elif each.opname in ("LOAD_ATTR", "LOAD_METHOD") and each.argval not in read:
+                read.add(each.argval)
+                member = inspect.getattr_static(cls, each.argval, None)
+                codes.append(getattr(getattr(member, "fget", member), "__code__", None))
+    return read - assigned
 
 
 def deque_bounds(value: Any) -> list[int]:

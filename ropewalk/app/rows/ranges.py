@@ -142,10 +142,10 @@ class LookupTypes:
 def lookup_prefix(
     values: Sequence[object], fields: Sequence[RangeField], first_key: FirstKey, sample: FirstKey
 ) -> bytes:
-    """Encode valid key values in their fields' types, where that is exact. Others stay, and so find nothing.
+    """Encode valid key values in their fields' types, where that is exact. Other texts and ids find nothing.
 
-    `sample` reads only the own partition, which usually shows that a type is right. Raises Refuse for a date or
-    datetime that doesn't say which of the indexed datetimes it means.
+    `sample` reads only the own partition, which usually shows that a type is right. Raises Refuse for any other
+    value, and for a date or datetime that doesn't say which of the indexed datetimes it means.
     """
     prefix = b""
     for value, field in zip(values, fields, strict=False):
@@ -164,6 +164,11 @@ def is_list_field(row_type: type, name: str) -> bool:
     """Return True if a field is declared as a list, tuple or set, which may be optional."""
     form = _form_of(row_type, name)
     return all(isinstance(each, ArrayForm | TupleForm) for each in _alternatives(form))
+
+
+def is_optional_field(row_type: type, name: str) -> bool:
+    """Return True if a field is declared with `| None`."""
+    return isinstance(_form_of(row_type, name), OptionalForm)
 
 
 def _form_of(row_type: type, name: str) -> Form:
@@ -226,6 +231,10 @@ def _lookup_key(value: object, field: RangeField, prefix: bytes, first_key: Firs
             detail = f"{field.label} has {stored[0].name}, which can't be compared with {own.name} ({user_line()})."
             raise Refuse("invalid_key", f"{detail} {advice}", 422)
     elif own not in kinds and not isinstance(value, str):
+        # A program may try an id in several tables, and a computed index may have values of several types.
+        if field.kinds and not all({int, UUID}.intersection(kind.classes) for kind in (own, *kinds)):
+            detail = f"{field.label} has {names}, which can't be compared with this {type(value).__name__}"
+            raise Refuse("invalid_key", f"{detail} ({user_line()}). Convert the value.", 422)
         warn_once(
             f"{field.label} has {names}, so a lookup by {type(value).__name__} finds nothing ({user_line()}). "
             "Convert the value."

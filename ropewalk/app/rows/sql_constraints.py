@@ -1,10 +1,10 @@
-"""The constraints that a SQLModel table class declares for SQL. Unique columns become unique indexes.
+"""The constraints that a SQLModel table class declares for SQL. They become unique indexes and references.
 
-Checked by: tests/app/test_row_rules.py
+Checked by: tests/app/test_row_rules.py, tests/app/constraints/test_foreign_keys.py
 """
 
 from collections.abc import Collection, Iterator
-from typing import Any
+from typing import Any, cast
 
 from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.rows.ignored import warn_once
@@ -24,14 +24,40 @@ def remove_implied_indexes(table: TableDefinition, unique: Collection[str]) -> N
     table.indexes[:] = [each for each in table.indexes if each.name not in names]
 
 
+def foreign_keys(tables: Collection[TableDefinition]) -> Iterator[tuple[TableDefinition, list[str], TableDefinition]]:
+    """Yield the table, fields and target of each foreign key that names the key of one of these tables.
+
+    A class with several tables, such as an archive, doesn't say which of them a foreign key means.
+    """
+    by_name: dict[str, list[TableDefinition]] = {}
+    for table in tables:
+        if (mapper := getattr(table.row_type, "__mapper__", None)) is not None:
+            by_name.setdefault(mapper.local_table.fullname, []).append(table)
+    mapped = {name: each[0] for name, each in by_name.items() if len(each) == 1}
+    for table in mapped.values():
+        for kind, constraint, fields in _constraints(table.row_type):
+            if kind != "ForeignKeyConstraint":
+                continue
+            name = constraint.elements[0].target_fullname.rpartition(".")[0]
+            if target := mapped.get(f"{constraint.table.metadata.schema}.{name}") or mapped.get(name):
+                field_of = {
+                    column.key: field for field, column in cast(Any, target.row_type).__mapper__.columns.items()
+                }
+                referenced = [field_of.get(each.target_fullname.rpartition(".")[2]) for each in constraint.elements]
+                if {*referenced} == {*target.key}:
+                    yield table, [fields[referenced.index(each)] for each in target.key], target
+
+
 def warn_of_sql_constraints(table: TableDefinition) -> None:
     """Warn of the constraints that the app must declare itself, unless it has."""
     name = table.row_type.__name__
     references = [{*dict(each.fields)} for each in table.indexes if each.target is not None]
     has_computed = any(each.is_unique and (each.key or each.where) for each in table.indexes)
     for kind, constraint, fields in _constraints(table.row_type):
-        if kind == "ForeignKeyConstraint" and set(fields) not in references:
-            warn_once(f"A {kind} of {name} is not enforced. Declare it with `references=` in app.table(…).")
+        if kind == "ForeignKeyConstraint" and set(fields) not in references and not table.follows:
+            warn_once(
+                f"A {kind} of {name} on `{fields[0]}` is not enforced. Use `references=`, or check it in commands."
+            )
         elif kind == "CheckConstraint" and not comparisons_in(constraint, table.row_type):
             warn_once(f"A {kind} of {name} is not enforced: {constraint.sqltext}. Check it in a validator.")
         elif kind == "Index" and not _has_only_columns(constraint) and not has_computed:

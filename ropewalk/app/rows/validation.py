@@ -8,7 +8,7 @@
 Hooks (`__post_init__`, validators of a model) run on a copy at each change, so they can refuse it. Their change to
 a field that was not assigned counts if it follows from the command's change, and not if they would make it anyway.
 A field that they overwrite unread, as in `updated = now()`, is renewed at each change, except a key or collection.
-A change is refused if they undo all of it, or if they count in a field: a version looks like a fee that is due once.
+A change is refused if they undo any of it, or if they count in a field: a version looks like a fee that is due once.
 
 Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
 """
@@ -124,15 +124,11 @@ def _refuse_counters(form: RecordForm, attempt: Attempt, values: Values, assigne
 
 def _refuse_undoing(form: RecordForm, attempt: Attempt, values: Values, before: Values, assigned: set[str]) -> None:
     restored = assigned.intersection(values) - _differing({name: values.get(name) for name in assigned}, before)
-    if not (undone := sorted(name for name in restored if overwrites(attempt, values, name))):
-        return
-    mistake = (
-        f"A hook of {form.name} overwrites `{undone[0]}`, which undoes its change. Give the field its first value "
-        "as a default, or change the fields from which it is derived"
-    )
-    if restored == assigned:
-        raise ValueError(mistake)
-    warn_once(f"{mistake}.")
+    if undone := sorted(name for name in restored if overwrites(attempt, values, name)):
+        raise ValueError(
+            f"A hook of {form.name} overwrites `{undone[0]}`, which undoes its change. Give the field its first "
+            "value as a default, or change only the fields from which it is derived"
+        )
 
 
 class _Change:

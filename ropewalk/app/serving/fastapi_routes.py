@@ -22,8 +22,11 @@ from starlette.responses import Response
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Options
 from ropewalk.app.embedded import EmbeddedBackend
+from ropewalk.app.errors import AppUsageError
 from ropewalk.app.limits import LIVE_ROUTER_STREAM_S
 from ropewalk.app.live.event_stream import EVENT_STREAM, Ending, stream_response, until_revoked, wants_stream
+from ropewalk.app.messages import RESULT, value_in
+from ropewalk.app.serving.aliases import aliased_bodies, aliased_result
 from ropewalk.app.serving.fastapi_components import model_of
 from ropewalk.app.serving.routes import (
     bodies_of,
@@ -34,7 +37,7 @@ from ropewalk.app.serving.routes import (
     response_of,
     summary_of,
 )
-from ropewalk.app.serving.schemas import problem_schema, request_schema, response_schema
+from ropewalk.app.serving.schemas import FIELD_NAMES, problem_schema, request_schema, response_schema
 from ropewalk.app.serving.url_arguments import ALL_AS_JSON, arguments_in_url
 from ropewalk.core.callers import Caller
 from ropewalk.core.limits import COMMAND_BYTES_MAX
@@ -60,28 +63,35 @@ from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETE
 
 
 def router_of(
-    functions: Sequence[Function[Any, Any]], backend: Callable[[], Backend], *, get: bool = True, **options: Any
+    functions: Sequence[Function[Any, Any]],
+    backend: Callable[[], Backend],
+    *,
+    get: bool = True,
+    by_alias: bool = False,
+    **options: Any,
 ) -> APIRouter:
     """Return a router with the routes of each function. `options` are those of `APIRouter`."""
     router = APIRouter(**options)
     components: Document = {}
     queries = [each for each in functions if get and not isinstance(each, Command)]
     for method, function in [*(("POST", each) for each in functions), *(("GET", each) for each in queries)]:
-        is_get = method == "GET"
+        is_get, result = method == "GET", function.codecs["return"]
+        if by_alias and result.has_models and not result.is_pydantic:
+            raise AppUsageError(f"`by_alias` can't rename the models inside the struct that {function.name} returns.")
         router.add_api_route(
             path_of(function),
-            _endpoint(function, backend, is_get=is_get),
+            _endpoint(function, backend, is_get=is_get, by_alias=by_alias),
             methods=[method],
             name=f"{function.name}_by_url" if is_get else function.name,
             summary=summary_of(function),
             description=(inspect.getdoc(function.function) or "").partition("\n")[2].strip(),
-            **_described(function, components, is_get=is_get),
+            **_described(function, components, is_get=is_get, by_alias=by_alias),
         )
     return router
 
 
 def _endpoint(
-    function: Function[Any, Any], backend: Callable[[], Backend], *, is_get: bool
+    function: Function[Any, Any], backend: Callable[[], Backend], *, is_get: bool, by_alias: bool
 ) -> Callable[..., Awaitable[Response]]:
     is_command = isinstance(function, Command)
     is_restricted = function.is_restricted
@@ -110,11 +120,15 @@ def _endpoint(
             else:
                 level = level_in_url(function, request) if is_get else level_of(request)
                 options = Options(level=level, deadline_s=deadline_s, caller=caller)
+            has_aliases = by_alias and function.results.codec.is_pydantic and FIELD_NAMES not in request.headers
             if is_get and wants_stream(request):
                 bodies = bodies_of(function, opened.watch(function, call, options))
+                bodies = aliased_bodies(function, bodies) if has_aliases else bodies
                 answer = await stream_response(request, bodies, *_endings(opened, function, request))
             else:
-                answer = response_of(function, *await opened.call_with_token(function, call, options))
+                reply, token = await opened.call_with_token(function, call, options)
+                reply = RESULT + aliased_result(function, value_in(reply)) if has_aliases else reply
+                answer = response_of(function, reply, token)
             if claim is not None and (not hasattr(answer, "body") or len(answer.body) > UNCOUNTED_BYTES):
                 claim.hold_response(len(getattr(answer, "body", b"")), has_effect=is_command)
                 answer, claim = ClaimedResponse(answer, claim), None
@@ -207,9 +221,9 @@ async def _body_of(request: Request) -> bytes:
     return b"".join(pieces)
 
 
-def _described(function: Function[Any, Any], components: Document, *, is_get: bool) -> dict[str, Any]:
+def _described(function: Function[Any, Any], components: Document, *, is_get: bool, by_alias: bool) -> dict[str, Any]:
     """Return the arguments of `add_api_route` that document a function. A router's routes share `components`."""
-    response = response_schema(function, components)
+    response = response_schema(function, components, by_alias=by_alias)
     request: dict[str, Any] = request_schema(function, components)
     for name, schema in request["properties"].items():
         if reachable(schema, components):

@@ -4,7 +4,7 @@ Checked by: tests/app/test_routes.py, test_openapi.py
 """
 
 from contextlib import suppress
-from typing import Any, cast
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -14,6 +14,9 @@ from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.serving.type_schemas import argument_type, result_type
 from ropewalk.http.openapi import COMPONENT, Document, add_components
 from ropewalk.http.problems import ProblemBody
+
+FIELD_NAMES: Final = "Ropewalk-Field-Names"
+"""The header by which `App.connect` asks for results without aliases, which a class may be unable to read."""
 
 
 def result_member(function: Function[Any, Any]) -> str:
@@ -42,10 +45,12 @@ def argument_schema(function: Function[Any, Any], name: str, components: Documen
     return cast("dict[str, Document]", request_schema(function, components)["properties"])[name]
 
 
-def response_schema(function: Function[Any, Any], components: Document) -> Document:
+def response_schema(function: Function[Any, Any], components: Document, *, by_alias: bool = False) -> Document:
     """Return the schema of the function's successful response, as `request_schema` does."""
     properties = {
-        result_member(function): add_components(components, *result_type(function.codecs["return"])),
+        result_member(function): add_components(
+            components, *result_type(function.codecs["return"], by_alias=by_alias)
+        ),
         "token": {"type": "string", "description": "Send it as Ropewalk-Token to read at least this state."},
     }
     return {"type": "object", "properties": properties, "required": list(properties)}

@@ -19,9 +19,9 @@ from ropewalk.http.openapi import COMPONENT, Document, reachable, renamed
 _Schema = dict[str, Any]
 
 
-def result_type(codec: Codec) -> tuple[Document, Document]:
+def result_type(codec: Codec, *, by_alias: bool = False) -> tuple[Document, Document]:
     """Return a result's schema and components. A dataclass always has all its fields."""
-    schema, own = _adjusted(codec, *codec.result_schema)
+    schema, own = _adjusted(codec, *(codec.serialization_schema(by_alias=True) if by_alias else codec.result_schema))
     for each in () if codec.is_pydantic else own.values():
         classes = [cls for cls in codec.classes if cls.__name__ == each.get("title")]
         if classes and all(map(dataclasses.is_dataclass, classes)) and "properties" in each:

@@ -188,7 +188,7 @@ def _code_of(code: Registry) -> list[object]:
             each.row_type,
             each.key,
             each.upgrade,
-            [(i.name, i.fields, i.key, i.where, i.is_unique, i.each, i.cascades) for i in each.indexes],
+            [(i.name, i.fields, i.key, i.where, i.is_unique, i.each, i.cascades, i.nulled) for i in each.indexes],
         )
         for name, each in code.tables.items()
     }

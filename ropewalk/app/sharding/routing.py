@@ -1,7 +1,7 @@
 """Routing rules: which argument of a call selects the partition that runs it.
 
 `partition_by` names the argument. Without it, the rule takes the first required parameter that has the type of a
-table's first key field. A row counts as its key, and another class as its fields.
+table's first key field. A row counts as its key, and another class as its fields. A random ciphertext is skipped.
 
 A rule reads a call's JSON, not its values. So a retry has the same home even if a validator draws a new id, and a
 stored rule needs no code: see `retries`.
@@ -33,6 +33,7 @@ BATCH_KEY: Final = "batch"
 """The `partition_key` of commands that run in one partition to keep their order. No rule applies to them."""
 
 _TYPES: Final[Mapping[str, type]] = {"str": str, "int": int, "UUID": UUID, "date": date}
+_SAMPLES: Final[Mapping[str, object]] = {"str": "1", "int": 1, "UUID": UUID(int=1), "date": date(2000, 1, 1)}
 _MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
@@ -80,13 +81,29 @@ def hinted_rule(parameter: str, codec: Codec, default: object) -> RoutingRule:
     return RoutingRule(parameter, type_.__name__ if is_simple else VALIDATED, (), default_key)
 
 
-def default_rule(required: Mapping[str, Any], tables: Collection[TableDefinition]) -> RoutingRule:
-    """Return the rule of a function without `partition_by`, given the types of its required parameters."""
+def default_rule(required: Mapping[str, Codec], tables: Collection[TableDefinition]) -> RoutingRule:
+    """Return the rule of a function without `partition_by`, given the codecs of its required parameters."""
     key_types = [_bare(RowClass(each.row_type).hints[each.key[0]]) for each in tables if not each.is_replicated]
-    candidates = [each for name, type_ in required.items() for each in _candidates(name, _bare(type_), tables)]
+    candidates = [each for name, codec in required.items() for each in _candidates(name, _bare(codec.type), tables)]
     # If no argument can be a key, any text or number still spreads the calls.
     matching = (rule for types in (key_types, _TYPES.values()) for rule, type_ in candidates if type_ in types)
-    return next(matching, RoutingRule())
+    return next((rule for rule in matching if not _is_random(rule, required[rule.parameter])), RoutingRule())
+
+
+def _is_random(rule: RoutingRule, codec: Codec) -> bool:
+    """Return True if a serializer gives a rule's value other JSON at each call, as a cipher does."""
+    if not codec.has_code:
+        return False
+    # The app's serializers may raise anything.
+    with suppress(Exception):
+        if not rule.field_names:
+            return codec.dump(_SAMPLES[rule.kind]) != codec.dump(_SAMPLES[rule.kind])
+        row_class, name = RowClass(_bare(codec.type)), rule.field_names[0]
+        samples = {each: _SAMPLES[_kind_of(_bare(hint))] for each, hint in row_class.hints.items()}
+        for values in samples, {name: _SAMPLES[rule.kind]}:
+            with suppress(Exception):
+                return len({bytes(_MEMBERS.decode(codec.dump(row_class.build(values)))[name]) for _ in range(2)}) > 1
+    return False
 
 
 def possible_rules(arguments: bytes) -> Iterator[RoutingRule]:

@@ -14,6 +14,7 @@ Checked by: tests/app/constraints/
 from collections import deque
 
 from ropewalk.app.errors import Refuse
+from ropewalk.app.rows.classes import RowClass
 from ropewalk.app.rows.definitions import IndexDefinition, StoredTable, TableDefinition
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import PREFIX_BYTES
@@ -26,7 +27,7 @@ class DeferringTransaction(Transaction):
 
 
 def cascade(transaction: Transaction, table: StoredTable, key: bytes) -> None:
-    """Delete the rows that go with a deleted row, to any depth, and the expired ones that would keep it."""
+    """Apply `on_delete` to a deleted row's referrers, to any depth, and delete expired ones that would keep it."""
     deleted = deque([(table, key)])
     while deleted:
         table, key = deleted.popleft()
@@ -36,10 +37,22 @@ def cascade(transaction: Transaction, table: StoredTable, key: bytes) -> None:
                 for child_key in referring_keys(transaction, child, index, key):
                     if transaction.delete(child, child_key):
                         deleted.append((child, child_key))
+            elif index.nulled:
+                _set_null(transaction, transaction.table(definition), index, key)
             elif definition.expires_by:
                 child = transaction.table(definition)
                 for child_key in referring_keys(transaction, child, index, key):
                     evict(transaction, child, child_key)
+
+
+def _set_null(transaction: Transaction, child: StoredTable, index: IndexDefinition, key: bytes) -> None:
+    transaction.flush(child)
+    row_class = RowClass(child.definition.row_type)
+    for child_key in referring_keys(transaction, child, index, key):
+        if child.definition.expires_by and evict(transaction, child, child_key):
+            continue
+        if (row := transaction.track(child, child_key).row) is not None:
+            row_class.assign(row, dict.fromkeys(index.nulled))
 
 
 def check_new_references(transaction: Transaction, table: StoredTable) -> None:

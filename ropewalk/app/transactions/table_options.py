@@ -4,12 +4,14 @@ Checked by: tests/app/constraints/test_rules.py
 """
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Any, Literal
 
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
-from ropewalk.app.rows.ranges import declared_field
+from ropewalk.app.rows.ranges import declared_field, is_optional_field
+from ropewalk.app.rows.sql_constraints import foreign_keys
 from ropewalk.app.transactions.expired_rows import evict
 from ropewalk.app.transactions.expiry import update_timers
 from ropewalk.app.transactions.references import check_deleted_rows, check_new_references
@@ -18,7 +20,7 @@ from ropewalk.app.transactions.tables import Table, check_fields
 References = Mapping[Any, Table[Any] | Literal["self"]]
 """The table to which a field, or a tuple of fields, refers."""
 
-OnDelete = Mapping[Any, Literal["refuse", "cascade"]]
+OnDelete = Mapping[Any, Literal["refuse", "cascade", "set_null"]]
 
 
 def add_constraints(
@@ -32,9 +34,9 @@ def add_constraints(
     if not isinstance(references, Mapping):
         raise AppUsageError('`references` maps fields to tables, as in references={"customer": customers}.')
     if not isinstance(on_delete, Mapping) or not all(
-        field in references and action in ("refuse", "cascade") for field, action in on_delete.items()
+        field in references and action in ("refuse", "cascade", "set_null") for field, action in on_delete.items()
     ):
-        raise AppUsageError('`on_delete` maps fields of `references` to "cascade" or "refuse".')
+        raise AppUsageError('`on_delete` maps fields of `references` to "cascade", "set_null" or "refuse".')
     if table.follows and (references or expires is not None):
         raise AppUsageError(
             f"PostgreSQL decides which rows {table.name} has. With `follows`, remove `references` and `expires`."
@@ -52,21 +54,49 @@ def add_constraints(
             raise AppUsageError(f'`{field}` must refer to a table of this app, as `app.table` returns it, or "self".')
         _check_reference(table, fields := field if isinstance(field, tuple) else (field,), target)
         cascades = on_delete.get(field) == "cascade"
-        added.append((field, target, _add_index(table, "references", fields, target=target, cascades=cascades)))
+        nulled = _nullable(table, fields) if on_delete.get(field) == "set_null" else ()
+        index = _add_index(table, "references", fields, target=target, cascades=cascades, nulled=nulled)
+        added.append((field, target, index))
     if causes := [each for each in table.indexes if each.expires or (each.target and each.target.expires_by)]:
         table.expires_by, table.evict = causes + [index for _, target, index in added if target is table], evict
     for field, target, index in added:
         if not index.cascades and target.expires_by:
             raise AppUsageError(
-                f"Expiry deletes rows of {target.name}, which a reference can't refuse. Add "
+                f"Expiry deletes rows of {target.name}, which a reference can't refuse or outlive. Add "
                 f"on_delete={{{field!r}: 'cascade'}}, or remove the reference."
             )
-    if added:
-        table.commit_hooks.append(check_new_references)
     for _, target, index in added:
-        if not target.referrers:
-            target.commit_hooks.append(check_deleted_rows)
-        target.referrers.append((table, index))
+        _enforce(table, index, target)
+
+
+def update_implied_references(tables: Collection[TableDefinition]) -> None:
+    """Make a reference of each SQL foreign key that can be one, unless the app declares it.
+
+    None of them cascades: a program that deletes the referring rows itself must still find them.
+    """
+    for table in tables:
+        table.indexes[:] = [each for each in table.indexes if not each.is_implied]
+        table.referrers[:] = [each for each in table.referrers if not each[1].is_implied]
+    # SQLAlchemy keeps constraints in sets, but all nodes need one order.
+    for table, fields, target in sorted(foreign_keys(tables), key=lambda each: (each[0].name, each[1], each[2].name)):
+        is_declared = any(each.target and {*dict(each.fields)} == {*fields} for each in table.indexes)
+        if not (is_declared or table.follows or target.expires_by):
+            with suppress(AppUsageError):
+                _check_reference(table, fields, target)
+                _enforce(table, _add_index(table, "references", fields, target=target, is_implied=True), target)
+
+
+def _enforce(table: TableDefinition, index: IndexDefinition, target: TableDefinition) -> None:
+    for hooks, hook in (table.commit_hooks, check_new_references), (target.commit_hooks, check_deleted_rows):
+        if hook not in hooks:
+            hooks.append(hook)
+    target.referrers.append((table, index))
+
+
+def _nullable(table: TableDefinition, fields: Sequence[str]) -> list[str]:
+    if names := [name for name in fields if name not in table.key and is_optional_field(table.row_type, name)]:
+        return names
+    raise AppUsageError(f'For "set_null", {table.name}.{fields[-1]} must allow None, and not be in the key.')
 
 
 def _add_index(table: TableDefinition, kind: str, fields: Sequence[str], **options: Any) -> IndexDefinition:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar, cast
 
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.limits import PAGE_ROWS_MAX
@@ -380,9 +380,15 @@ class Rows(Generic[R]):
 
     def reversed(self) -> "Rows[R]":
         """Return the same rows in the opposite order."""
-        return Rows(self._table, self._index, self._start, self._stop, not self._reverse, bounds=self._bounds)
+        return type(self)(self._table, self._index, self._start, self._stop, not self._reverse, bounds=self._bounds)
 
     __reversed__ = reversed
+
+    def distinct(self) -> "Rows[R]":
+        """Return each row once, at its first place. A range of an index with `each` has it for every element."""
+        if self._index is None or self._index.each is None:
+            return self
+        return _DistinctRows(self._table, self._index, self._start, self._stop, self._reverse, bounds=self._bounds)
 
     def first(self) -> R | None:
         """Return the first row, or None."""
@@ -465,6 +471,28 @@ class Rows(Generic[R]):
                     raise
                 if transaction.has_ended:
                     raise AppUsageError("These rows belong to an earlier command or query. Look them up again.")
+
+
+class _DistinctRows(Rows[R]):
+    def count(self) -> int:
+        return sum(1 for _ in self._rows(self._range()))
+
+    def _rows(
+        self, keys: _Keys, *, first: int = 16, is_loop: bool = False, positions: list[bytes] | None = None
+    ) -> Iterator[R]:
+        _, table, prefix = self._opened()
+        index, seen = ready_index(table, cast(IndexDefinition, self._index)), set[bytes]()
+        start, stop, gaps = self._range()
+        # The part of the range that earlier pages have covered.
+        start, stop = (keys[1], stop) if self._reverse else (start, keys[0])
+        for row in super()._rows(keys, first=first, is_loop=is_loop, positions=positions):
+            is_new = (key := table.key_of(row)) not in seen
+            seen.add(key)
+            entries = [each[len(prefix) :] for each in index.entries_of(row, key)] if is_new and start < stop else []
+            if is_new and not any(start <= each < stop and not each.startswith(gaps) for each in entries):
+                yield row
+            elif positions is not None:
+                positions.pop()
 
 
 def check_fields(row_type: type, names: Sequence[Any]) -> None:

@@ -59,6 +59,26 @@ def test_elements_are_indexed_between_the_fields_and_the_order():
             run(lambda: items.add(Item(5, days=7)))
 
 
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_distinct_range_has_each_row_once_also_across_pages(partitions):
+    items = (app := App("a")).table(Item)
+    days = [date(2027, 1, day) for day in range(1, 6)]
+    found = items.index(each="days").between(days[1], days[3])
+
+    def paged(rows, after=None):
+        page = rows.page(after=after, limit=3)
+        return page.items + (paged(rows, page.next) if page.next else [])
+
+    def views(plain, rows):
+        return [*{each.id: each for each in plain}.values()], [*rows], paged(rows), rows.count()
+
+    with running(app, partitions) as (_, run):
+        run(lambda: [items.add(Item(n, days=[days[at] for at in range(5) if n >> at & 1])) for n in range(32)])
+        for pair in (found, found.distinct()), (found.reversed(), found.distinct().reversed()):
+            expected, *results = run(lambda pair=pair: views(*pair))
+            assert results == [expected, expected, 28]
+
+
 def test_a_models_set_is_indexed_until_it_expires():
     notes = (app := App("a")).table(Note, expires="until")
     by_tag = notes.index(each="tags", where=lambda row: row.id > 0)

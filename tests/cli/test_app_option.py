@@ -1,0 +1,46 @@
+"""`--app` names an app, whether the URL is its own or that of a node with several."""
+
+import pytest
+from click.testing import CliRunner
+
+from ropewalk import App, Flow
+from ropewalk.cli.main import main
+from ropewalk.storage.read_levels import AtLeast
+from tests.cli.running import running
+
+first, second = App("first"), App("second")
+
+
+@second.command
+def order(number: int) -> int:
+    ship.enqueue(number)
+    return number
+
+
+@second.query
+def is_open() -> bool:
+    return True
+
+
+@second.workflow
+async def ship(flow: Flow, number: int) -> None:
+    await flow.sleep(number)
+
+
+@pytest.mark.slow
+def test_commands_reach_the_named_app(tmp_path):
+    def cli(url, app, *words):
+        return CliRunner().invoke(main, [*words, "--url", url, "--app", app], catch_exceptions=False)
+
+    (file := tmp_path / "orders.csv").write_text("number\n7\n")
+    with running("serve", f"{__name__}:first", f"{__name__}:second", "--engine", "memory:") as server:
+        node = server.url.removesuffix("/first")
+        for url in node, f"{node}/second":
+            assert "Imported 1" in cli(url, "second", "import", "order", str(file), "--again").output
+            for words in "job list", "schedule list", "workflow list", "split --partitions 2 --dry-run":
+                done = cli(url, "second", *words.split())
+                assert done.exit_code == 0, (url, words, done.output)
+                assert cli(url, "third", *words.split()).exit_code
+        with second.connect(f"{node}/second"):
+            number, token = order.call_with_token_sync(8)
+            assert (number, bool(token), is_open.using(level=AtLeast(token)).call_sync()) == (8, True, True)
