@@ -136,8 +136,10 @@ class _StepRun:
         link.pending *= not action.has_waited
         for number, entry in enumerate(action.entries):
             if isinstance(entry, LinkedCall):
-                if (cursor := action.cursor) is not None:
-                    # After a restore of the app, a repeated call gives its jobs the same ids.
+                # After a restore, a repeated call gives its jobs the same ids.
+                if entry.origin:
+                    self._transaction.seed = checksum(b"link ", entry.origin.encode())
+                elif (cursor := action.cursor) is not None:
                     offset = number + (link.cursor.taken or 0)
                     self._transaction.seed = checksum(b"%d %d " % (cursor.batch, offset), cursor.token.encode())
                 self._take_call(entry)

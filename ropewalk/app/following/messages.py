@@ -26,13 +26,17 @@ _NULL: Final = Raw(b"null")
 
 
 class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
-    """A command, job or workflow to enqueue, with its arguments as a remote caller sends them."""
+    """A command, job or workflow to enqueue, with its arguments as a remote caller sends them.
+
+    `origin` names its row in the outbox. It is the same when a restore of the database brings that row back.
+    """
 
     name: str
     arguments: Raw
     key: str | None = None
     at: datetime | None = None
     priority: int | None = None
+    origin: str = ""
 
 
 class RowUpsert(msgspec.Struct, frozen=True, omit_defaults=True, tag="upsert"):

@@ -54,9 +54,11 @@ batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARR
     ) sized WHERE bytes_before < {FETCH_BYTES} ORDER BY id)"""
 
 _ENTRIES: Final = """
-SELECT kind, source, data, old_key
+SELECT kind, source, data, old_key,
+    CASE kind WHEN 'call' THEN entry.id || to_char(created_at AT TIME ZONE 'UTC', ' YYYYMMDDHH24MISSUS') ELSE '' END
 FROM (SELECT unnest(claimed) AS id FROM {schema}.state WHERE token = %(token)s) claimed
 LEFT JOIN LATERAL (SELECT * FROM {schema}.outbox WHERE id = claimed.id LIMIT 1) entry ON true ORDER BY claimed.id"""
+"""A call's origin includes its time, since a restored sequence gives the same ids to new calls."""
 
 _IS_UNMOVED: Final = """token = %(token)s AND (claimed IS NOT NULL) = %(is_pending)s
     AND fingerprints = %(fingerprints)s AND outbox = '{schema}.outbox'::regclass"""
@@ -189,11 +191,11 @@ def new_token() -> str:
     return secrets.token_hex(16)
 
 
-def _entry(kind: str | None, source: str | None, data: str | None, old_key: str | None) -> LinkEntry:
+def _entry(kind: str | None, source: str | None, data: str | None, old_key: str | None, origin: str) -> LinkEntry:
     try:
         match kind, source, data:
             case "call", _, str(call):
-                return _CALLS.decode(call)
+                return msgspec.structs.replace(_CALLS.decode(call), origin=origin)
             case "upsert", str(table), str(row):
                 return RowUpsert(table, _JSON.decode(row), _JSON.decode(old_key or "null"))
             case "delete", str(table), str(key):

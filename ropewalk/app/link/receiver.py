@@ -62,6 +62,9 @@ _DIVISIBLE: Final = ("too_large", "timeout")
 """The refusals that a smaller step may avoid."""
 
 _POLL_S: Final = 0.001
+_ADDED_BYTES: Final = 80
+"""Room for the tag and the origin of a call that `enqueue_in` has accepted."""
+
 _DEPTH_MAX: Final = NESTING_MAX + 2
 _NOT_BRACKETS: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^][{}"]++')
 _ENTRY: Final[msgspec.json.Decoder[LinkEntry]] = msgspec.json.Decoder(LinkEntry)
@@ -218,7 +221,7 @@ class LinkReceiver:
 
 def _problem_of(json: bytes) -> str:
     """Return why an encoded entry would fail its whole step, or an empty text."""
-    if len(json) > LINK_ENTRY_BYTES_MAX:
+    if len(json) > LINK_ENTRY_BYTES_MAX + _ADDED_BYTES:
         return f"It has {len(json)} bytes, over the limit of {LINK_ENTRY_BYTES_MAX}."
     if json.count(b"[") + json.count(b"{") > _DEPTH_MAX:
         steps = (1 if each in b"[{" else -1 for each in _NOT_BRACKETS.sub(b"", json))

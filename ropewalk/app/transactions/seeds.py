@@ -5,6 +5,7 @@
     scheduled               the schedule's name and due time
     an event's handler      the event's log, number and time
     an internal step        its run and its name
+    a linked call           the id and the time of its row in the outbox
 
 A caller's request has none: its key may be used again after a day, and a log position after a restore.
 

@@ -8,6 +8,7 @@ import msgspec
 import psycopg
 import pytest
 
+from ropewalk import this_step
 from ropewalk.advice.measurement.postgresql import installed
 from ropewalk.app.link.administration import resume
 from ropewalk.app.link.database import open_database
@@ -275,6 +276,25 @@ def test_the_link_stops_after_a_restore_until_it_is_resumed(app, team, tmp_path,
         team.link(app, resume)
         wait_until_equal(app, team)
         wait_for_calls(app, "a")
+
+
+def test_a_restored_call_keeps_its_key_and_a_new_one_with_its_id_does_not(app, team):
+    keys = []
+
+    @app.job
+    def charge() -> None:
+        keys.append(this_step().key)
+
+    charge.enqueue_in(team.connection)
+    team(f"CREATE TABLE earlier AS TABLE {OUTBOX}; DELETE FROM {OUTBOX} WHERE kind = 'call'")
+    for count, created_at in enumerate(["created_at", "created_at", "clock_timestamp()"], 1):
+        team(f"""INSERT INTO {OUTBOX} (id, created_at, data) OVERRIDING SYSTEM VALUE
+            SELECT id, {created_at}, data FROM earlier WHERE kind = 'call'""")
+        team.link(app, resume)
+        with app.open("memory:", link=team.url):
+            until_sync(lambda count: len(keys) == count, count)
+            wait_until_equal(app, team)
+    assert keys[0] == keys[1] != keys[2]
 
 
 def test_a_wide_table_is_copied_by_a_composite_key(team):
