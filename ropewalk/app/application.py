@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, Final, Literal, ParamSpec, P
 
 import msgspec
 
-from ropewalk.app.background.cancellation import cancel_runs
+from ropewalk.app.background.cancellation import cancel_key, cancel_runs
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
 from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_senders
@@ -604,13 +604,21 @@ class App:
         except INVALID as error:
             raise AppUsageError(f"This event can't be published: {error}.") from error
 
-    def cancel(self, id: str) -> None:
-        """Cancel an enqueued command, a job or a workflow's run by its id. Nothing happens if it has ended."""
+    def cancel(self, id: str = "", *, key: str | None = None) -> None:
+        """Cancel an enqueued command, a job or a workflow's run by its id. Nothing happens if it has ended.
+
+        `key` instead cancels all of this app's work that was enqueued with that key, even if it looks like an id.
+        """
         transaction = current("app.cancel(…) is called")
         transaction.check_writable("cancel commands")
         apps, caller = {self.name: self.code} | self.code.colocated, transaction.place.service
         if caller != self.name and not self.code.runs_with(caller):
             raise AppUsageError(f"{self.name} doesn't run with {caller}, whose commands so can't cancel its work.")
+        if key is not None:
+            if id:
+                raise AppUsageError("Pass `app.cancel` either an id or `key=`.")
+            cancel_key(self.name, self.code, transaction, key)
+            return
         # The id of a run begins with its function's name, which may be another app's.
         name = next((name for name, code in apps.items() if code.has_run_name(id)), self.name)
         if isinstance(id, str) and ":" in id and (receiver := id.partition("/")[0]) in apps:

@@ -193,7 +193,7 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
         if rest and name != self.name and self.code.is_run_id(f"{name}:{rest}"):
             warn_once(
                 f"A key of {self.name} ({user_line()}) has the form of an id of {name}, and `app.cancel` takes it "
-                "for that. To cancel this run, pass the id that `enqueue` returns."
+                "for that. To cancel this run, pass `key=`, or the id that `enqueue` returns."
             )
 
     def id_for(self, options: Options) -> str:

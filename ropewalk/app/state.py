@@ -16,6 +16,8 @@ from ropewalk.app.messages import Results
 from ropewalk.app.resharding.resharder import Resharder
 from ropewalk.app.store.read_snapshots import ReadSnapshots
 from ropewalk.app.store.schema import (
+    QUEUE,
+    QUEUE_END,
     SCHEMA,
     SPLIT_PLAN,
     TIMER_HOLD,
@@ -26,7 +28,7 @@ from ropewalk.app.store.schema import (
 from ropewalk.app.store.version_store import VersionStore
 from ropewalk.app.store.write_log import WriteLog
 from ropewalk.app.transactions import queue
-from ropewalk.app.transactions.inbox import INBOX, INBOX_TAG, inbox_row
+from ropewalk.app.transactions.inbox import INBOX, INBOX_TAG, inbox_row, is_tombstone
 from ropewalk.app.transactions.relays import RELAY_TAG, relayed
 from ropewalk.app.transactions.timer_hold import held_since_ns
 from ropewalk.core.codec import encode_value
@@ -238,6 +240,15 @@ class AppState(StoreMachine):
         if self.store.get(WAITING) is None:
             return self._queue_start
         return queue.first_key(self.store)
+
+    def next_work_ns(self, wakes_at_ns: int) -> int | None:
+        """Return when work is due, given the next wake-up, which may be for a cancelled command or a tombstone."""
+        if self._has_waiters or self.resharder.is_active or wakes_at_ns != queue.due_ns_of(self._queue_start):
+            return wakes_at_ns
+        rows = self.store.items(QUEUE, QUEUE_END)
+        due = (queue.due_ns_of(key) for key, row in rows if not is_tombstone(queue.ENQUEUED.decode(row).call))
+        times_ns = next(due, None), self._work_due_ns, *(each.expiry_ns(self.store) for each in self.histories)
+        return min((each for each in times_ns if each is not None), default=None)
 
     @property
     def has_waiters(self) -> bool:

@@ -193,8 +193,14 @@ class AppTest:
 
     @property
     def next_due_in(self) -> timedelta | None:
-        """The time until the next enqueued command, job or schedule may be due, or None if none waits."""
-        due = self._due_times_ns()
+        """The time until the next enqueued command, job or schedule is due, or None if none waits."""
+        work = [
+            cast(Any, test._partitions[at].machine).next_work_ns(wakes_at_ns)
+            for test in self._group.tests
+            for wakes_at_ns, at in test._wakes()
+        ]
+        due = [each for each in work if each is not None]
+        due += [due_ns for worker in self._workers for due_ns in worker.due_times_ns()]
         return timedelta(microseconds=-((self._now_ns - min(due)) // 1_000)) if due else None
 
     def advance(self, duration: timedelta = timedelta(0), /, **units: float) -> None:

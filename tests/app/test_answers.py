@@ -58,6 +58,11 @@ def cancel(run: str) -> None:
     app.cancel(run)
 
 
+@app.command
+def cancel_all(key: str) -> None:
+    app.cancel(key=key)
+
+
 @shop.command
 def order_reminder(key: str | None) -> str:
     return remind.using(key=key).enqueue()
@@ -140,6 +145,27 @@ def test_a_cancellation_by_key_reaches_the_run_or_is_refused(test, name):
     assert seen == ["ran"]
 
 
+@pytest.mark.parametrize("key", ["dun:7", "Zoë"])
+def test_an_explicit_key_cancels_its_work_in_all_functions_and_no_run_with_that_id(test, key):
+    for name in "dun", "chase", "remind":
+        begin.call_sync(name, key)
+    spared = begin.call_sync("dun", "7")
+    cancel_all.call_sync(key)
+    test.advance(2 * HOUR)
+    assert (seen, dun.run_with_id(spared).result_sync()) == (["ran"], None)
+
+
+@pytest.mark.parametrize("name", ["dun", "chase", "remind"])
+def test_cancelled_work_is_not_due(test, name):
+    first = begin.call_sync(name, None)
+    test.advance(minutes=10)
+    begin.call_sync(name, "7")
+    cancel.call_sync(first)
+    assert test.next_due_in == HOUR
+    cancel_all.call_sync("7")
+    assert test.next_due_in is None
+
+
 def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test, caplog):
     warn_once.cache_clear()
     begin.call_sync("chase", "dun:a")
@@ -150,7 +176,7 @@ def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test, c
     begin.call_sync("chase", "a")
     order.call_sync("b")
     test.advance(days=3)
-    assert (len(seen), test.next_due_in) == (5, None)
+    assert (len(seen), test._due_times_ns()) == (5, [])
 
 
 @pytest.mark.slow
@@ -195,7 +221,7 @@ def test_a_kept_cancellation_spares_a_later_command_and_is_removed(test):
         cancel.call_sync(id_)
     order_reminder.call_sync("7")
     test.advance(days=1)
-    assert (seen, test.next_due_in) == (["ran"] * 2, None)
+    assert (seen, test._due_times_ns()) == (["ran"] * 2, [])
     assert not any(each.store.page(b"k", b"l", limit=1) for each in test._machines)
 
 

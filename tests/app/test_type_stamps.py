@@ -14,7 +14,10 @@ from ropewalk.app.background import job_deploys
 from ropewalk.app.calls.type_stamps import split_result
 from ropewalk.app.deploys import deploy_checks
 from ropewalk.errors import Failed
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deploys import AB, BA, taking, version
+from tests.runtime.partition.test_leader import seconds_pass
 
 STATE, SWAPPED, GROWN = (Enum("State", each) for each in ("NEW PAID SENT", "PAID NEW SENT", "NEW PAID SENT LOST"))
 RIGHTS, MORE_RIGHTS = (Flag("Rights", each) for each in ("READ WRITE", "ADMIN READ WRITE"))
@@ -53,7 +56,7 @@ def returning(hint, kind, value):
     async def child(flow: Flow) -> hint:
         return value
 
-    decorators = {"job": app.job, "query": app.query, "internal": app.command(internal=True)}
+    decorators = {"job": lambda _: app.job(plain), "query": app.query, "internal": app.command(internal=True)}
     step = plain if kind == "plain" else app.workflow(child) if kind == "child" else decorators[kind](make)
 
     @app.workflow
@@ -99,6 +102,23 @@ def test_the_code_that_wrote_a_call_can_be_deployed_again(kind):
         test.restart(first.app)
         test.advance(hours=1)
         assert first.seen == [STATE.PAID]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["plain", "job", "internal", "child"])
+def test_a_result_keeps_its_stamp_on_a_node(kind):
+    first, second, engine = returning(STATE, kind, STATE.PAID), returning(SWAPPED, kind, None), MemoryEngine()
+
+    async def main():
+        async with first.app.open(engine):
+            run = await first.main.start()
+            await seconds_pass(10)
+        async with second.app.open(engine):
+            await (run := second.main.run_with_id(run.id)).answer("go", True)
+            with pytest.raises(Failed, match="stuck"):
+                await run.result()
+
+    run_virtual(main())
 
 
 def test_an_upgrade_may_renumber_the_enum_of_a_waiting_row():

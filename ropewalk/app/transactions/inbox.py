@@ -119,6 +119,11 @@ def keep_cancellation(transaction: Transaction, command: str, key: str, issued: 
     queue.enqueue(transaction, call, key=key, when=timedelta(seconds=CANCELLATION_KEPT_S))
 
 
+def is_tombstone(call: Call) -> bool:
+    """Return True for an enqueued call that only keeps cancellations."""
+    return call.name == INBOX and call.partition_key != INBOX
+
+
 def inbox_row(batch: Batch, index: int) -> queue.Transfer:
     """Return the row for a record's message. Raises DecodeError unless that has an entry."""
     entry = ENTRIES.decode(batch.messages[index].command[len(INBOX_TAG) :])

@@ -144,6 +144,13 @@ class JobMachine(StoreMachine, ReportingMachine):
             name: each.arrivals.count + each.delayed + each.running for name, each in self._catalog.queues.items()
         }
 
+    def next_work_ns(self, wakes_at_ns: int) -> int | None:
+        """Return when a job may be due, given the next wake-up, which may be for one that has ended."""
+        if self._catalog.leases:
+            return wakes_at_ns
+        due_ns = views.next_start_ns(self.store, self._catalog)
+        return None if due_ns is None else due_ns - self.offset_ns
+
     def unended_arguments(self, queue: str) -> Iterator[bytes]:
         """Yield the arguments of a queue's jobs that wait or run: see `views.unended_arguments`."""
         return views.unended_arguments(self.store, self._catalog, queue)

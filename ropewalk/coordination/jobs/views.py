@@ -26,7 +26,7 @@ from ropewalk.coordination.jobs.state import (
     job_numbered,
     job_with_id,
 )
-from ropewalk.coordination.jobs.transitions import delayed_job_number, timer_ns
+from ropewalk.coordination.jobs.transitions import delayed_job_number, is_retention_timer, timer_ns
 from ropewalk.core.ordered_store import OrderedStore
 
 
@@ -80,6 +80,18 @@ def unended_arguments(store: OrderedStore, catalog: Catalog, name: str) -> Itera
     for key, _ in store.items(catalog.next_timer, TIMERS + b"\xff") if queue.delayed else ():
         due = job_numbered(store, number_due) if (number_due := delayed_job_number(key)) else None
         yield due.arguments if due and (due.queue, due.due_ns) == (name, timer_ns(key)) else b""
+
+
+def next_start_ns(store: OrderedStore, catalog: Catalog) -> int | None:
+    """Return the time of the first timer that ends a job's delay, or that may end its wait for a limit."""
+    has_waiting = any(each.arrivals.count for each in catalog.queues.values())
+    for key, _ in store.items(TIMERS, TIMERS + b"\xff"):
+        if number := delayed_job_number(key):
+            if (job := job_numbered(store, number)) and job.due_ns == timer_ns(key):
+                return job.due_ns
+        elif has_waiting and not is_retention_timer(key):
+            return timer_ns(key)
+    return None
 
 
 def _page(store: OrderedStore, catalog: Catalog, query: messages.ListJobs, moved: str) -> JobPage:

@@ -395,6 +395,22 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         self._unsaved += len(outcome.replies) + len(outcome.causes.fired)
         return outcome
 
+    def next_work_ns(self, wakes_at_ns: int) -> int | None:
+        """Return when a run goes on by itself. The next wake-up may be for one that has ended, or has its answer."""
+        del wakes_at_ns
+        timers = (timer for group in self.frozen_timers() for timer in group)
+        return next((time_ns for time_ns, _, command in timers if self._is_work(self._known.decode(command))), None)
+
+    def _is_work(self, timer: Command | Timer | Message) -> bool:
+        if isinstance(timer, ExpireUnclaimed):
+            return bool(unclaimed.expire(self._state, timer, 0).effects)
+        if not isinstance(timer, TimeOver | Wake):
+            return not isinstance(timer, Forget)
+        run = _run(self._state, timer.id)
+        if run is None or run.began_ns != timer.began_ns or run.ended_ns is not None:
+            return False
+        return isinstance(timer, Wake) or _noted(self._state, timer.id, run, timer.what, timer.step) is None
+
     def findings(self, now_ns: int) -> Iterator[Finding]:
         """Yield a finding for stuck runs and one for paused runs. Ids and errors may be private, and are left out."""
         del now_ns
