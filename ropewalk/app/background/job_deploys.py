@@ -18,7 +18,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.calls.type_stamps import stamped_paths
-from ropewalk.app.deploys.type_changes import deployed_changes
+from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.registry import Registry
@@ -260,7 +260,7 @@ def _suspects(
         key.partition(":")[2]: True for key, before in stored if not _is_compatible(before, code.signatures.get(key))
     }
     schema = cast(AppState, partitions[0].machine).schema
-    suspects |= {key.partition(":")[2]: True for key in dict(stored) if deployed_changes(key, schema, code)}
+    suspects |= {key.partition(":")[2]: True for key in dict(stored) if TypeChanges(key, schema, code)}
     if noun == "job" and not stored and any(each.applied.position > 1 for each in partitions):
         # Earlier releases stored no parameters. A command with a schedule has a queue too.
         names = [*code.jobs, *(name for name in queues if name.isidentifier() and name not in code.commands)]
@@ -304,7 +304,7 @@ def _first_misfit(
     function: QueuedFunction[Any, Any], all_arguments: Iterator[bytes], schema: Schema
 ) -> tuple[int, str]:
     """Return how many jobs fit, and why the next doesn't, if one doesn't."""
-    checked, changes = 0, deployed_changes(f"{function.noun}:{function.name}", schema, function.code)
+    checked, changes = 0, TypeChanges(f"{function.noun}:{function.name}", schema, cast(Registry, function.code))
     for arguments in all_arguments:
         if problem := function.arguments.rows.problem(arguments, schema):
             return checked, problem

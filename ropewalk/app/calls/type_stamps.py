@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.deploys.type_changes import TypeChanges
+from ropewalk.app.calls.misreadings import Misreadings
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import Codec
 from ropewalk.app.rows.fingerprints import parameter_types
@@ -69,7 +69,7 @@ class TypeStamp:
     def check(self, stamp: bytes, values: Mapping[str, Any], upgraded: Collection[type]) -> None:
         """Raise Refuse if values meant something else under their stamp, except inside `upgraded` rows."""
         if stamp and stamp != self.json:
-            TypeChanges(_decoded(stamp), self._types, upgraded).check(values)
+            Misreadings(_decoded(stamp), self._types, upgraded).check(values)
 
 
 def stamp_in(arguments: bytes) -> bytes:

@@ -25,7 +25,7 @@ from ropewalk.app.deploys.migrations import (
     why_unreadable,
 )
 from ropewalk.app.deploys.schema_history import order_problems, way_back
-from ropewalk.app.deploys.type_changes import deployed_changes
+from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import LINK_LETTER, stored_link
 from ropewalk.app.following.rows import is_incomplete
@@ -337,14 +337,14 @@ def changed_functions(stored: Schema, code: Registry) -> list[str]:
     return [
         name
         for name, text in stored.commands.items()
-        if code.signatures.get(name) != text or deployed_changes(name, stored, code)
+        if code.signatures.get(name) != text or TypeChanges(name, stored, code)
     ]
 
 
 def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]:
     """Return why the code can't run commands that are enqueued, once for each name."""
     found: dict[str, str] = {}
-    changes = {name: deployed_changes(name, stored, code) for name in code.commands}
+    changes = {name: TypeChanges(name, stored, code) for name in code.commands}
     for _, value in scan(store, QUEUE, QUEUE_END):
         call: Call = ENQUEUED.decode(value).call
         if call.name == INBOX:

@@ -18,7 +18,7 @@ from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.layouts import layout_of, rewritten
-from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion, TableSchema
+from ropewalk.app.store.schema import Schema, SchemaVersion, TableSchema
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.json_layouts import LayoutNode
 from ropewalk.errors import described
@@ -44,11 +44,6 @@ class AppTables(Protocol):
 
     def is_run_id(self, id_: object) -> bool:
         """Return True if an id begins with the name of a job, workflow or schedule."""
-        ...
-
-    @property
-    def parameter_types(self) -> dict[str, ParameterTypes]:
-        """The Python types of each function's parameters."""
         ...
 
     @property
