@@ -50,7 +50,7 @@ def sent_by(story):
     [
         ("ab ab abc xy", "ab - c xy"),
         ("aBcD abc abc", "ac b -"),
-        ("ab ^ ab ^ abc abc--resume ^ xy", "ab - ? c xy"),
+        ("ab ^ ab ^ abc ^ xy", "ab - c xy"),
         ("ab ^ xb xb--again", "ab ? xb"),
         ("ab ^ xb--name ^ yb--resume", "ab x y"),
         ("aBc ca", "ac -"),
@@ -61,8 +61,7 @@ def sent_by(story):
         ("ab--name xb--name", "ab x"),
         ("aBc xBc", "ac ?"),
         ("ab a!b--again ab--again ab--again", "ab a b ab"),
-        ("ab / ab abc ab--name ab--again", "ab ? ? ? ab"),
-        ("ab / ba ba--name ba--resume xy", "ab ? ? - xy"),
+        ("ab / ab", "ab ab"),
         ("ab / abc--resume", "ab c"),
         ("aBc / abc abc", "ac b -"),
         ("aBcD / abc!d abcd", "ac b d"),

@@ -96,8 +96,7 @@ def import_rows(
     Refused rows are listed with their line, and the exit code is then 1.
 
     After Ctrl-C, or after correcting rows, run it again: no row takes effect twice while the app remembers request
-    ids, which is a day by default. Later it needs --again or --resume, as does another file with the same name and
-    some equal rows.
+    ids, which is a day by default. Another file with the same name and some equal rows needs --again or --resume.
     """
     if resume and again:
         raise click.UsageError("Use either --resume or --again.")
@@ -192,6 +191,8 @@ class _Import:
             self._is_recorded = False
             return
         self._run.follow(last.record, last.age_s, intent)
+        if self._run.notice:
+            warn(self._run.notice)
         if checks_zones and (fields := rows.naive & {*last.aware_fields}):
             self._check_zones(fields)
         for table in last.self_references:

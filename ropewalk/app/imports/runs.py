@@ -1,7 +1,6 @@
 """Whether a file continues the last run under its name, and which of its rows that has imported.
 
     the same file; refused rows mended or removed; rows appended        it continues
-    the rows of a finished run whose request ids have expired           the user decides
     no row that the app remembers under this name                       it is new
     anything else                                                       the user decides
 
@@ -45,6 +44,7 @@ class ImportRun:
         self._content, self._order = self._sums(range(len(keys)))
         self._lists_all_refused = True
         self.done: set[int] = set()
+        self.notice = ""
         self.needs_last_record = False
         """True if only the last record tells which rows are done, so that it must stay until this run ends."""
 
@@ -71,10 +71,6 @@ class ImportRun:
             self._continue(last, expected, age_s, intent)
             others = sorted({*range(count)} - {*expected})
             self._ask(self.imported_among(others) if intent is Intent.UNKNOWN and not self.needs_last_record else [])
-        elif last.has_ended and not last.refused and f"{self._content:x}" == last.content:
-            # The same rows in another order.
-            self._ask(expected if intent is Intent.UNKNOWN else [])
-            self._continue(last, expected, age_s, intent)
         elif last.rows:
             repeated = self.imported_among(range(count)) if intent is Intent.UNKNOWN else []
             if not (last.refused and f"{self._sums(repeated)[0]:x}" == last.content):
@@ -86,10 +82,16 @@ class ImportRun:
             self._follow_unrecorded()
 
     def _follow_unrecorded(self) -> None:
-        """Repeat a run of release 0.4.0 or earlier, which left no record, only if it had all of this file's rows."""
+        """Continue a run of release 0.4.0 or earlier, which left no record, only if it had this file's first rows."""
         readable = [place for place, key in enumerate(self._keys) if key]
-        if (repeated := self.imported_among(readable)) != readable:
+        repeated = self.imported_among(readable)
+        if repeated != readable[: len(repeated)]:
             self._ask(repeated)
+        elif 0 < len(repeated) < len(readable):
+            self.notice = (
+                f"An earlier release has imported the first {len(repeated):,} rows under this name, so they are "
+                "skipped. If that was another file, import those rows with a new --name."
+            )
 
     def _continue(self, last: ImportRecord, expected: list[int], age_s: float, intent: Intent) -> None:
         if not last.has_ended:
@@ -104,16 +106,16 @@ class ImportRun:
             self.done = {each for each in expected if self._keys[each]}
             self.needs_last_record = bool(expected) and not self.imported_among(expected[:1])
         elif expected:
-            raise Rejected(
-                f"An earlier run has imported {len(expected):,} of these {len(self._keys):,} rows. Use --again to "
-                "import all rows, or --resume to skip those. Nothing was sent."
+            self.notice = (
+                f"A run has imported {len(expected):,} of these rows {age_s / 86_400:.0f} days ago, so this is a new "
+                "import. With --resume they would be skipped."
             )
 
     def _ask(self, repeated: Sequence[int]) -> None:
         if repeated:
             raise Rejected(
-                f"An earlier file with this name had {len(repeated):,} of these {len(self._keys):,} rows. Use "
-                "--again to import all rows, or --resume to skip those. Nothing was sent."
+                f"Another file with this name had {len(repeated):,} of these {len(self._keys):,} rows. Use --again "
+                "to import all rows, or --resume to skip those. Nothing was sent."
             )
 
     def note_imported(self, key: str, *, is_repeat: bool) -> None:
