@@ -125,8 +125,7 @@ async def check(cluster, load):
         while problem := await problem_of(node):
             assert time.monotonic() < deadline, f"Node {node} differs from the replies: {problem}"
             await pause_up_to(2)
-    for prefix in load.workload.prefixes:
-        await cluster.verify(prefix)
+    await cluster.verify()
 
 
 async def run(name, old_tree, partitions, calls, rate):

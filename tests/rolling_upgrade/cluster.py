@@ -32,7 +32,7 @@ class Cluster:
         self.processes, self.releases = {}, {}
         self.http = httpx.AsyncClient(trust_env=False)
         self.first_releases = {}
-        self.retries = Counter()  # By the releases that got a key first and that answered its retry.
+        self.retries = Counter()  # By the releases that answered a key first, and again.
         self.lost_replies = 0
 
     def start(self, node, release):
@@ -98,10 +98,10 @@ class Cluster:
         response = await self.http.request("GET" if body is None else "POST", self.urls[node] + path, json=body)
         return response.raise_for_status().json()
 
-    async def verify(self, prefix):
-        """Check that the replicas of the service under this path agree."""
-        command = [sys.executable, "-m", "ropewalk", "verify", "--url", self.urls[0] + prefix]
+    async def verify(self):
+        """Check that the replicas of all services agree."""
+        command = [sys.executable, "-m", "ropewalk", "verify", "--url", self.urls[0]]
         wait = Wait("replicas that can be compared", limit_s=TIMEOUT_S)
         while status := await asyncio.to_thread(subprocess.call, command, timeout=TIMEOUT_S):
             assert status == os.EX_TEMPFAIL
-            await wait.pause()
+            await wait.pause(2)

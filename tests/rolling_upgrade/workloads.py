@@ -16,7 +16,6 @@ from tests.waiting import until
 
 class Workload(ABC):
     command = ""
-    prefixes = ("",)
 
     def __init__(self, cluster):
         self.cluster = cluster
@@ -60,7 +59,6 @@ class Wallets(Workload):
     """Payments among a few wallets on all partitions, and a subscriber. Each amount is its call's number."""
 
     command = "serve wallets:app wallets:audit --partitions {partitions}"
-    prefixes = ("/wallets", "/audit")
     names = tuple(f"wallet-{number}" for number in range(32))
 
     async def call(self, node, number):
