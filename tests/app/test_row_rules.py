@@ -3,6 +3,7 @@
 import dataclasses
 import html
 import random
+from decimal import Decimal
 from itertools import count
 from typing import Annotated
 
@@ -343,6 +344,42 @@ def test_a_change_that_a_hook_would_count_is_refused_unless_the_command_counts(k
         if type(step) is int:
             do(likes=2, version=step * 3)
             assert (read().likes, read().version) == (2, step * 4)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("fee", [1000, -5, 0.25, Decimal("1.00")])
+def test_a_hook_adds_a_fee_once_to_each_new_value(kind, fee):
+    hints = {"id": int, "likes": int, "discounted": type(fee)}
+    order = class_of(kind, "Order", hints, lambda row: setattr(row, "discounted", row.discounted + fee))
+    with table_of(order) as (table, do, read):
+        do(lambda: table.add(order(id=1, likes=0, discounted=fee)))
+        do(likes=1)
+        assert (read().likes, read().discounted) == (1, 2 * fee)
+        do(discounted=5 * fee)
+        assert read().discounted == 6 * fee
+
+
+def test_a_constructor_adds_a_fee_once():
+    class Charged(Show):
+        cents: int = 250
+
+        def __init__(self, **fields):
+            super().__init__(**fields)
+            self.cents += 30
+
+    with table_of(Charged) as (table, do, read):
+        do(lambda: table.add(Charged()))
+        do(seats=5)
+        assert (read().seats, read().cents) == (5, 280)
+
+
+def test_a_step_of_one_is_a_count_under_any_name():
+    hints = dict.fromkeys(["id", "likes", "edits"], int)
+    page = class_of("dataclass", "Page", hints, lambda row: setattr(row, "edits", row.edits + 1))
+    with table_of(page) as (table, do, _):
+        do(lambda: table.add(page(id=1, likes=0, edits=0)))
+        with pytest.raises(AppUsageError, match="adds to `edits`"):
+            do(likes=1)
 
 
 def test_a_counter_is_also_refused_in_a_constructor_and_in_text():

@@ -7,13 +7,17 @@ import re
 from collections.abc import Callable
 from decimal import Decimal
 from math import isclose
-from typing import Any, NoReturn
+from typing import Any, Final, NoReturn
 
 from ropewalk.app.rows.forms import contents
 from ropewalk.app.rows.origins import Values
 
 Attempt = Callable[[Values], Values]
 """A function that returns a row's fields after its hooks, or none if those fail."""
+
+NUMBERS: Final = (int, float, Decimal)
+
+_COUNTER_NAME: Final = re.compile(r"version|revision|sequence|serial|(^|_)(count(er)?|rev|seq|ver)(_|$)", re.I)
 
 
 class Unreadable:
@@ -44,21 +48,28 @@ def _has_stand_in(value: Any) -> bool:
 
 
 def counters(attempt: Attempt, values: Values) -> list[str]:
-    """Return the fields to which each run of the hooks adds the same amount, or further items."""
+    """Return the fields to which each run of the hooks adds the same step, or further items, but no fee."""
     once = attempt(values)
     return [
         name
         for name, value in values.items()
         if any(step := _steps(value, once.get(name)))
+        and not _is_fee(name, value, step[0])
         and len(second := _steps(once[name], attempt(values | {name: once[name]}).get(name))) == len(step)
         and any(one and isclose(one, other, rel_tol=1e-6) for one, other in zip(step, second, strict=True))
         and not overwrites(attempt, values, name)
     ]
 
 
+def _is_fee(name: str, value: Any, step: float) -> bool:
+    """Return True if a step is due once, as in `cents += 30`. Only its size and the field's name can tell."""
+    is_unit = type(value) is not Decimal and isclose(abs(step), 1)
+    return type(value) in NUMBERS and not is_unit and not _COUNTER_NAME.search(name)
+
+
 def _steps(before: Any, after: Any) -> list[float]:
     """Return the growth of a number, of a collection's length, or else of each value inside."""
-    if type(before) in (int, float, Decimal) and type(after) is type(before):
+    if type(before) in NUMBERS and type(after) is type(before):
         return [float(after - before)]
     if type(before) is type(after) is str:
         # As in "v7".

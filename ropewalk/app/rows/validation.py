@@ -8,7 +8,7 @@
 Hooks (`__post_init__`, validators of a model) run on a copy at each change, so they can refuse it. Their change to
 a field that was not assigned counts if it follows from the command's change, and not if they would make it anyway.
 A field that they overwrite unread, as in `updated = now()`, is renewed at each change, except a key or collection.
-A change is refused if they undo any of it, or if they count in a field: a version looks like a fee that is due once.
+A change is refused if they undo any of it, or if they count in a field, as in `version += 1`.
 
 Checked by: tests/app/test_row_types.py, tests/app/test_row_rules.py
 """
@@ -35,7 +35,7 @@ from ropewalk.app.rows.origins import (
     nested_rows,
     note_validated,
 )
-from ropewalk.app.rows.probes import Attempt, Unreadable, counters, overwrites
+from ropewalk.app.rows.probes import NUMBERS, Attempt, Unreadable, counters, overwrites
 from ropewalk.app.rows.records import Forms, RecordForm
 from ropewalk.app.rows.rules import PydanticRules, Unchanged, located
 
@@ -104,7 +104,7 @@ def _with_user_code(
         if constructor is not None:
             _refuse_counters(form, constructor.attempt, result, assigned)
         for name in change.discarded:
-            if type(result[name]) is int and name not in form.key:
+            if type(result[name]) in NUMBERS and name not in form.key:
                 warn_once(
                     f"A hook of {form.name} changes `{name}` at each run, so it applies only to a new value of that "
                     "field. If it is a version, set it in the command."
