@@ -63,7 +63,8 @@ class LinkedDatabase:
                 if not running.done():
                     self._disconnect()
                     await running
-        if isinstance(outcome := running.result(), psycopg.Error):
+        outcome: list[Any] | psycopg.Error = running.result()
+        if isinstance(outcome, psycopg.Error):
             raise _translated(outcome, self._place) from outcome
         return outcome
 

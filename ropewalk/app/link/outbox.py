@@ -24,6 +24,9 @@ FETCH_ROWS: Final = 2_000
 FETCH_BYTES: Final = 4 * 1_048_576
 """A batch or a page ends with the row that reaches either limit."""
 
+FETCH_ENCODING: Final = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END"
+"""SQL_ASCII stores any bytes. As text, one invalid row would fail its whole batch or page."""
+
 _HEAD: Final = """batch, token, previous_token, claimed IS NOT NULL, resumes,
     outbox <> '{schema}.outbox'::regclass, fingerprints"""
 
@@ -53,11 +56,12 @@ batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARR
         ) oldest
     ) sized WHERE bytes_before < {FETCH_BYTES} ORDER BY id)"""
 
-_ENTRIES: Final = """
-SELECT kind, source, data, old_key,
+_ENTRIES: Final = f"""
+SELECT kind, source, convert_to(data, {FETCH_ENCODING}), convert_to(old_key, {FETCH_ENCODING}),
     CASE kind WHEN 'call' THEN entry.id || to_char(created_at AT TIME ZONE 'UTC', ' YYYYMMDDHH24MISSUS') ELSE '' END
-FROM (SELECT unnest(claimed) AS id FROM {schema}.state WHERE token = %(token)s) claimed
-LEFT JOIN LATERAL (SELECT * FROM {schema}.outbox WHERE id = claimed.id LIMIT 1) entry ON true ORDER BY claimed.id"""
+FROM (SELECT unnest(claimed) AS id FROM {{schema}}.state WHERE token = %(token)s) claimed
+LEFT JOIN LATERAL (SELECT * FROM {{schema}}.outbox WHERE id = claimed.id LIMIT 1) entry ON true
+ORDER BY claimed.id"""
 """A call's origin includes its time, since a restored sequence gives the same ids to new calls."""
 
 _IS_UNMOVED: Final = """token = %(token)s AND (claimed IS NOT NULL) = %(is_pending)s
@@ -191,20 +195,20 @@ def new_token() -> str:
     return secrets.token_hex(16)
 
 
-def _entry(kind: str | None, source: str | None, data: str | None, old_key: str | None, origin: str) -> LinkEntry:
+def _entry(kind: str | None, source: str | None, data: bytes | None, old_key: bytes | None, origin: str) -> LinkEntry:
     try:
         match kind, source, data:
-            case "call", _, str(call):
+            case "call", _, bytes(call):
                 return msgspec.structs.replace(_CALLS.decode(call), origin=origin)
-            case "upsert", str(table), str(row):
-                return RowUpsert(table, _JSON.decode(row), _JSON.decode(old_key or "null"))
-            case "delete", str(table), str(key):
+            case "upsert", str(table), bytes(row):
+                return RowUpsert(table, _JSON.decode(row), _JSON.decode(old_key or b"null"))
+            case "delete", str(table), bytes(key):
                 return RowDeletion(table, _JSON.decode(key))
             case "truncate", str(table), _:
                 return Truncation(table)
             case None, _, _:
                 return InvalidEntry("The entry was deleted from the outbox during its delivery.")
         reason = "its kind is unknown, or a column is NULL"
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         reason = str(error)
-    return InvalidEntry(f"The outbox has an invalid entry: {reason}.", (data or "")[:4_096])
+    return InvalidEntry(f"The outbox has an invalid entry: {reason}.", (data or b"")[:4_096].decode(errors="replace"))

@@ -228,7 +228,7 @@ def _problem_of(json: bytes) -> str:
         if max(accumulate(steps), default=0) > _DEPTH_MAX:
             return f"It is nested deeper than {NESTING_MAX} levels."
     try:
-        _ENTRY.decode(json)
+        _ENTRY.decode(json.decode())
     except INVALID as error:
         return f"It can't be read: {error}."
     return ""

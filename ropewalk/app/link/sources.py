@@ -15,7 +15,7 @@ from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.following.messages import FollowedTable
 from ropewalk.app.link.database import LinkedDatabase
 from ropewalk.app.link.ddl import capture_function, column_list, literal
-from ropewalk.app.link.outbox import FETCH_BYTES, FETCH_ROWS
+from ropewalk.app.link.outbox import FETCH_BYTES, FETCH_ENCODING, FETCH_ROWS
 
 _INSPECT: Final = """
 WITH RECURSIVE triggers AS (
@@ -32,17 +32,19 @@ WITH RECURSIVE triggers AS (
     SELECT a.xmin, attname, attnum, attnotnull, atttypid, attgenerated FROM pg_attribute a, root
     WHERE attrelid = root.oid AND attnum > 0 AND attname = ANY (%(columns)s)
 ), types AS (
-    SELECT t.oid, typelem, typbasetype, typrelid FROM pg_type t JOIN columns ON t.oid = atttypid
-    UNION SELECT t.oid, t.typelem, t.typbasetype, t.typrelid FROM types whole, pg_type t WHERE t.oid = ANY (
-        ARRAY[whole.typelem, whole.typbasetype]
-        || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = whole.typrelid))
+    SELECT atttypid AS oid FROM columns
+    UNION SELECT unnest((
+        SELECT ARRAY[typelem, typbasetype] || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid)
+        FROM pg_type WHERE oid = types.oid)) FROM types
+), composites AS (
+    SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(TABLE types))
 )
 SELECT to_json(facts) FROM root, LATERAL (SELECT
     concat(relnamespace::regnamespace, '.', quote_ident(relname)) AS relation,
     relpersistence = 'p' AND (relkind = 'p' OR relkind = 'r' AND NOT EXISTS (SELECT FROM children)) AS is_ordinary,
     ARRAY(SELECT attname FROM columns) AS columns,
     ARRAY(SELECT attname FROM columns WHERE attgenerated = 'v') AS virtual_columns,
-    root.oid || ARRAY(TABLE children UNION SELECT oid FROM types UNION SELECT typrelid FROM types) AS oids,
+    root.oid || ARRAY(TABLE children UNION TABLE types UNION TABLE composites) AS oids,
     NOT row_security_active(root.oid)
         AND true = ALL (SELECT has_column_privilege(root.oid, attnum, 'SELECT') FROM columns) AS is_readable,
     (SELECT names FROM pg_index, LATERAL (
@@ -57,8 +59,9 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
         root.oid, ' ', pg_relation_filenode(to_regclass(%(outbox)s)),
         ARRAY(SELECT xmin::text FROM triggers ORDER BY 1),
         ARRAY(SELECT xmin FROM columns ORDER BY attnum),
-        ARRAY(SELECT enumlabel FROM pg_enum e JOIN types ON enumtypid = types.oid ORDER BY e.oid),
-        ARRAY(SELECT attname FROM pg_attribute JOIN types ON attrelid = typrelid ORDER BY attrelid, attnum),
+        ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = ANY (ARRAY(TABLE types)) ORDER BY oid),
+        ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = ANY (ARRAY(TABLE composites))
+              ORDER BY attrelid, attnum),
         ARRAY(SELECT pg_relation_filenode(inhrelid) FROM children ORDER BY 1))) AS fingerprint
 ) facts
 """
@@ -75,7 +78,7 @@ SELECT concat(pg_relation_filenode(to_regclass(%(outbox)s)), ' ', sum(hashtextex
 """
 
 _PAGE: Final = """
-SELECT data, key FROM (
+SELECT convert_to(data, {encoding}), key FROM (
     SELECT *, sum(octet_length(data)) OVER (ROWS UNBOUNDED PRECEDING) - octet_length(data) AS bytes_before FROM (
         SELECT (SELECT to_json(r.*)::text FROM (SELECT {columns}) r) AS data, ARRAY[{key_texts}] AS key
         FROM {relation} t WHERE {condition} ORDER BY {key} LIMIT {rows}
@@ -138,9 +141,10 @@ class SourceTable(msgspec.Struct, frozen=True):
                 key=key,
                 rows=count,
                 bytes=FETCH_BYTES,
+                encoding=FETCH_ENCODING,
             )
         ):
-            yield [data.encode() for data, _ in rows]
+            yield [data for data, _ in rows]
             condition = f"({key}) > ({', '.join(map(literal, rows[-1][1]))})"
             count = min(2 * len(rows), FETCH_ROWS)
 

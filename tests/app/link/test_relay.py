@@ -201,6 +201,24 @@ def test_a_copy_is_not_complete_if_another_relay_has_discarded_changes(app, team
     asyncio.run(overlap())
 
 
+def test_invalid_bytes_hold_up_no_other_row_or_call(team):
+    team.server.run(
+        f"CREATE DATABASE {team.name}_a OWNER {team.name} ENCODING SQL_ASCII LOCALE 'C' TEMPLATE template0"
+    )
+    team.url += "_a?client_encoding=utf8"
+    with psycopg.connect(team.url, autocommit=True) as connection:
+        connection.execute("CREATE TABLE customer (id int PRIMARY KEY, name text)")
+        app = team.link(rentals())
+        connection.execute(r"INSERT INTO customer VALUES (1, E'\xe9'), (2, 'é')")
+        for call in r'{"name": "\xe9", "arguments": {}}', r'{"name": "rent", "arguments": {"note": "\xe9"}}':
+            connection.execute(f"INSERT INTO {OUTBOX} (data) VALUES (E'{call}')")
+        app.rent.enqueue_in(connection, "", 2)
+    with app.open("memory:", link=team.url):
+        wait_for_calls(app, "é")
+        assert app.rows() == [[2, "é"]]
+    team.server.run(f"DROP DATABASE {team.name}_a (FORCE)")
+
+
 def test_nested_triggers_leave_the_last_value(app, team):
     team("""CREATE FUNCTION spread() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN
             UPDATE customer SET name = 'nested' WHERE id = 2; DELETE FROM customer WHERE id = 3; RETURN NULL; END$$;
