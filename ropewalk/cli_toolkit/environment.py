@@ -10,15 +10,21 @@ from typing import Final
 
 _ACCESS_VARIABLES: Final = ("ROPEWALK_ACCESS", "ROPEWALK_API_KEY", "ROPEWALK_CA", "ROPEWALK_CLIENT_CERT")
 
+_DATABASE_VARIABLES: Final = ("ROPEWALK_LINK", "ROPEWALK_MIRROR")
+"""These are left blank, so that an app's module doesn't load them from its .env file."""
+
 
 @contextmanager
 def without_access() -> Iterator[None]:
-    """Hide the access folder and the credentials in the environment from this process and its children.
+    """Hide the access folder, credentials and databases in the environment from this process and its children.
 
     They belong to the user's own service, and not to those that a demonstration or a test starts.
     """
-    before = {name: os.environ.pop(name) for name in _ACCESS_VARIABLES if name in os.environ}
+    before = {name: os.environ.pop(name) for name in _ACCESS_VARIABLES + _DATABASE_VARIABLES if name in os.environ}
+    os.environ.update(dict.fromkeys(_DATABASE_VARIABLES, ""))
     try:
         yield
     finally:
+        for name in _DATABASE_VARIABLES:
+            os.environ.pop(name, None)
         os.environ.update(before)

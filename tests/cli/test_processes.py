@@ -14,6 +14,7 @@ from click.testing import CliRunner
 from ropewalk.cli import processes
 from ropewalk.cli.main import main
 from ropewalk.cli.processes import check_room, demo_folder, start_process
+from ropewalk.cli.serve import serve
 from ropewalk.cli_toolkit.environment import without_access
 from ropewalk.errors import NotAccepted
 from tests.cli.test_namespaces import folder as folder_of_a_run
@@ -125,3 +126,13 @@ def test_processes_of_a_demonstration_inherit_no_access_folder_and_no_key(monkey
     with without_access():
         assert not users.keys() & os.environ.keys()
     assert users.items() <= os.environ.items()
+
+
+def test_nodes_of_a_proof_get_none_of_the_users_databases(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("ROPEWALK_LINK", "postgresql:///shop")
+    monkeypatch.delenv("ROPEWALK_MIRROR", raising=False)
+    with without_access():
+        os.environ.setdefault("ROPEWALK_MIRROR", "sqlite:shop.db")
+        given = serve.make_context("serve", ["shop:app"]).params
+    assert (given["link"], given["mirror"]) == ((), ())
+    assert (os.environ["ROPEWALK_LINK"], os.environ.get("ROPEWALK_MIRROR")) == ("postgresql:///shop", None)
