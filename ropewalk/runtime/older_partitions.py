@@ -63,7 +63,8 @@ async def check_shared_logs(engine: InspectableEngine, services: Sequence[Servic
     folder, now_s = getattr(engine, "folder", None), asyncio.get_running_loop().time
     for service in services:
         has_run_here = folder is not None and any(folder.glob(f"{service.name}/[0-9]*/{_WRITTEN}"))
-        if has_run_here or any(service.name in entry.services for entry in roster.values()):
+        # An emptied node lists a new service without opening its logs.
+        if has_run_here or any(service.name in each.services and not each.is_emptied for each in roster.values()):
             ends_s = now_s() + _BEHIND_S
             while not await engine.has_records(service.name, 0):
                 if now_s() >= ends_s:

@@ -4,9 +4,11 @@ import asyncio
 import shutil
 from contextlib import AsyncExitStack
 
+import msgspec
 import pytest
 
 from ropewalk import open_node
+from ropewalk.core.placement import RosterEntry
 from ropewalk.errors import Damaged
 from ropewalk.host.tasks import background_tasks
 from ropewalk.storage.memory import MemoryEngine
@@ -93,5 +95,20 @@ def test_a_lost_log_is_refused_until_its_loss_is_accepted(cluster, evidence, mon
         monkeypatch.setenv("ROPEWALK_ACCEPT_LOSS", "1")
         async with open_node(town(1), emptied.engine("a")) as node:
             assert (await node.get(SOURCE)).value is None
+
+    asyncio.run(main())
+
+
+def test_a_new_service_may_begin_on_an_emptied_node(cluster, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("ropewalk.runtime.older_partitions._BEHIND_S", 0)
+
+    async def main():
+        await (engine := cluster.engine("a")).read_roster()
+        await engine.write_roster_entry(msgspec.json.encode(RosterEntry({}, is_emptied=True)))
+        async with open_node(town(1), engine) as emptied:
+            await until(lambda: "town" in emptied.cluster.mover.roster["a"].services)
+            async with open_node(town(1), cluster.engine("b")) as node:
+                await node.call(Fill(SOURCE, 1))
+                assert (await node.get(SOURCE)).value == 1
 
     asyncio.run(main())
