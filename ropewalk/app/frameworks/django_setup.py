@@ -5,6 +5,7 @@ The module is tried first, because it may prepare the environment and call `djan
 Checked by: tests/app/frameworks/test_django.py
 """
 
+import logging
 import os
 import re
 import sys
@@ -16,6 +17,8 @@ from types import ModuleType
 from typing import Final
 
 from ropewalk.errors import Rejected
+
+LOG = logging.getLogger("ropewalk")
 
 _VARIABLE: Final = "DJANGO_SETTINGS_MODULE"
 _DEFAULT: Final = re.compile(rf"""^[^#\n]*setdefault\(\s*["']{_VARIABLE}["'],\s*["']([\w.]+)["']""", re.MULTILINE)
@@ -34,7 +37,7 @@ def import_with_django(name: str) -> ModuleType:
         # Its jobs may import their models later.
         uses_django = "django.conf" in sys.modules or (_VARIABLE in os.environ and find_spec("django"))
         settings = _settings_name() if uses_django and not _is_set_up() else ""
-        if not settings or not find_spec(settings.partition(".")[0]):
+        if not settings or not find_spec(settings.partition(".")[0]) or not _try_settings(settings):
             return module
     os.environ[_VARIABLE] = settings
     import_module("django").setup()
@@ -42,6 +45,16 @@ def import_with_django(name: str) -> ModuleType:
     # Forked workers must not share a connection that an import has opened.
     import_module("django.db").connections.close_all()
     return module
+
+
+def _try_settings(name: str) -> bool:
+    """Load the settings for an app that may not need them. Return False if they fail, as without their secrets."""
+    os.environ[_VARIABLE] = name
+    with suppress(Exception):
+        import_module(name)
+        return True
+    LOG.warning("Django is not set up, since %s can't be imported. If jobs need it, run `manage.py check`.", name)
+    return False
 
 
 def _setup_errors() -> tuple[type[Exception], ...]:

@@ -27,3 +27,11 @@ with app.test():
 print(sorted({"django", "asgiref", "gevent"} & sys.modules.keys()))
 """
     assert project.python("-c", script).splitlines()[-1] == "[]"
+
+
+def test_an_app_that_needs_no_settings_loads_next_to_a_project_that_lacks_its_secrets(project, tmp_path):
+    (tmp_path / "manage.py").write_text('os.environ.setdefault("DJANGO_SETTINGS_MODULE", "secret_settings")')
+    (tmp_path / "secret_settings.py").write_text("raise KeyError('SECRET_KEY')")
+    (tmp_path / "letters.py").write_text("import django.template, ropewalk\napp = ropewalk.App('letters')")
+    script = "from ropewalk.cli.serve import found_app; found_app('letters:app')"
+    assert "Django is not set up" in project.python("-c", script, folder=tmp_path)
