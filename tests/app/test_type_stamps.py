@@ -80,6 +80,17 @@ def test_a_call_fails_only_if_it_would_be_misread(kind, old, value, new, message
         assert repr(second.seen) == repr([] if message else [value])
 
 
+@pytest.mark.parametrize("kind", ["command", "job", "workflow"])
+def test_a_call_from_a_link_is_stamped(kind):
+    first = taking(STATE, kind, None)
+    with first.app.test() as test:
+        call = {"name": first.function.name, "arguments": {"value": 2}, "at": test.now + timedelta(hours=1)}
+        test.deliver_json(msgspec.json.encode(call))
+        deploy_unchecked(test, taking(SWAPPED, kind, None).app)
+        with pytest.raises((Refuse, ValueError), match="would be read as NEW"):
+            test.advance(days=1)
+
+
 @CHANGES
 @pytest.mark.parametrize("kind", ["plain", "job", "query", "internal", "child"])
 def test_a_run_is_stuck_only_if_it_would_misread_a_result(kind, old, value, new, message):

@@ -263,7 +263,7 @@ def _enqueue(code: Registry, transaction: Transaction, entry: LinkedCall, row_ke
     home = function.partition_key(values) or function.routing_rule.key_of(json)
     queue.enqueue(
         transaction,
-        Call(entry.name, arguments.stamped(json), home),
+        Call(entry.name, arguments.with_types(arguments.stamped(json)), home),
         key=entry.key,
         when=entry.at,
         row_key=b"" if entry.at else row_key,
