@@ -20,7 +20,7 @@ import msgspec
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.partitioning import Topology
-from ropewalk.errors import Damaged
+from ropewalk.errors import Damaged, invariant
 
 NO_ID: Final = bytes(16)
 """The request id that turns off deduplication, for commands that are idempotent or carry their own ids."""
@@ -47,6 +47,8 @@ MUTATIONS_UNDONE: Final = 6
 
 Only machines with mutable values write with it, so that an upgrade of all others need not wait for the last node.
 """
+
+invariant(KERNEL_RULES != MUTATIONS_UNDONE, "new rules get an unused version, so KERNEL_RULES goes from 5 to 7")
 
 
 class Program(msgspec.Struct, frozen=True, array_like=True):
