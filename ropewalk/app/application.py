@@ -31,6 +31,7 @@ from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.following.ownership import follow
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX
+from ropewalk.app.link.start_checks import check_moves, reporting_missing_link
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
@@ -708,7 +709,7 @@ class App:
         `cache_mb` sizes the cache of stored rows, which all apps of the process share, as ROPEWALK_CACHE_MB does.
         `mirror` is a database, sqlite:FILE or postgresql://…, that gets this app's tables, or a dict of them by the
         names of apps. It gets private fields only with `mirror_private`. `link` is the PostgreSQL database,
-        or such a dict, of the followed tables and `enqueue_in`: see `ropewalk link`.
+        or such a dict, of the followed tables and `enqueue_in`: see `ropewalk link`. "off" ends a link.
         """
         self._check_together(together)
         if cache_mb is None:
@@ -878,7 +879,7 @@ class App:
         return AppMachine(self.code, store, place, now_ns=now_ns)
 
     async def _check_start(
-        self, partitions: Sequence[Partition], engine: Engine, running: Sequence[Partition]
+        self, partitions: Sequence[Partition], engine: Engine, running: Sequence[Partition], *, link: str = ""
     ) -> None:
         partitions = [each for each in partitions if not cast(AppMachine, each.machine).topology.is_dormant]
         if not partitions:
@@ -887,6 +888,7 @@ class App:
         machines = [cast(AppMachine, each.machine) for each in partitions]
         senders = await partitions_of_senders(machines, self._other_apps, running, engine)
         check_in_transit(machines, senders)
+        await check_moves(machines, link)
         # Also for an app without jobs, which may have had some. Others don't import the queue.
         if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
             from ropewalk.app.background.job_deploys import check_start
@@ -904,10 +906,11 @@ class App:
         self._other_apps = [each for each in services if each.name != self.name and each.name in self.code.colocated]
 
     @contextmanager
-    def _running_on(self, node: "Node") -> Iterator[None]:
+    def _running_on(self, node: "Node", *, has_link_option: bool = False) -> Iterator[None]:
         self._nodes.append(backend := EmbeddedBackend(node))
         try:
-            yield
+            with nullcontext() if has_link_option else reporting_missing_link(node):
+                yield
         finally:
             self._nodes.remove(backend)
             backend.subscriptions.close()

@@ -7,18 +7,21 @@ Checked by: tests/app/sql/test_node_mirror.py, tests/app/link/test_relay.py
 
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple, cast
+from typing import Any, Final, NamedTuple, cast
 
 from ropewalk.app.following.messages import followed_tables
 from ropewalk.app.registry import APP_CODE, Registry
 from ropewalk.errors import Rejected, invalid
-from ropewalk.runtime.extensions import ADDED_LEADER_TASKS, extend
+from ropewalk.runtime.extensions import ADDED_LEADER_TASKS, START_CHECK, WHILE_OPEN, extend
 from ropewalk.runtime.service import Service
 
 AppAddresses = Sequence[tuple[str, str]]
 """Pairs of an app's name and a database's address. An empty name stands for the node's only app."""
 
-_Tasks = Iterator[tuple[int, Callable[[Any], Coroutine[Any, Any, None]]]]
+LINK_OFF: Final = "off"
+"""In place of a link's address: the link has ended on purpose."""
+
+_Task = Callable[[Any], Coroutine[Any, Any, None]]
 
 
 class DatabaseOptions(NamedTuple):
@@ -40,12 +43,21 @@ def by_app(option: str, given: str | Mapping[str, str] | None, app: str) -> AppA
 def with_databases(services: Sequence[Service], options: DatabaseOptions) -> list[Service]:
     """Return the services with the tasks that the options ask for. Raises Rejected, but connects to nothing."""
     services = [*services]
-    for at, task in [*_mirror_tasks(services, options), *_link_tasks(services, options.link)]:
-        services[at] = extend(services[at], ADDED_LEADER_TASKS.to((*ADDED_LEADER_TASKS.of(services[at]), task)))
+    for at, task in _mirror_tasks(services, options):
+        services[at] = _with_task(services[at], task)
+    links = {_index_of_app("link", services, name): address for name, address in options.link}
+    if len(links) < len(options.link):
+        raise Rejected("An app has one link. Give --link once for each app.")
+    for at, address in links.items():
+        services[at] = _with_link(services[at], address)
     return services
 
 
-def _mirror_tasks(services: Sequence[Service], options: DatabaseOptions) -> _Tasks:
+def _with_task(service: Service, task: _Task) -> Service:
+    return extend(service, ADDED_LEADER_TASKS.to((*ADDED_LEADER_TASKS.of(service), task)))
+
+
+def _mirror_tasks(services: Sequence[Service], options: DatabaseOptions) -> Iterator[tuple[int, _Task]]:
     if not isinstance(options.mirror_private, bool):
         raise invalid("mirror_private", options.mirror_private, "True or False")
     if not options.mirror:
@@ -65,18 +77,22 @@ def _mirror_tasks(services: Sequence[Service], options: DatabaseOptions) -> _Tas
         )
 
 
-def _link_tasks(services: Sequence[Service], links: AppAddresses) -> _Tasks:
-    if not links:
-        return
+def _with_link(service: Service, address: str) -> Service:
+    from ropewalk.app.link.receiver import end_link
     from ropewalk.app.sql.addresses import checked_link
 
-    urls = {_index_of_app("link", services, name): checked_link(address) for name, address in links}
-    if len(urls) < len(links):
-        raise Rejected("An app has one link. Give --link once for each app.")
+    tables = followed_tables(cast(Registry, APP_CODE.of(service)).tables)
+    # An app's own hooks take these keywords.
+    while_open, check_start = cast(Any, WHILE_OPEN.of(service)), cast(Any, START_CHECK.of(service))
+    service = extend(service, WHILE_OPEN.to(partial(while_open, has_link_option=True)))
+    if address == LINK_OFF:
+        if tables:
+            raise Rejected(f"{service.name} still follows {', '.join(tables)}. Move or drop those tables first.")
+        return _with_task(service, end_link)
+    url = checked_link(address)
     from ropewalk.app.link.relay import run_link
 
-    for at, url in urls.items():
-        yield at, partial(run_link, url, followed_tables(cast(Registry, APP_CODE.of(services[at])).tables))
+    return _with_task(extend(service, START_CHECK.to(partial(check_start, link=url))), partial(run_link, url, tables))
 
 
 def _index_of_app(option: str, services: Sequence[Service], name: str) -> int:

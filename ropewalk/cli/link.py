@@ -27,7 +27,11 @@ if TYPE_CHECKING:
 @click.option("--status", is_flag=True, help="Only show the backlog and problems. Exit with 1 if there is a problem.")
 @click.option("--resume", is_flag=True, help="Continue after a restore, and copy the followed tables again.")
 @click.option("--remove", is_flag=True, help="Drop the outbox and the triggers.")
-@click.option("--force", is_flag=True, help="With --remove: discard undelivered calls.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Drop the triggers of a moved table that may be stale. With --remove: also discard undelivered calls.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def link(
     *,
@@ -47,8 +51,8 @@ def link(
     """
     if status + resume + (remove or prints) > 1:
         raise click.UsageError("Use only one of --status, --resume, --remove and --print, or --remove with --print.")
-    if force and not remove:
-        raise click.UsageError("--force is for --remove.")
+    if force and (status or (prints and not remove)):
+        raise click.UsageError("--force has no effect here. Leave it out.")
     app = found_app(name)
     if prints:
         schema, tables = link_schema(app.name), followed_tables(app.code.tables).values()
@@ -64,14 +68,15 @@ def link(
 
         if remove:
             with spinner("Dropping the outbox and triggers"):
-                existed = asyncio.run(administration.remove(url, app.name, discards_calls=force))
+                existed = asyncio.run(administration.remove(url, app.name, app.code, force=force))
             text = f"Removed the link of {app.name}." if existed else f"This database has no link of {app.name}."
             print_result({"removed": existed}, text, as_json=as_json)
             return
         if not status:
             with spinner("Creating the outbox and triggers"):
-                asyncio.run((administration.resume if resume else administration.install)(url, app.name, app.code))
-        result = asyncio.run(administration.read_status(url, app.name, app.code))
+                action = administration.resume if resume else administration.install
+                asyncio.run(action(url, app.name, app.code, force=force))
+        result = asyncio.run(administration.read_status(url, app.name, app.code, expects_node=status))
     print_result(result, _described(result, name), as_json=as_json)
     if result.problems:
         raise SystemExit(1)

@@ -18,7 +18,7 @@ import click
 import msgspec
 
 from ropewalk.app.application import App, check_subscriptions
-from ropewalk.app.databases import AppAddresses, DatabaseOptions, with_databases
+from ropewalk.app.databases import LINK_OFF, AppAddresses, DatabaseOptions, with_databases
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.frameworks.django_setup import import_with_django
 from ropewalk.app.registry import APP_CODE
@@ -322,6 +322,8 @@ def _as_databases(_: click.Context, option: click.Parameter, texts: tuple[str, .
     for _app, address in _app_addresses(texts):
         from ropewalk.app.sql.addresses import checked_address, checked_link
 
+        if (option.name, address) == ("link", LINK_OFF):
+            continue
         try:
             (checked_link if option.name == "link" else checked_address)(address)
         except Rejected as error:
@@ -357,7 +359,7 @@ def _as_databases(_: click.Context, option: click.Parameter, texts: tuple[str, .
     envvar="ROPEWALK_LINK",
     callback=_as_databases,
     help="Take followed tables and enqueued calls from postgresql://USER@HOST/DATABASE: see `ropewalk link`. "
-    "Or set ROPEWALK_LINK.",
+    "Or set ROPEWALK_LINK. `off` ends a link.",
 )
 @click.option(
     "--mirror",

@@ -17,6 +17,7 @@ from ropewalk.app.following.messages import (
     LINK_LETTER,
     LINK_STATE,
     BeginCopy,
+    EndLink,
     FillTable,
     FollowState,
     InvalidEntry,
@@ -32,6 +33,7 @@ from ropewalk.app.following.messages import (
     SweepRows,
     TakeEntries,
     Truncation,
+    is_restored,
     stored_link,
 )
 from ropewalk.app.following.rows import FollowedRows, is_incomplete, layout_of, marks_of, needs_copy, unfit_count
@@ -93,7 +95,7 @@ class _StepRun:
         local = self._store if (view := self._transaction.view) is None else view.local
         return LinkState(
             link,
-            bool(link.cursor.token) and link.restore_id != (self._store.get(RESTORE_ID) or b""),
+            is_restored(self._store, link),
             [source for source, each in self._followed.items() if needs_copy(tables[each].schema, states[source])],
             {source: count for source, each in states.items() if each and (count := unfit_count(self._store, each))},
             local.get(TIMER_HOLD) is not None,
@@ -102,8 +104,9 @@ class _StepRun:
     def apply(self, action: LinkAction | None) -> None:
         link, transaction = self._link, self._transaction
         self._note_unfollowed()
+        link.has_ended = isinstance(action, EndLink)
         match action:
-            case None:
+            case None | EndLink():
                 self._remove_garbage()
             case ResetLink():
                 link.cursor, link.restore_id = action.cursor, self._store.get(RESTORE_ID) or b""

@@ -15,7 +15,7 @@ from msgspec import Raw
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.overlay import Readable
-from ropewalk.app.store.schema import JOURNAL
+from ropewalk.app.store.schema import JOURNAL, RESTORE_ID
 
 LINK_STEP: Final = "ropewalk.link"
 LINK_LETTER: Final = "ropewalk.link_entry"
@@ -85,6 +85,10 @@ class ResetLink(msgspec.Struct, frozen=True, tag="reset"):
     cursor: LinkCursor
 
 
+class EndLink(msgspec.Struct, frozen=True, tag="end"):
+    """Note that the app runs without its link on purpose, until any other step."""
+
+
 class TakeEntries(msgspec.Struct, frozen=True, tag="take"):
     """Apply entries and move the cursor. If the sender `has_waited`, the commands of earlier steps have run."""
 
@@ -114,7 +118,7 @@ class FillTable(msgspec.Struct, frozen=True, tag="fill"):
     keys: Sequence[bytes] = ()
 
 
-LinkAction = ResetLink | TakeEntries | BeginCopy | SweepRows | FillTable
+LinkAction = ResetLink | EndLink | TakeEntries | BeginCopy | SweepRows | FillTable
 
 
 class LinkStep(msgspec.Struct, frozen=True):
@@ -157,6 +161,7 @@ class StoredLink(msgspec.Struct):
     commands: int = 0
     pending: int = 0
     pending_ns: int = 0
+    has_ended: bool = False
 
 
 class LinkState(msgspec.Struct, frozen=True):
@@ -206,6 +211,11 @@ def followed_tables(tables: Mapping[str, TableDefinition]) -> dict[str, Followed
 def stored_link(store: Readable) -> StoredLink:
     """Return the link's state in partition 0."""
     return msgspec.msgpack.decode(stored, type=StoredLink) if (stored := store.get(LINK_STATE)) else StoredLink()
+
+
+def is_restored(store: Readable, link: StoredLink) -> bool:
+    """Return True if the app was restored since its link began or was resumed."""
+    return bool(link.cursor.token) and link.restore_id != (store.get(RESTORE_ID) or b"")
 
 
 def is_linked(store: Readable) -> bool:

@@ -7,6 +7,7 @@ Checked by: tests/app/following/test_values.py
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, time, timedelta
 from decimal import Decimal
+from enum import Enum
 from functools import cache, cached_property
 from types import NoneType
 from typing import Any, Final, get_args, get_origin
@@ -101,10 +102,20 @@ def _converter(hint: Any, inside: tuple[Any, ...] = ()) -> _Converter | None:
         return _of_members(lambda _: member)
     if (element := _element_of(kind)) is not None and (convert := _converter(element, inside)):
         return lambda value: list(map(convert, value)) if type(value) is list else value
+    if isinstance(kind, type) and issubclass(kind, Enum) and not inside:
+        return _of_enum(kind)
     if getattr(kind, "__name__", "").endswith("Datetime"):
         # Pydantic's AwareDatetime and others are no subclasses.
         kind = datetime
     return _SCALARS.get(kind) if kind is Decimal or (isinstance(kind, type) and not inside) else None
+
+
+def _of_enum(kind: type[Enum]) -> _Converter | None:
+    """Accept the members' names, which SQLAlchemy stores, unless one is the value of another member."""
+    values = {name: member.value for name, member in kind.__members__.items()}
+    if any(isinstance(each, str) and values.get(each, each) != each for each in values.values()):
+        return None
+    return lambda value: values.get(value, value) if type(value) is str else value
 
 
 def _of_members(converter_of: Callable[[str], _Converter | None]) -> _Converter:

@@ -1,9 +1,10 @@
-"""The actions of `ropewalk link`. They need the app's code and the database, but no running node.
+"""The actions of `ropewalk link`, and the check of a move. They need the database, but no running node.
 
-Checked by: tests/app/link/test_command.py
+Checked by: tests/app/link/test_command.py, tests/app/link/test_starts.py
 """
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Final
@@ -11,12 +12,13 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.calls.outbox_writers import link_schema
-from ropewalk.app.following.messages import followed_tables
+from ropewalk.app.following.messages import FollowedTable, LinkState, followed_tables
 from ropewalk.app.link.database import LinkedDatabase, TableBusy, open_database
 from ropewalk.app.link.ddl import installation_sql, removal_sql
-from ropewalk.app.link.outbox import LinkOutbox
-from ropewalk.app.link.sources import SourceTable, inspect_source
+from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
+from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
 from ropewalk.app.registry import Registry
+from ropewalk.core.attention import STALLED_S
 from ropewalk.errors import Rejected
 
 _DDL_TRIES: Final = 30
@@ -36,13 +38,15 @@ class LinkStatus(msgspec.Struct, frozen=True):
     problems: list[str]
 
 
-async def install(url: str, app: str, code: Registry) -> None:
+async def install(url: str, app: str, code: Registry, *, force: bool = False) -> None:
     """Create or update the outbox and the triggers. Raises Rejected, and changes nothing, if a table doesn't fit."""
     schema = link_schema(app)
     async with open_database(url) as database:
         sources = await _sources(database, schema, code)
         if defects := [source.defect for source in sources if source.defect]:
             raise Rejected("\n".join(defects))
+        if not force:
+            await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=False)
         await _run_ddl(database, installation_sql(schema, [source.table for source in sources]))
         # Without a first fingerprint, the relay would discard changes that waiting calls may need.
         first = {source.table.source: source.fingerprint for source in await _sources(database, schema, code)}
@@ -52,39 +56,103 @@ async def install(url: str, app: str, code: Registry) -> None:
         )
 
 
-async def resume(url: str, app: str, code: Registry) -> None:
+async def resume(url: str, app: str, code: Registry, *, force: bool = False) -> None:
     """Let the next app that connects take over the outbox, whatever its history."""
-    await install(url, app, code)
+    await install(url, app, code, force=force)
     schema = link_schema(app)
     async with open_database(url) as database:
         await database.run(f"UPDATE {schema}.state SET resumes = true, outbox = '{schema}.outbox'::regclass")
 
 
-async def remove(url: str, app: str, *, discards_calls: bool) -> bool:
+async def remove(url: str, app: str, code: Registry, *, force: bool) -> bool:
     """Drop all that `install` has created. Return False if there was nothing."""
     schema = link_schema(app)
     async with open_database(url) as database:
         [[existed]] = await database.run(f"SELECT to_regnamespace('{schema}') IS NOT NULL")
-        await _run_ddl(database, removal_sql(schema, discards_calls=discards_calls))
+        if not force:
+            await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=True)
+        await _run_ddl(database, removal_sql(schema, discards_calls=force))
     return bool(existed)
 
 
-async def read_status(url: str, app: str, code: Registry) -> LinkStatus:
-    """Return the link's status. Raises NotLinked."""
+async def read_status(url: str, app: str, code: Registry, *, expects_node: bool = True) -> LinkStatus:
+    """Return the link's status. If it `expects_node`, that node's undone work is a problem. Raises NotLinked."""
     schema = link_schema(app)
     async with open_database(url) as database:
         outbox = LinkOutbox(database, schema)
         head, age_s = await outbox.read(), await outbox.oldest_age_s()
         sources = await _sources(database, schema, code)
-        [[calls, changes, delivered]] = await database.run(
+        [[calls, changes, delivered, unfit]] = await database.run(
             "SELECT count(*) FILTER (WHERE kind = 'call'), count(*) FILTER (WHERE kind <> 'call'), "
-            f"(SELECT to_json(delivered_at) FROM {schema}.state) FROM {schema}.outbox"
+            f"(SELECT to_json(delivered_at) FROM {schema}.state), (SELECT unfit_rows FROM {schema}.state) "
+            f"FROM {schema}.outbox"
         )
-    problems = [source.problem for source in sources if source.problem]
+        problems = await _unfollowed_problems(outbox, code, with_changes=False)
+    problems += [source.problem for source in sources if source.problem]
     if head.is_recreated:
         problems.append("The database was restored, so calls may be lost or repeated. Run `ropewalk link --resume`.")
+    elif expects_node:
+        if due := [each.table.source for each in sources if not each.problem and _is_copy_due(head, each)]:
+            problems.append(f"A copy of {', '.join(due)} is due. Run the app with --link until it has ended.")
+        if age_s is not None and age_s >= STALLED_S:
+            problems.append(f"The oldest entry has waited for {age_s:,.0f} s. Check that the app runs with --link.")
+        problems += [unfit_problem(*each) for each in unfit.items()]
     tables, delivered_at = [source.table.source for source in sources], msgspec.convert(delivered, datetime | None)
     return LinkStatus(f"{schema}.outbox", tables, calls, changes, age_s, delivered_at, head.resumes, problems)
+
+
+async def move_problems(
+    url: str, app: str, tables: Sequence[FollowedTable], state: LinkState | None, *, may_lag: bool
+) -> list[str]:
+    """Return why the app's tables may differ from their sources. Its `state` `may_lag` behind another node's."""
+    async with open_database(url) as database:
+        outbox = LinkOutbox(database, link_schema(app))
+        await outbox.read()
+        # In this order: a running relay marks a copy as due before it discards changes.
+        changed, head = await outbox.changed_sources(), await outbox.read()
+        sources = [await inspect_source(database, outbox.schema, each) for each in tables]
+    problems = []
+    if state is not None:
+        is_lagging = may_lag and not state.is_restored and (state.batch < head.batch or state.token == head.token)
+        if (divergence := divergence_of(head, state)) and not is_lagging:
+            problems.append(divergence)
+    for source in sources:
+        name = source.table.source
+        if source.problem:
+            problems.append(source.problem)
+        elif _is_copy_due(head, source) or (state is not None and name in state.uncopied):
+            problems.append(f"A copy of {name} is due.")
+        elif name in changed:
+            problems.append(f"Changes of {name} wait in the outbox.")
+    return problems
+
+
+def _is_copy_due(head: OutboxHead, source: SourceTable) -> bool:
+    return not head.token or head.resumes or source.fingerprint != head.fingerprints.get(source.table.source)
+
+
+async def _check_unfollowed(outbox: LinkOutbox, code: Registry, *, with_changes: bool) -> None:
+    """Keep the last sign that a moved table is stale. A followed one needs none: it can't move without triggers."""
+    with suppress(NotLinked):
+        await outbox.read()
+    if problems := await _unfollowed_problems(outbox, code, with_changes=with_changes):
+        raise Rejected(" ".join(["Nothing was changed.", *problems]))
+
+
+async def _unfollowed_problems(outbox: LinkOutbox, code: Registry, *, with_changes: bool) -> list[str]:
+    """Describe the tables that the code has stopped following, and that have changes which the app never got."""
+    head, problems = outbox.head, []
+    for name in sorted(head.fingerprints.keys() - followed_tables(code.tables).keys()) if head.token else ():
+        if (table := await captured_table(outbox.database, outbox.schema, name)) is None:
+            continue
+        source = await inspect_source(outbox.database, outbox.schema, table)
+        has_gap = bool(source.relation) and source.fingerprint != head.fingerprints[name]
+        if has_gap or (with_changes and name in await outbox.changed_sources()):
+            problems.append(
+                f"The app may lack changes of {name}, which this code doesn't follow. If it has not moved yet, "
+                "serve with `follows=` until it is current. Otherwise compare the rows, and add --force."
+            )
+    return problems
 
 
 async def _sources(database: LinkedDatabase, schema: str, code: Registry) -> list[SourceTable]:

@@ -59,7 +59,8 @@ CREATE TABLE IF NOT EXISTS {schema}.state (
     claimed bigint[],
     delivered_at timestamptz,
     resumes boolean NOT NULL DEFAULT false,
-    fingerprints jsonb NOT NULL DEFAULT '{{}}'
+    fingerprints jsonb NOT NULL DEFAULT '{{}}',
+    unfit_rows jsonb NOT NULL DEFAULT '{{}}'
 );
 INSERT INTO {schema}.state (outbox)
 SELECT '{schema}.outbox'::regclass WHERE NOT EXISTS (SELECT FROM {schema}.state);

@@ -12,11 +12,20 @@ Checked by: tests/app/link/test_relay.py
 """
 
 import secrets
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ropewalk.app.following.messages import InvalidEntry, LinkedCall, LinkEntry, RowDeletion, RowUpsert, Truncation
+from ropewalk.app.following.messages import (
+    InvalidEntry,
+    LinkedCall,
+    LinkEntry,
+    LinkState,
+    RowDeletion,
+    RowUpsert,
+    Truncation,
+)
 from ropewalk.app.link.database import LinkedDatabase
 from ropewalk.errors import NotAccepted, Rejected
 
@@ -167,6 +176,16 @@ class LinkOutbox:
         assignment = "fingerprints = fingerprints || jsonb_build_object(%(source)s, %(fingerprint)s)"
         await self._update(assignment, source=source, fingerprint=fingerprint)
 
+    async def store_unfit_rows(self, counts: Mapping[str, int]) -> None:
+        """Store the numbers of rows that the app's tables lack, for `ropewalk link --status`."""
+        statement = "UPDATE {schema}.state SET unfit_rows = %(counts)s WHERE unfit_rows <> %(counts)s"
+        await self._run(statement, counts=msgspec.json.encode(counts).decode())
+
+    async def changed_sources(self) -> set[str]:
+        """Return the tables that have waiting changes."""
+        rows = await self._run("SELECT DISTINCT source FROM {schema}.outbox WHERE kind <> 'call'")
+        return {source for [source] in rows}
+
     async def discard_changes(self, source: str) -> None:
         """Drop a table's waiting changes. It then needs a copy, which only this relay can mark as complete."""
         await self.store_fingerprint(source, new_token())
@@ -188,6 +207,19 @@ class LinkOutbox:
 
     async def _run(self, statements: str, /, **parameters: object) -> list[Any]:
         return await self.database.run(statements.format(schema=self.schema), **parameters)
+
+
+def divergence_of(head: OutboxHead, app: LinkState) -> str:
+    """Return the reason why the two sides don't share one history, if any."""
+    if head.is_recreated:
+        return "The database was restored, or its outbox was created again."
+    if app.is_restored:
+        return "The app was restored."
+    if app.token == head.token and (head.is_pending or not app.is_partial):
+        return ""
+    if app.token == head.previous_token and head.is_pending and not app.is_partial:
+        return ""
+    return f"One side was restored or replaced: the app is at batch {app.batch}, and the database at {head.batch}."
 
 
 def new_token() -> str:

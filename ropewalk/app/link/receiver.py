@@ -25,6 +25,7 @@ from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import (
     LINK_STEP,
     BeginCopy,
+    EndLink,
     InvalidEntry,
     LinkAction,
     LinkCursor,
@@ -92,6 +93,10 @@ class LinkReceiver:
     async def reset(self, batch: int, token: str) -> None:
         """Go on after a batch, whatever came before. All followed tables then need a copy."""
         await self._send(ResetLink(LinkCursor(batch, token)))
+
+    async def end(self) -> None:
+        """Stop the warnings about a missing link. The cursor stays, so the link can go on later."""
+        await self._send(EndLink())
 
     async def deliver(self, batch: int, token: str, entries: Sequence[LinkEntry]) -> None:
         """Apply the next batch, or the rest of the last. Raises Refuse for any other."""
@@ -217,6 +222,13 @@ class LinkReceiver:
         call = Call(LINK_STEP, msgspec.json.encode(step))
         reply, _ = await send_built_in(self._node, call, NO_ID, None, self._node.partitions[0])
         self.state = msgspec.json.decode(reply, type=LinkState)
+
+
+async def end_link(node: Node) -> None:
+    """Record that an app's link has ended, if it had one."""
+    receiver = LinkReceiver(node)
+    if (await receiver.read()).token:
+        await receiver.end()
 
 
 def _problem_of(json: bytes) -> str:

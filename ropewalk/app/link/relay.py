@@ -19,11 +19,11 @@ from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from typing import Final
 
 from ropewalk.app.calls.outbox_writers import link_schema
-from ropewalk.app.following.messages import FollowedTable, LinkedCall, LinkState
+from ropewalk.app.following.messages import FollowedTable, LinkedCall
 from ropewalk.app.link.database import open_database
-from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, new_token
+from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, new_token
 from ropewalk.app.link.receiver import LinkReceiver
-from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source
+from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.runtime.node import Node
@@ -50,19 +50,6 @@ async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) ->
             await asyncio.sleep(_CHECK_S)
 
 
-def _divergence(head: OutboxHead, app: LinkState) -> str:
-    """Return the reason why the two sides don't share one history, if any."""
-    if head.is_recreated:
-        return "The database was restored, or its outbox was created again."
-    if app.is_restored:
-        return "The app was restored."
-    if app.token == head.token and (head.is_pending or not app.is_partial):
-        return ""
-    if app.token == head.previous_token and head.is_pending and not app.is_partial:
-        return ""
-    return f"One side was restored or replaced: the app is at batch {app.batch}, and the database at {head.batch}."
-
-
 class _OutboxRelay:
     def __init__(self, node: Node, tables: Mapping[str, FollowedTable]) -> None:
         self._app, self._tables, self._receiver = node.name, tables, LinkReceiver(node)
@@ -72,6 +59,7 @@ class _OutboxRelay:
         self._outage: Finding | None = None
         self._logged = self._catalog = ""
         self._has_copied = False
+        self._unfit: Mapping[str, int] | None = None
 
     def findings(self) -> Iterator[Finding]:
         yield self._outage or Finding(
@@ -108,6 +96,7 @@ class _OutboxRelay:
         await self._receiver.read()
         while True:
             if await self._agree(outbox) and await self._check_tables(outbox):
+                await self._report_unfit(outbox)
                 await self._relay_for(outbox, _CHECK_S)
             else:
                 await asyncio.sleep(_CHECK_S)
@@ -118,7 +107,7 @@ class _OutboxRelay:
     async def _agree(self, outbox: LinkOutbox) -> bool:
         """Return True if the sides share one history, after beginning one for a new or resumed link."""
         head, app = outbox.head, self._receiver.state
-        divergence, is_new = _divergence(head, app), not head.token and app.batch == 0
+        divergence, is_new = divergence_of(head, app), not head.token and app.batch == 0
         if (is_new or head.resumes) and not head.is_recreated:
             if app.is_paused:
                 action = "If this is the right app, run `ropewalk job resume-timers`."
@@ -129,6 +118,12 @@ class _OutboxRelay:
                 return False
             await self._receiver.reset(head.batch, token := new_token())
             await outbox.restart(token)
+            self._unfit = None
+        elif head.token and not app.token:
+            reason = "The database is linked to an app with other data. This one is empty, or was never linked."
+            action = "Check the folder or URL in --engine, and --link. If that data is lost, restore its backup."
+            self._note_outage("has stopped.", reason, action)
+            return False
         elif divergence:
             action = "If this is the right app, run `ropewalk link --resume`, which copies the followed tables again."
             self._note_outage("has stopped.", f"{divergence} Calls may be lost or repeated.", action)
@@ -152,6 +147,15 @@ class _OutboxRelay:
             if not source.problem and (has_gap or name in self._receiver.state.uncopied):
                 await self._copy(outbox, source, has_gap=has_gap)
         return True
+
+    async def _report_unfit(self, outbox: LinkOutbox) -> None:
+        """Log a table's first unfit rows, without the reasons, which may quote values."""
+        if (unfit := self._receiver.state.unfit_rows) == self._unfit:
+            return
+        await outbox.store_unfit_rows(unfit)
+        for name in sorted(unfit.keys() - (self._unfit or {}).keys()):
+            LOG.warning("The link of %s: %s", self._app, unfit_problem(name, unfit[name]))
+        self._unfit = unfit
 
     def _waits_for(self, names: Collection[str]) -> bool:
         if broken := [name for name in names if self._sources[name].problem]:

@@ -149,6 +149,20 @@ class SourceTable(msgspec.Struct, frozen=True):
             count = min(2 * len(rows), FETCH_ROWS)
 
 
+def unfit_problem(source: str, count: int) -> str:
+    """Describe a table's unfit rows, without any value."""
+    return f"The app lacks rows of {source} that don't fit its fields: {count:,}. `ropewalk status` has the reasons."
+
+
+async def captured_table(database: LinkedDatabase, schema: str, source: str) -> FollowedTable | None:
+    """Return a table with the columns that its triggers send, or None if they were removed."""
+    table = FollowedTable(source, source, (), ())
+    [[captured]] = await database.run(
+        "SELECT obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb", function=capture_function(schema, table)
+    )
+    return msgspec.structs.replace(table, **captured) if captured else None
+
+
 async def catalog_version(database: LinkedDatabase, schema: str, sources: Collection[SourceTable]) -> str:
     """Return a text that changes with these tables' fingerprints, and is cheap enough to read for each batch."""
     if not sources:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from ropewalk.app.sql.sqlite import check_file, open_sqlite
 from ropewalk.app.sql.target import SqlTarget
@@ -18,6 +19,9 @@ from ropewalk.net.urls import without_password
 
 TargetOpener = Callable[[], AbstractContextManager[SqlTarget]]
 
+_POSTGRESQL: Final = re.compile(r"^(postgres(?:ql)?)(?:\+\w+)?://")
+"""SQLAlchemy's URLs may name a driver, as in postgresql+psycopg://."""
+
 
 def target_opener(address: str) -> TargetOpener:
     """Return a function that opens a database. Raises Rejected for an unknown kind of address."""
@@ -25,7 +29,7 @@ def target_opener(address: str) -> TargetOpener:
         return partial(open_sqlite, file)
     from ropewalk.app.sql.postgresql import open_postgresql
 
-    return partial(open_postgresql, address)
+    return partial(open_postgresql, _without_driver(address))
 
 
 def checked_address(address: str) -> str:
@@ -37,13 +41,13 @@ def checked_address(address: str) -> str:
         from ropewalk.app.sql.postgresql import connection_options
     except ImportError as error:
         raise Rejected(missing_extra(error) or f"psycopg can't be imported: {error}") from error
-    connection_options(address)
+    connection_options(address := _without_driver(address))
     return address
 
 
 def checked_link(address: str) -> str:
     """Do as `checked_address` does, but accept only PostgreSQL."""
-    if not address.startswith(("postgresql://", "postgres://")):
+    if not _POSTGRESQL.match(address):
         raise Rejected("Use postgresql://USER@HOST/DATABASE for a link.")
     return checked_address(address)
 
@@ -51,13 +55,17 @@ def checked_link(address: str) -> str:
 def id_and_name(address: str) -> tuple[str, str]:
     """Return the `id` and `name` of a `MirrorReport`."""
     file = _file_of(address)
-    place = str(file.resolve()) if file else without_password(address)
+    place = str(file.resolve()) if file else without_password(_without_driver(address))
     name = Path(place).name if file else "".join(place.partition("?")[0].split("/")[3:][-1:])
     return checksum(place.encode(errors="replace")).hex(), re.sub(r"[^\w .-]", "_", name)[:64] or "PostgreSQL"
 
 
+def _without_driver(url: str) -> str:
+    return _POSTGRESQL.sub(r"\1://", url)
+
+
 def _file_of(address: str) -> Path | None:
-    if address.startswith(("postgresql://", "postgres://")):
+    if _POSTGRESQL.match(address):
         return None
     scheme, _, file = address.partition(":")
     if scheme != "sqlite" or not file or file.startswith(("//", ":")):

@@ -24,6 +24,15 @@ class Rating(Enum):
     TEEN = "PG-13"
 
 
+class Level(Enum):
+    LOW = 1
+
+
+class Crossed(Enum):
+    A = "B"
+    B = "C"
+
+
 LONG = "12345678901234567890.12345678901234567890"
 FITTING = {
     "id": (int, "9223372036854775807", 2**63 - 1),
@@ -43,6 +52,9 @@ FITTING = {
     "data": (dict[str, Any], '{"a": [1.5, null], "$ropewalk": "x"}', {"a": [1.5, None], "$ropewalk": "x"}),
     "prices": (dict[str, Decimal], f'{{"a": {LONG}}}', {"a": Decimal(LONG)}),
     "rating": (Rating, '"PG-13"', Rating.TEEN),
+    "named": (Rating | None, '"TEEN"', Rating.TEEN),
+    "levels": (list[Level], '["LOW", 1]', [Level.LOW, Level.LOW]),
+    "crossed": (Crossed, '"B"', Crossed.A),
     "code": (str, '"en  "', "en  "),
 }
 BINARY = {"image": (bytes, r'"\\xff00"', b"\xff\0"), "parts": (list[bytes] | None, r'["\\x80"]', [b"\x80"])}
@@ -56,6 +68,7 @@ UNFIT = [
     ("ratio", '"Infinity"'),
     ("took", '"1 mon"'),
     ("rating", '"R"'),
+    ("crossed", '"A"'),
     ("code", "null"),
 ]
 NUMBERS = count()

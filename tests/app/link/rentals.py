@@ -15,8 +15,8 @@ class Rental(msgspec.Struct):
     note: str
 
 
-def rentals(name="rentals", follows="customer", row=Customer, key="id"):
-    app = App(name)
+def rentals(name="rentals", follows="customer", row=Customer, key="id", version=1):
+    app = App(name, schema_version=version)
     customers, notes = app.table(row, key=key, follows=follows), app.table(Rental, key="id")
 
     @app.command

@@ -31,8 +31,8 @@ def test_the_printed_script_links_and_a_repeat_locks_no_table(team):
         team("DELETE FROM customer")
         APP.rent.enqueue_in(team.connection, "a")
         link(team.url)
-    status = json.loads(link(team.url, "--status", "--json"))
-    assert (status["calls"], status["changes"], status["problems"]) == (1, 2, [])
+    status = json.loads(link(team.url, "--status", "--json", exit_code=1))
+    assert (status["calls"], status["changes"], status["problems"][0][:25]) == (1, 2, "A copy of customer is due")
     assert team(TRIGGERS) == triggers
 
 

@@ -289,7 +289,8 @@ def test_the_link_stops_after_a_restore_until_it_is_resumed(app, team, tmp_path,
     app.rent.enqueue_in(team.connection, "a")
     assert "lost or repeated" not in caplog.text
     with app.open(f"sqlite:{tmp_path}/{restored.split()[0] if 'app' in restored else 'data'}", link=team.url):
-        until_sync(lambda: "lost or repeated" in caplog.text)
+        until_sync(lambda: ("Check the folder" if restored == "empty app" else "lost or repeated") in caplog.text)
+        assert ("--resume" in caplog.text) == (restored != "empty app")
         assert team(f"SELECT kind FROM {OUTBOX}") == [["call"]]
         team.link(app, resume)
         wait_until_equal(app, team)

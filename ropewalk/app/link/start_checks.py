@@ -1,0 +1,89 @@
+"""The link's checks of a start: a table moves only if it is current, and a missing link needs attention.
+
+Not given:  that the source stays unchanged after the check. The relay and `ropewalk link` report later changes.
+Checked by: tests/app/link/test_starts.py
+"""
+
+import logging
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, cast
+
+from ropewalk.app.deploys.schema_history import way_back
+from ropewalk.app.following.messages import FollowedTable, LinkState, is_restored, stored_link
+from ropewalk.app.following.rows import needs_copy
+from ropewalk.app.machine import AppMachine
+from ropewalk.core.attention import Finding
+from ropewalk.errors import NotAccepted, Rejected, sentence
+
+if TYPE_CHECKING:
+    from ropewalk.runtime.node import Node
+
+LOG = logging.getLogger("ropewalk")
+
+
+async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
+    """Raise Rejected if the code takes over a followed table that may differ from its source."""
+    machine = min(machines, key=lambda each: each.place.partition)
+    stored, code = machine.schema, machine.code
+    # The last copy had the stored fields, which this deploy may change too.
+    tables = [
+        FollowedTable(name, each.follows, [*each.stored_names], each.key)
+        for name, each in stored.tables.items()
+        if each.follows and name in code.tables and not code.tables[name].follows
+    ]
+    if not tables or machine.deployment.only_shows or not (reason := await _obstacle(machine, tables, url)):
+        return
+    names = ", ".join(each.name for each in tables)
+    if code.schema_version.number <= stored.history[-1].number:
+        raise Rejected(
+            f"{machine.name} can't take over {names}, whose rows may be stale. Nothing was changed. {reason} "
+            f"To move the rows as they are, use {way_back(stored)}."
+        )
+    LOG.warning("%s takes over %s by its higher schema_version, though the rows may be stale.", machine.name, names)
+
+
+async def _obstacle(machine: AppMachine, tables: Sequence[FollowedTable], url: str) -> str:
+    state = None
+    if machine.place.partition == 0:
+        link, schemas = stored_link(machine.store), machine.schema.tables
+        uncopied = [each.source for each in tables if needs_copy(schemas[each.name], link.tables.get(each.name))]
+        state = LinkState(link, is_restored(machine.store, link), uncopied)
+    if not url:
+        was_linked = state is None or state.token
+        return "Start with --link or `link=`, so that PostgreSQL can be asked." if was_linked else ""
+    # It needs psycopg.
+    from ropewalk.app.link.administration import move_problems
+
+    try:
+        problems = await move_problems(url, machine.name, tables, state, may_lag=not machine.is_only_replica)
+    except (NotAccepted, Rejected) as error:
+        return f"PostgreSQL can't confirm them. {sentence(error)} Check --link, and start again."
+    action = (
+        "Stop the writes in PostgreSQL. Put `follows=` back, run `ropewalk link`, and serve with --link until "
+        "`ropewalk link --status` shows no changes and no problem."
+    )
+    return " ".join([*problems, action]) if problems else ""
+
+
+@contextmanager
+def reporting_missing_link(node: "Node") -> Iterator[None]:
+    """Warn if the app has a link, which this node was not given."""
+
+    def findings() -> Iterator[Finding]:
+        for replica in node.local_replicas:
+            if replica.identity.partition == 0:
+                link = stored_link(cast(AppMachine, replica.partition.machine).store)
+                if link.cursor.token and not link.has_ended:
+                    yield Finding(
+                        "link",
+                        node.name,
+                        f"{node.name} is linked to PostgreSQL, but {node.cluster.node_name} runs without the link.",
+                        "While it leads, followed tables go stale, and calls wait in the outbox.",
+                        "Restart it with --link URL or `link=`. If the link has ended, start once with --link off.",
+                    )
+
+    for each in findings():
+        LOG.warning("%s", each.text)
+    with node.cluster.attention.watching(findings):
+        yield

@@ -1,0 +1,130 @@
+"""Starts that move a table, or lack their link."""
+
+import asyncio
+import shutil
+from functools import partial
+
+import msgspec
+import pytest
+
+from ropewalk.app.following.messages import stored_link
+from ropewalk.app.link.administration import install, read_status, remove
+from ropewalk.errors import Rejected
+from tests.app.link.conftest import OUTBOX
+from tests.app.link.rentals import rentals
+from tests.waiting import until, until_sync
+
+pytestmark = pytest.mark.slow
+
+REWRITE = "ALTER TABLE customer ALTER name TYPE varchar(9) USING upper(name)"
+UPDATE = "UPDATE customer SET name = upper(name)"
+LOAD = f"ALTER TABLE customer DISABLE TRIGGER USER; {UPDATE}; ALTER TABLE customer ENABLE TRIGGER USER"
+
+
+def status(team, app):
+    return asyncio.run(read_status(team.url, app.name, app.code))
+
+
+def catch_up(team, app, engine):
+    with app.open(engine, link=team.url):
+        app.rent.enqueue_in(team.connection, "after any copy")
+        until_sync(lambda: not team(f"TABLE {OUTBOX}"), every_s=0.02)
+
+
+def assert_move_refused(engine, link, reason):
+    with pytest.raises(Rejected, match=f"{reason}.*schema_version=2"), rentals(follows=None).open(engine, link=link):
+        pass
+
+
+@pytest.fixture
+def engine(team, app, tmp_path):
+    catch_up(team, app, url := f"sqlite:{tmp_path}/data")
+    return url
+
+
+@pytest.mark.parametrize("change", [REWRITE, LOAD, UPDATE], ids=["rewrite", "load", "update"])
+def test_a_table_moves_only_when_it_is_current(team, app, engine, change):
+    team(change)
+    team.link(app)
+    assert ("is due" in str(status(team, app).problems)) == (change != UPDATE)
+    assert_move_refused(engine, team.url, "wait in the outbox" if change == UPDATE else "is due")
+    catch_up(team, app, engine)
+    assert status(team, app).problems == []
+    app.rent.enqueue_in(team.connection, "no obstacle")
+    wider = msgspec.defstruct("Customer", [("id", int), ("name", str), ("points", int, 0)])
+    with (moved := rentals(follows=None, row=wider)).open(engine, link=team.url):
+        assert moved.rows() == [[1, "ADA", 0], [2, "BEN", 0]]
+    team.link(moved)
+
+
+def test_a_move_that_cannot_be_checked_needs_a_higher_version(team, engine, caplog):
+    assert_move_refused(engine, None, "Start with --link")
+    assert_move_refused(engine, f"{team.url}_missing", "can't confirm")
+    with (moved := rentals(follows=None, version=2)).open(engine):
+        assert len(moved.rows()) == 2
+    assert "may be stale" in caplog.text
+
+
+def test_a_table_in_an_older_folder_does_not_move(team, app, engine, tmp_path):
+    shutil.copytree(tmp_path / "data", tmp_path / "older")
+    team(UPDATE)
+    catch_up(team, app, engine)
+    assert_move_refused(f"sqlite:{tmp_path}/older", team.url, "restored or replaced")
+
+
+def test_no_command_hides_a_due_copy(team, app, engine):
+    team(REWRITE)
+    moved = rentals(follows=None)
+    assert "may lack changes" in str(status(team, moved).problems)
+    for action, reason in (install, "triggers on customer are missing"), (remove, "no outbox"):
+        with pytest.raises(Rejected, match="may lack changes"):
+            team.link(moved, partial(action, force=False))
+        team.link(moved, partial(action, force=True))
+        assert_move_refused(engine, team.url, reason)
+        team.link(app)
+        assert_move_refused(engine, team.url, "is due")
+
+
+def test_a_missing_link_needs_attention_until_it_is_ended(team, tmp_path, caplog):
+    async def warns():
+        caplog.clear()
+        async with app.open(engine) as node:
+            is_listed = "without the link" in str(node.cluster.attention.entries())
+        assert is_listed == ("without the link" in caplog.text)
+        return is_listed
+
+    async def end():
+        async with app.open(engine, link="off") as node:
+            await until(lambda: stored_link(node.replicas[0].partition.machine.store).has_ended)
+
+    app, engine = team.link(rentals(follows=None)), f"sqlite:{tmp_path}"
+    for _ in range(2):
+        assert not asyncio.run(warns())
+        catch_up(team, app, engine)
+        assert asyncio.run(warns())
+        asyncio.run(end())
+    with pytest.raises(Rejected, match="still follows"), rentals().open("memory:", link="off"):
+        pass
+
+
+def test_an_old_backlog_is_a_problem(team, app):
+    team(f"{UPDATE}; UPDATE {OUTBOX} SET created_at = now() - interval '1 hour'")
+    assert "has waited" in str(status(team, app).problems)
+
+
+def test_unfit_rows_are_in_the_status_and_logged_once(team, app, caplog):
+    with app.open("memory:", link=team.url):
+        for count in 1, 2:
+            team(f"UPDATE customer SET name = NULL WHERE id = {count}")
+            until_sync(lambda count=count: f"fields: {count}." in str(status(team, app).problems), every_s=0.05)
+        team("DELETE FROM customer")
+        until_sync(lambda: not status(team, app).problems, every_s=0.05)
+    assert caplog.text.count("don't fit") == 1
+
+
+def test_a_moved_table_is_mirrored_into_another_schema_with_sqlalchemy_urls(team, engine):
+    team("CREATE SCHEMA mirror")
+    url = team.url.replace("://", "+psycopg://")
+    with rentals(follows=None).open(engine, link=url, mirror=f"{url}?options=-csearch_path%3Dmirror"):
+        until_sync(lambda: team("SELECT to_regclass('mirror.customer')") != [[None]], every_s=0.05)
+        until_sync(lambda: team("SELECT count(*) FROM mirror.customer") == [[2]], every_s=0.05)
