@@ -121,15 +121,6 @@ def test_a_line_that_postgresql_would_mean_differently_is_named(url, tmp_path, l
     assert "other values" not in imported(url, "put_Copied", file, "--dialect", "spreadsheet")[1]
 
 
-@pytest.mark.parametrize("cell", ["", '""', "'007"])
-def test_a_file_whose_values_depend_on_an_unknown_dialect_is_refused(url, tmp_path, cell):
-    (file := tmp_path / "unclear.csv").write_text(f"id,note\n1,a\n2,{cell}\n")
-    assert "Imported" not in imported(url, "put_Copied", file)[1]
-    assert "Imported 2" in imported(url, "put_Copied", file, "--dialect", "postgresql")[1]
-    file.write_bytes(file.read_bytes().replace(b"\n", b"\r\n"))
-    assert "Imported 2" in imported(url, "put_Copied", file, "--again")[1]
-
-
 @pytest.mark.parametrize("name", ["Comment (1)", "Copy of Comment", "Comment - Copy (2)", "Comment copy 2"])
 def test_a_saved_copy_of_an_export_is_not_validated_twice(url, tmp_path, name):
     (file := tmp_path / f"{name}.csv").write_text("id,text,quotes\n1,&lt;,[]\n")

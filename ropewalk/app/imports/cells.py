@@ -136,10 +136,8 @@ class Column:
                 return Clue.POSTGRESQL
         return None
 
-    def depends_on_dialect(self, cell: str, *, is_quoted: bool) -> bool:
+    def depends_on_dialect(self, cell: str) -> bool:
         """Return True if a cell has another value in PostgreSQL's CSV than in a spreadsheet's."""
-        if is_quoted and not cell:
-            return self.is_text and self._is_nullable
         if self._is_any and (json_in(cell) if cell else not self._defaults_to_none):
             return True
         if not cell:

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Mapping
 
 from ropewalk.app.imports.cells import Clue, Column, Dialect, Notation
 from ropewalk.app.imports.csv_records import NEEDS_QUOTES, CsvRecord
-from ropewalk.errors import Rejected
 
 
 def survey(
@@ -16,22 +15,16 @@ def survey(
     columns: Mapping[int, tuple[str, Column]],
     given: Notation,
     warn: Callable[[str], None],
-    *,
-    has_crlf: bool,
 ) -> dict[int, Notation]:
-    """Return the notation of each column, by its place. What the user has `given` takes precedence.
-
-    Raises Rejected if a value depends on the dialect, and nothing in the file speaks for either.
-    """
+    """Return the notation of each column, by its place. What the user has `given` takes precedence."""
     first_lines: dict[int, dict[Clue, int]] = {place: {} for place in columns}
     in_file: set[Clue] = set()
-    unclear_line = padded_line = 0
+    unclear_line = 0
     for record in records:
         if not (unclear_line or given.dialect) and _depends_on_dialect(record, columns):
             unclear_line = record.line
         if record.is_padded:
             in_file.add(Clue.PADDED)
-            padded_line = padded_line or record.line
         for place in record.quoted:
             if not record.cells[place] and len(record.cells) > 1:
                 may_be_text = place not in columns or columns[place][1].is_text
@@ -44,36 +37,24 @@ def survey(
             elif cell and place in columns and (clue := columns[place][1].clue_in(cell.strip())):
                 first_lines[place].setdefault(clue, record.line)
     in_file.update(*first_lines.values())
-    is_like_spreadsheet = has_crlf or given.delimiter != "," or in_file & {Clue.NOT_POSTGRESQL, Clue.DECIMAL_COMMA}
-    if unclear_line and not (is_like_spreadsheet or _is_postgresql(in_file)):
-        raise Rejected(
-            f"If PostgreSQL wrote this file, line {unclear_line} has other values than in a spreadsheet's. Use "
-            "--dialect postgresql, which keeps NULL, empty texts, apostrophes and JSON, or --dialect spreadsheet."
-        )
     common = given._replace(
-        dialect=given.dialect or _dialect(in_file, unclear_line or padded_line, warn),
+        dialect=given.dialect or _dialect(in_file, unclear_line, warn),
         has_decimal_commas=Clue.DECIMAL_COMMA in in_file,
     )
     return {place: _notation(columns[place][0], clues, common, warn) for place, clues in first_lines.items()}
 
 
 def _depends_on_dialect(record: CsvRecord, columns: Mapping[int, tuple[str, Column]]) -> bool:
-    return any(
-        columns[place][1].depends_on_dialect(cell, is_quoted=place in record.quoted)
-        for place, cell in enumerate(record.cells)
-        if place in columns
+    return record.is_padded or any(
+        columns[place][1].depends_on_dialect(cell) for place, cell in enumerate(record.cells) if place in columns
     )
-
-
-def _is_postgresql(clues: set[Clue]) -> bool:
-    has_both_empties = {Clue.QUOTED_EMPTY, Clue.BARE_EMPTY} <= clues and Clue.PADDED not in clues
-    return Clue.NOT_POSTGRESQL not in clues and (Clue.POSTGRESQL in clues or has_both_empties)
 
 
 def _dialect(clues: set[Clue], unclear_line: int, warn: Callable[[str], None]) -> Dialect:
     if Clue.DECIMAL_COMMA in clues:
         return "spreadsheet"
-    if _is_postgresql(clues):
+    has_both_empties = {Clue.QUOTED_EMPTY, Clue.BARE_EMPTY} <= clues and Clue.PADDED not in clues
+    if Clue.NOT_POSTGRESQL not in clues and (Clue.POSTGRESQL in clues or has_both_empties):
         warn("Reading this as PostgreSQL's CSV: an empty cell is None, and spaces are kept. See --dialect.")
         return "postgresql"
     if Clue.QUOTED_EMPTY in clues:

@@ -232,9 +232,9 @@ class RowReader:
             return read_records(body, given.delimiter, before=before, keeps_spaces=is_verbatim)
 
         columns = {place: (name, self._columns[name]) for place, name in enumerate(names) if name}
-        has_crlf = next(iter(lines)).endswith("\r\n")
-        surveyed = () if given.dialect == "export" else records(is_verbatim=False)
-        notations = survey(surveyed, columns, given, self._warn, has_crlf=has_crlf)
+        notations = survey(
+            () if given.dialect == "export" else records(is_verbatim=False), columns, given, self._warn
+        )
         [dialect] = {each.dialect for each in notations.values()}
         is_exported = dialect == "export" or self._is_unmarked_export(header)
         is_ragged = False
