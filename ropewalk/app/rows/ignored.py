@@ -34,7 +34,8 @@ def check_private_attributes(sent: Any, received: Any, function: Callable[..., A
                 if same(value, getattr(new, name)):
                     continue
             loss = f"The private attribute `{name}` of {type(old).__name__} is not sent to {function_name}"
-            if _is_unassigned(new, name) and name in _attributes_only_read(function, type(new)):
+            model: type = type(new)
+            if _is_unassigned(new, name) and name in _attributes_only_read(function, model):
                 raise AppUsageError(f"{loss}, which reads it. Make it a field or another argument.")
             warn_once(f"{loss}. If the function needs its value, make it a field or another argument.")
 
