@@ -42,7 +42,7 @@ One that its own service can't decode, or that has no receiver, fails its comman
 also the same request id in Python and over HTTP.
 """
 
-MUTATIONS_UNDONE: Final = 6
+MUTATIONS_UNDONE: Final[int] = 6
 """The first version of the rules in which a keyed command that raises has its in-place changes undone.
 
 Only machines with mutable values write with it, so that an upgrade of all others need not wait for the last node.
