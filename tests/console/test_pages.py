@@ -51,7 +51,8 @@ def test_the_first_page_says_that_all_is_well_until_a_saga_is_stuck() -> None:
     async def _(console: Opened) -> None:
         assert "<h1>Nothing needs you</h1>" in (await console.http.get("/console")).text
         await stick(console.http)
-        data = await console.until("", lambda data: bool(data["needs"]))
+        # The general finding about stuck sagas may be listed before the console has read this one.
+        data = await console.until("", lambda data: any("/sagas/t1" in each["link"] for each in data["needs"]))
         page = (await console.http.get("/console")).text
         assert "<h1>One thing needs you</h1>" in page
         assert "Saga t1 is stuck" in page
