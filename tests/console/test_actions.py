@@ -141,7 +141,7 @@ def test_a_stuck_workflow_needs_somebody_and_is_retried() -> None:
     @with_console(with_workflows(counters(), enter))
     async def _(console: Opened) -> None:
         await start(console.nodes["counters"], "enter", "eve", id_="w1")
-        data = await console.until("", lambda data: bool(data["needs"]))
+        data = await console.until("", lambda data: any("w1" in each["title"] for each in data["needs"]))
         [need] = data["needs"]
         assert (need["title"], "eve is not on the list" in need["means"]) == ("Workflow w1 is stuck", True)
         assert "w1" in (await console.http.get(need["link"])).text
