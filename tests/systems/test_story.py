@@ -130,7 +130,9 @@ def test_one_trace_leads_from_the_click_through_all_systems_to_the_doorstep(seen
     assert steps[0] == ("shop", "POST /checkout-sessions")
     assert ("bank", "POST /ledger/transfers") in steps
     assert ("carrier", "PUT /shipments/{id}") in steps
-    assert ("shop", "PUT /orders/{id}") in steps[-3:]
+    # The carrier's spans run concurrently, and may come between the shop's.
+    after_shipping = steps[steps.index(("carrier", "PUT /shipments/{id}")) :]
+    assert "PUT /orders/{id}" in [name for node, name in after_shipping if node == "shop"][-3:]
     assert [each["kind"] for each in seen["events"]] == ["order_placed", "order_shipped", "order_updated"]
 
 
