@@ -181,7 +181,7 @@ class LinkState(msgspec.Struct, frozen=True):
 
     @property
     def token(self) -> str:
-        """That batch's token, which is empty if the app was never linked."""
+        """The token of the last batch. It is empty if the app was never linked."""
         return self.stored.cursor.token
 
     @property
