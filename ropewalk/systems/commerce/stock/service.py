@@ -3,7 +3,7 @@
 Checked by: tests/systems/commerce/stock/test_routes.py, test_partitions.py
 """
 
-from functools import partial
+from functools import lru_cache, partial
 from typing import Final
 
 import msgspec
@@ -27,6 +27,7 @@ def stock_of(partitions: int = 1) -> Service:
     return msgspec.structs.replace(_at(PartitionId(NAME, 0, partitions)), machine=machine)
 
 
+@lru_cache  # Defining a service checks its types, which costs more than to start its machine.
 def _at(place: PartitionId) -> Service:
     """Return the service bound to one partition id, so that its machine knows which SKUs are local."""
     return Service.keyed(
