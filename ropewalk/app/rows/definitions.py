@@ -132,6 +132,10 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     is_replicated: bool = False
     follows: str = ""
     """The table in PostgreSQL that owns the rows, if any: see `app.following`."""
+    accepts_stale: bool = False
+    """True if the app takes over a followed table even though its rows may differ from their source."""
+    unenforced: list[set[str]] = []
+    """The fields of each SQL foreign key that the app has turned off."""
     is_partition_local: bool = False
     """True if it is defined as release 0.3.0 required for several partitions: see `app.sharding.view`."""
     referrers: list[tuple["TableDefinition", IndexDefinition]] = []

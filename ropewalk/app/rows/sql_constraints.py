@@ -24,8 +24,10 @@ def remove_implied_indexes(table: TableDefinition, unique: Collection[str]) -> N
     table.indexes[:] = [each for each in table.indexes if each.name not in names]
 
 
-def foreign_keys(tables: Collection[TableDefinition]) -> Iterator[tuple[TableDefinition, list[str], TableDefinition]]:
-    """Yield the table, fields and target of each foreign key that names the key of one of these tables.
+def foreign_keys(
+    tables: Collection[TableDefinition],
+) -> Iterator[tuple[TableDefinition, list[str], TableDefinition, str]]:
+    """Yield the table, fields, target and `ondelete` of each foreign key that names the key of one of these tables.
 
     A class with several tables, such as an archive, doesn't say which of them a foreign key means.
     """
@@ -36,7 +38,7 @@ def foreign_keys(tables: Collection[TableDefinition]) -> Iterator[tuple[TableDef
     mapped = {name: each[0] for name, each in by_name.items() if len(each) == 1}
     for table in mapped.values():
         for kind, constraint, fields in _constraints(table.row_type):
-            if kind != "ForeignKeyConstraint":
+            if kind != "ForeignKeyConstraint" or {*fields} in table.unenforced:
                 continue
             name = constraint.elements[0].target_fullname.rpartition(".")[0]
             if target := mapped.get(f"{constraint.table.metadata.schema}.{name}") or mapped.get(name):
@@ -45,13 +47,19 @@ def foreign_keys(tables: Collection[TableDefinition]) -> Iterator[tuple[TableDef
                 }
                 referenced = [field_of.get(each.target_fullname.rpartition(".")[2]) for each in constraint.elements]
                 if {*referenced} == {*target.key}:
-                    yield table, [fields[referenced.index(each)] for each in target.key], target
+                    ordered = [fields[referenced.index(each)] for each in target.key]
+                    yield table, ordered, target, (constraint.ondelete or "").upper()
+
+
+def has_foreign_key(row_type: type, fields: Collection[str]) -> bool:
+    """Return True if a class declares a foreign key on exactly these fields."""
+    return any(kind == "ForeignKeyConstraint" and {*own} == {*fields} for kind, _, own in _constraints(row_type))
 
 
 def warn_of_sql_constraints(table: TableDefinition) -> None:
     """Warn of the constraints that the app must declare itself, unless it has."""
     name = table.row_type.__name__
-    references = [{*dict(each.fields)} for each in table.indexes if each.target is not None]
+    references = [{*dict(each.fields)} for each in table.indexes if each.target is not None] + table.unenforced
     has_computed = any(each.is_unique and (each.key or each.where) for each in table.indexes)
     for kind, constraint, fields in _constraints(table.row_type):
         if kind == "ForeignKeyConstraint" and set(fields) not in references and not table.follows:

@@ -12,6 +12,7 @@ Checked by: tests/app/constraints/
 """
 
 from collections import deque
+from collections.abc import Iterable
 
 from ropewalk.app.errors import Refuse
 from ropewalk.app.rows.classes import RowClass
@@ -32,23 +33,49 @@ def cascade(transaction: Transaction, table: StoredTable, key: bytes) -> None:
     while deleted:
         table, key = deleted.popleft()
         for definition, index in table.definition.referrers:
-            if index.cascades:
+            if index.is_implied and (index.cascades or index.nulled):
+                _defer_on_delete(transaction, table, key, transaction.table(definition), index)
+            elif index.cascades:
                 transaction.flush(child := transaction.table(definition))
                 for child_key in referring_keys(transaction, child, index, key):
                     if transaction.delete(child, child_key):
                         deleted.append((child, child_key))
             elif index.nulled:
-                _set_null(transaction, transaction.table(definition), index, key)
+                transaction.flush(child := transaction.table(definition))
+                _set_null(transaction, child, index, referring_keys(transaction, child, index, key))
             elif definition.expires_by:
                 child = transaction.table(definition)
                 for child_key in referring_keys(transaction, child, index, key):
                     evict(transaction, child, child_key)
 
 
-def _set_null(transaction: Transaction, child: StoredTable, index: IndexDefinition, key: bytes) -> None:
-    transaction.flush(child)
+def _defer_on_delete(
+    transaction: Transaction, table: StoredTable, key: bytes, child: StoredTable, index: IndexDefinition
+) -> None:
+    """Apply SQL's `ondelete` at the command's end, since it may still read, move or delete the referrers itself."""
+    # A row that refers to the deleted one only later is refused.
+    earlier = set(referring_keys(transaction, child, index, key))
+
+    def apply() -> None:
+        if transaction.track(table, key).row is not None:
+            return
+        transaction.flush(child)
+        remaining = [each for each in referring_keys(transaction, child, index, key) if each in earlier]
+        if index.nulled:
+            _set_null(transaction, child, index, remaining)
+            return
+        for child_key in remaining:
+            if transaction.delete(child, child_key):
+                cascade(transaction, child, child_key)
+
+    if earlier:
+        transaction.before_commit = transaction.before_commit or []
+        transaction.before_commit.append(apply)
+
+
+def _set_null(transaction: Transaction, child: StoredTable, index: IndexDefinition, keys: Iterable[bytes]) -> None:
     row_class = RowClass(child.definition.row_type)
-    for child_key in referring_keys(transaction, child, index, key):
+    for child_key in keys:
         if child.definition.expires_by and evict(transaction, child, child_key):
             continue
         if (row := transaction.track(child, child_key).row) is not None:

@@ -11,14 +11,14 @@ from typing import Any, Literal
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.rows.ranges import declared_field, is_optional_field
-from ropewalk.app.rows.sql_constraints import foreign_keys
+from ropewalk.app.rows.sql_constraints import foreign_keys, has_foreign_key
 from ropewalk.app.transactions.expired_rows import evict
 from ropewalk.app.transactions.expiry import update_timers
 from ropewalk.app.transactions.references import check_deleted_rows, check_new_references
 from ropewalk.app.transactions.tables import Table, check_fields
 
-References = Mapping[Any, Table[Any] | Literal["self"]]
-"""The table to which a field, or a tuple of fields, refers."""
+References = Mapping[Any, Table[Any] | Literal["self"] | None]
+"""The table to which a field, or a tuple of fields, refers. None turns off its SQL foreign key."""
 
 OnDelete = Mapping[Any, Literal["refuse", "cascade", "set_null"]]
 
@@ -33,6 +33,14 @@ def add_constraints(
     """Add constraints to a new table. Raises AppUsageError before it changes any of the app's other tables."""
     if not isinstance(references, Mapping):
         raise AppUsageError('`references` maps fields to tables, as in references={"customer": customers}.')
+    for field in (field for field, given in references.items() if given is None):
+        check_fields(table.row_type, fields := field if isinstance(field, tuple) else (field,))
+        if not has_foreign_key(table.row_type, fields):
+            raise AppUsageError(
+                f"`{field}` must refer to a table of this app. None turns off only an SQL foreign key."
+            )
+        table.unenforced.append({*fields})
+    references = {field: given for field, given in references.items() if given is not None}
     if not isinstance(on_delete, Mapping) or not all(
         field in references and action in ("refuse", "cascade", "set_null") for field, action in on_delete.items()
     ):
@@ -70,20 +78,22 @@ def add_constraints(
 
 
 def update_implied_references(tables: Collection[TableDefinition]) -> None:
-    """Make a reference of each SQL foreign key that can be one, unless the app declares it.
-
-    None of them cascades: a program that deletes the referring rows itself must still find them.
-    """
+    """Make a reference of each SQL foreign key that can be one, unless the app declares it."""
     for table in tables:
         table.indexes[:] = [each for each in table.indexes if not each.is_implied]
         table.referrers[:] = [each for each in table.referrers if not each[1].is_implied]
     # SQLAlchemy keeps constraints in sets, but all nodes need one order.
-    for table, fields, target in sorted(foreign_keys(tables), key=lambda each: (each[0].name, each[1], each[2].name)):
+    ordered = sorted(foreign_keys(tables), key=lambda each: (each[0].name, each[1], each[2].name, each[3]))
+    for table, fields, target, action in ordered:
         is_declared = any(each.target and {*dict(each.fields)} == {*fields} for each in table.indexes)
         if not (is_declared or table.follows or target.expires_by):
             with suppress(AppUsageError):
                 _check_reference(table, fields, target)
-                _enforce(table, _add_index(table, "references", fields, target=target, is_implied=True), target)
+                index = _add_index(table, "references", fields, target=target, is_implied=True)
+                _enforce(table, index, target)
+                index.cascades = action == "CASCADE"
+                # Last, so that a field which can't be None still refuses the deletion.
+                index.nulled = _nullable(table, fields) if action == "SET NULL" else ()
 
 
 def _enforce(table: TableDefinition, index: IndexDefinition, target: TableDefinition) -> None:

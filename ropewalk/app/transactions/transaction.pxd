@@ -19,6 +19,7 @@ cdef class Transaction:
     cdef dict _rows, _detectors
     cdef Py_ssize_t _read_bytes, _check_at_bytes, _writes, _check_at_writes
     cdef object _failure
+    cdef public list before_commit
 
     cpdef table(self, definition)
     cpdef check_writable(self, action)

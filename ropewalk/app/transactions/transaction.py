@@ -9,7 +9,7 @@ Promise:    a function's writes are all in `store.writes`, and nowhere else, so 
 Checked by: tests/app/test_plan.py, tests/app/test_properties.py, tests/app/test_mistakes.py, tests/app/test_costs.py
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from typing import Any, Final, NoReturn
@@ -82,7 +82,7 @@ class Transaction:
         *("store", "tables", "place", "time_ns", "line", "id", "caller", "call", "view", "events", "sent"),
         *("enqueued", "first_enqueued", "has_ended", "origins", "reason", "migrated", "seed", "seeded_calls"),
         *("home_key", "inherited_bytes", "expired_ns", "_replaced", "_rows", "_detectors", "_read_bytes"),
-        *("_check_at_bytes", "_writes", "_check_at_writes", "_failure"),
+        *("_check_at_bytes", "_writes", "_check_at_writes", "_failure", "before_commit"),
     )
 
     def __init__(
@@ -129,6 +129,8 @@ class Transaction:
         self._check_at_bytes = _READ_BYTES_UNCHECKED
         self._writes = 0
         self._check_at_writes = FEW_ROWS
+        self.before_commit: list[Callable[[], None]] | None = None
+        """Changes that wait for the command's end. Each may append more."""
         self._failure: Exception | None = None
 
     @property
@@ -317,6 +319,8 @@ class Transaction:
         """Validate and write the changed rows. Raises Refuse if one is invalid, or breaks a constraint."""
         if self._failure is not None:
             raise self._failure
+        while self.before_commit:
+            self.before_commit.pop()()
         for table, row, json in self._replaced:
             self._check_replaced(table, row, json)
         has_hooks = False

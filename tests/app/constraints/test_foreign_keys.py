@@ -23,6 +23,13 @@ class Athlete(SQLModel, table=True):
     squad: int | None = Field(None, foreign_key="squad.id")
 
 
+class Topic(SQLModel, table=True):
+    id: int = Field(primary_key=True)
+    title: str = ""
+    parent: int | None = Field(None, foreign_key="topic.id", ondelete="CASCADE")
+    related: int | None = Field(None, foreign_key="topic.id", ondelete="SET NULL")
+
+
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_foreign_keys_hold_in_both_directions(partitions):
     athletes, squads = map((app := App("a")).table, (Athlete, Squad))
@@ -52,6 +59,48 @@ def test_a_foreign_key_to_a_class_with_two_tables_is_not_guessed():
     former = app.table(Squad, name="Former")
     with running(app) as (_, run):
         assert run(lambda: former.add(Squad(id=7)), lambda: athletes.add(Athlete(id=1, squad=7))).squad == 7
+
+
+def test_an_old_dangling_row_can_change_and_blocks_no_deletion():
+    before = (old := App("a")).table(Topic, references={"parent": None})
+    topics = (new := App("a")).table(Topic)
+
+    @new.command
+    def change() -> None:
+        topics.put(Topic(id=1, parent=9, title="b"))
+        topics[2].title = "b"
+        del topics[3]
+
+    with running(old) as (test, run):
+        run(lambda: [before.add(Topic(id=n, parent=9)) for n in (1, 2, 3)])
+        test.restart(new)
+        change.call_sync()
+        assert [each.title for each in test.rows(topics)] == ["b", "b"]
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_ondelete_applies_to_the_rows_that_a_command_leaves(partitions):
+    topics = (app := App("a")).table(Topic)
+    with running(app, partitions) as (test, run):
+        run(lambda: [topics.add(Topic(id=n, parent=up)) for n, up in enumerate([None, 0, 1, 0, 0])])
+        run(lambda: topics.add(Topic(id=5, related=2)))
+        run(lambda: topics.__delitem__(0), lambda: topics.add(Topic(id=0)))
+        with pytest.raises(Refuse, match="invalid_reference"):
+            run(lambda: topics.__delitem__(0), lambda: topics.add(Topic(id=6, parent=0)))
+        assert len(test.rows(topics)) == 6
+        run(
+            lambda: topics.add(Topic(id=6, parent=0)),
+            lambda: topics.__delitem__(0),
+            lambda: topics.__delitem__(3),
+            lambda: setattr(topics[4], "parent", 5),
+        )
+        test.restart()
+        assert [(each.id, each.parent, each.related) for each in test.rows(topics)] == [(4, 5, None), (5, None, None)]
+
+
+def test_none_turns_off_only_a_foreign_key():
+    with pytest.raises(AppUsageError, match="only an SQL foreign key"):
+        App("a").table(Item, references={"id": None})
 
 
 FIELDS = {"id": int, "squad": int | None}
