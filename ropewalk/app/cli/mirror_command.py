@@ -92,7 +92,10 @@ def mirror(
 
     with reporter.running(), open_run(url, app, with_private=with_private, note=reporter.note) as run:
         if once:
-            announce(run.catch_up(open_target, replaces=replace))
+            current = run.catch_up(open_target, replaces=replace)
+            if rounded := current.rounded_values():
+                say(rounded, err=True)
+            announce(current)
         else:
             previous = signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
             try:

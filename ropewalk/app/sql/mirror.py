@@ -188,6 +188,21 @@ class SqlMirror:
         )
         return listed and f"Some values don't fit their columns, and are only in {VALUES}: {listed}. Correct them."
 
+    def rounded_values(self) -> str:
+        """Return a message about the columns in which SQLite has rounded a number, or an empty text."""
+        if self._target.is_typed or not (live := self._state.live):
+            return ""
+        listed = ", ".join(
+            f"{name}.{column}"
+            for name, layout in sorted(live.layouts.items())
+            for column in (sorted(live.notes[name].with_originals) if name in live.notes else ())
+            if layout.columns.get(column) in (ColumnType.DECIMAL, ColumnType.INTEGER, ColumnType.FLOAT)
+        )
+        return listed and (
+            f"SQLite rounds the numbers of over 15 digits in {listed}. Read all their digits with `ropewalk sql`, or "
+            f"from the table {VALUES}."
+        )
+
     def advance(self, wait_s: float = 0) -> bool:
         """Apply one step, after waiting up to `wait_s` for it, or make one copy.
 

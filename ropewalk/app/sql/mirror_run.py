@@ -102,7 +102,7 @@ class MirrorRun:
 
     def _steps(self, current: SqlMirror, announce: Callable[[SqlMirror], None]) -> Iterator[None]:
         """Yield whenever the mirror is current. It is announced at first, and after any news."""
-        is_announced, began_s, missing = False, 0.0, ""
+        is_announced, began_s, missing, rounded = False, 0.0, "", ""
         while True:
             time.sleep(max(0, began_s + _STEP_S - time.monotonic()))
             began_s = time.monotonic()
@@ -117,6 +117,8 @@ class MirrorRun:
             self._display.close()
             if missing != (missing := current.missing_values()) and missing:
                 self._display.news(missing)
+            if rounded != (rounded := current.rounded_values()) and rounded:
+                self._display.news(rounded)
             self._note(MirrorCondition.INCOMPLETE if missing else MirrorCondition.FOLLOWING)
             if not is_announced or self._display.last_news:
                 announce(current)

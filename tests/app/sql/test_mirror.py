@@ -55,7 +55,8 @@ def test_columns_are_typed_and_widened_for_values_that_do_not_fit(billing, targe
     long = "9.000000000000000000000001"
     billing.call("sample", id="a\0", fields={"xmin": 10**30, "price": long, "tags": ["\0"], "color": "red"})
     billing.call("sample", id="a\ufffd", fields={"price": "100", "opens": "08:00:00Z"})
-    assert "wider layout" in billing.mirror(target)
+    assert "wider layout" in (news := billing.mirror(target))
+    assert ("digits in Sample.price, Sample.xmin" in news) == target.is_sqlite
     rows = target("SELECT * FROM Sample WHERE price > 9 ORDER BY price")
     if target.is_sqlite:
         assert [row[1:3] for row in rows] == [(1e30, pytest.approx(9)), (2**62, 12.5), (None, 100)]
