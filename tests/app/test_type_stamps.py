@@ -1,10 +1,13 @@
 """Work that no deploy check has seen is never read under other enum numbers or field positions."""
 
+import asyncio
 from contextlib import nullcontext
 from datetime import timedelta
 from enum import Enum, Flag
 from types import SimpleNamespace
+from urllib.parse import quote
 
+import httpx
 import msgspec
 import pytest
 from pydantic import create_model
@@ -14,6 +17,7 @@ from ropewalk.app.background import job_deploys
 from ropewalk.app.calls.type_stamps import split_result
 from ropewalk.app.deploys import deploy_checks
 from ropewalk.errors import Failed
+from ropewalk.host.system import free_ports
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deploys import AB, BA, taking, version
@@ -130,6 +134,45 @@ def test_a_result_keeps_its_stamp_on_a_node(kind):
                 await run.result()
 
     run_virtual(main())
+
+
+@pytest.mark.slow
+def test_no_view_shows_a_stamp():
+    app = App("shop")
+
+    @app.job
+    async def pack(state: STATE) -> STATE:
+        return state
+
+    @app.command(internal=True)
+    def note(state: STATE) -> STATE:
+        return state
+
+    @app.workflow
+    async def child(flow: Flow, state: STATE) -> STATE:
+        return await flow.do(note, await flow.do(pack, state))
+
+    @app.workflow
+    async def ship(flow: Flow, state: STATE) -> STATE:
+        return await flow.do(child, state)
+
+    async def main():
+        async with (
+            app.open("memory:", port=(port := free_ports(1)[0])),
+            httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as http,
+        ):
+            await (await ship.start(STATE.PAID)).result()
+            for route, kind in ("jobs", "id"), ("workflows", "run"):
+                items = (await http.get(f"/{route}")).raise_for_status().json()["items"]
+                items = [each for each in items if route == "workflows" or "/step/" in each["id"]]
+                assert len(items) == 2
+                for each in items:
+                    id_ = quote(each["id"], safe="")
+                    own = f"/job-details?id={id_}" if route == "jobs" else f"/workflows/{id_}"
+                    for path in own, f"/console/jobs?service=shop&{kind}={id_}":
+                        assert "$" not in (await http.get(path)).raise_for_status().text
+
+    asyncio.run(main())
 
 
 def test_an_upgrade_may_renumber_the_enum_of_a_waiting_row():

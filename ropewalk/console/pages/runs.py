@@ -14,6 +14,7 @@ from ropewalk.console.masking import masked_data, masked_text
 from ropewalk.console.pages.request import Desk, asks, data_of, line_of
 from ropewalk.coordination.jobs.messages import Attempt, GetJob, JobView
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.workflows.client import displayed
 from ropewalk.coordination.workflows.messages import Happened, Summary, View
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.coordination.workflows.timeline import FailedAttempt, TimedStep, steps_of
@@ -36,6 +37,7 @@ async def show_run(desk: Desk, service: str, id_: str, now_ns: int, stranded: Co
         detail = f"No run {masked_text(id_)!r} is remembered. It may have ended long ago."
         sections = [Section("head", heading("No such run", lead=detail), "whole")]
         return Shown("No such run", {"detail": detail}, sections, "jobs", HTTPStatus.NOT_FOUND)
+    view = displayed(view)
     run, private, steps = view.summary, desk.sources.private[service], steps_of(view.journal)
     jobs: dict[str, JobView] = {}
     for step in [each for each in steps if each.job][-_JOBS_MAX:]:

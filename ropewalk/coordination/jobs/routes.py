@@ -23,6 +23,7 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import Changed, Enqueued, JobState, JobSummary, QueueView, ScheduleView
 from ropewalk.coordination.jobs.owners import OWNED_IDS, TASK_QUEUES, WORKFLOW_QUEUES, Owner, hidden_queues, owner_of
 from ropewalk.coordination.jobs.schedules import SCHEDULES, next_due_ns
+from ropewalk.core.json_layouts import without_type_stamp
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.refusals import Refused
@@ -137,7 +138,7 @@ class Schedules(msgspec.Struct, frozen=True):
 
 def job_details(job: messages.JobView) -> JobDetails:
     """Return a job with its arguments and result decoded."""
-    fields = asdict(job) | {"arguments": _decoded(job.arguments), "result": _decoded(job.result)}
+    fields = asdict(job) | {"arguments": without_type_stamp(_decoded(job.arguments)), "result": _decoded(job.result)}
     if owner := owner_of(job.id, job.queue, fields.pop("reply_to")):
         fields[owner.kind] = owner.id
     return JobDetails(**fields)

@@ -11,6 +11,8 @@ Checked by: tests/coordination/workflows/test_client.py
 from operator import attrgetter
 from typing import Final, Literal
 
+import msgspec
+
 from ropewalk.coordination.run_client import RunClient
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.machine import UNKNOWN
@@ -30,6 +32,7 @@ from ropewalk.coordination.workflows.messages import (
     View,
 )
 from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core.json_layouts import without_type_stamp
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import invalid
 from ropewalk.http.companions import ANYBODY, ask_as, list_all, list_by_id, not_refused
@@ -144,3 +147,9 @@ async def abandon(
 async def _summary(node: ServiceHandle, id_: str) -> Summary:
     found: Summary | None = await ask_as(_RUNS.companion(node), GetSummary(id_), Summary | None)
     return not_refused(found or UNKNOWN)
+
+
+def displayed(view: View) -> View:
+    """Return a run without the type stamps of its input and its children's."""
+    journal = [msgspec.structs.replace(each, value=without_type_stamp(each.value)) for each in view.journal]
+    return msgspec.structs.replace(view, input=without_type_stamp(view.input), journal=journal)

@@ -26,6 +26,7 @@ from ropewalk.coordination.workflows.client import (
     abandon,
     answer,
     cancel,
+    displayed,
     journal_page,
     pause,
     resume,
@@ -92,7 +93,7 @@ async def _list(node: ServiceHandle, asked: Choice, _: CallOptions) -> Page[List
 
 
 async def _show(node: ServiceHandle, asked: ById, _: CallOptions) -> View:
-    return await workflow(node, asked.id)
+    return displayed(await workflow(node, asked.id))
 
 
 async def _journal(node: ServiceHandle, asked: JournalChoice, _: CallOptions) -> JournalPage:
