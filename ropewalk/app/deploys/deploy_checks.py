@@ -24,7 +24,7 @@ from ropewalk.app.deploys.migrations import (
     upgrade_of,
     why_unreadable,
 )
-from ropewalk.app.deploys.schema_history import order_problems, way_back
+from ropewalk.app.deploys.schema_history import order_problems
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import LINK_LETTER, stored_link
@@ -95,10 +95,10 @@ def _incomplete_moves(stored: Schema, code: Registry, store: Readable) -> Iterat
         before, after = stored.tables.get(name), code.tables.get(name)
         if not (before and after and before.follows) or after.follows:
             continue
-        if is_incomplete(store, state) and code.schema_version.number <= stored.history[-1].number:
+        if is_incomplete(store, state) and not after.accepts_stale:
             yield (
                 f"{after.line}: {name} lacks rows or values of {before.follows}. Keep `follows` until the copy has "
-                f"ended and /health has no warning. To move the table as it is, use {way_back(stored)}."
+                "ended and /health has no warning. To move the table as it is, use app.table(…, accept_stale=True)."
             )
 
 

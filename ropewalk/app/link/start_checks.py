@@ -9,7 +9,6 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, cast
 
-from ropewalk.app.deploys.schema_history import way_back
 from ropewalk.app.following.messages import FollowedTable, LinkState, is_restored, stored_link
 from ropewalk.app.following.rows import needs_copy
 from ropewalk.app.machine import AppMachine
@@ -32,15 +31,17 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
         for name, each in stored.tables.items()
         if each.follows and name in code.tables and not code.tables[name].follows
     ]
-    if not tables or machine.deployment.only_shows or not (reason := await _obstacle(machine, tables, url)):
+    if machine.deployment.only_shows:
         return
-    names = ", ".join(each.name for each in tables)
-    if code.schema_version.number <= stored.history[-1].number:
+    checked = [each for each in tables if not code.tables[each.name].accepts_stale]
+    if checked and (reason := await _obstacle(machine, checked, url)):
+        names = ", ".join(each.name for each in checked)
         raise Rejected(
             f"{machine.name} can't take over {names}, whose rows may be stale. Nothing was changed. {reason} "
-            f"To move the rows as they are, use {way_back(stored)}."
+            "To move the rows as they are, use app.table(…, accept_stale=True)."
         )
-    LOG.warning("%s takes over %s by its higher schema_version, though the rows may be stale.", machine.name, names)
+    if names := ", ".join(each.name for each in tables if each not in checked):
+        LOG.warning("%s takes over %s with accept_stale, so the rows may be stale.", machine.name, names)
 
 
 async def _obstacle(machine: AppMachine, tables: Sequence[FollowedTable], url: str) -> str:

@@ -178,9 +178,9 @@ def test_a_moved_table_keeps_its_rows_and_late_changes_become_dead_letters(tmp_p
         async with linked(rentals(), f"sqlite:{tmp_path}", partitions=partitions) as relay:
             await relay.copy_of(put(1, "a"), put(2, "b"), put(3, 5))
         with pytest.raises(Rejected, match="Customer lacks rows or values"):
-            async with linked(rentals(follows=None), f"sqlite:{tmp_path}"):
+            async with linked(rentals(follows=None, version=2), f"sqlite:{tmp_path}"):
                 pass
-        async with linked(moved := rentals(follows=None, version=2), f"sqlite:{tmp_path}") as relay:
+        async with linked(moved := rentals(follows=None, accept_stale=True), f"sqlite:{tmp_path}") as relay:
             await moved.rename.call(1, "own")
             await relay.send(put(1, "late"), delete(2), Truncation("customer"))
             assert await moved.emails.call() == {1: "own", 2: "b"}

@@ -15,9 +15,9 @@ class Rental(msgspec.Struct):
     note: str
 
 
-def rentals(name="rentals", follows="customer", row=Customer, key="id", version=1):
+def rentals(name="rentals", follows="customer", row=Customer, key="id", version=1, **options):
     app = App(name, schema_version=version)
-    customers, notes = app.table(row, key=key, follows=follows), app.table(Rental, key="id")
+    customers, notes = app.table(row, key=key, follows=follows, **options), app.table(Rental, key="id")
 
     @app.command
     def rent(note: str, customer: int = 0) -> None:

@@ -32,7 +32,8 @@ def catch_up(team, app, engine):
 
 
 def assert_move_refused(engine, link, reason):
-    with pytest.raises(Rejected, match=f"{reason}.*schema_version=2"), rentals(follows=None).open(engine, link=link):
+    moved = rentals(follows=None, version=2)
+    with pytest.raises(Rejected, match=f"{reason}.*accept_stale"), moved.open(engine, link=link):
         pass
 
 
@@ -57,10 +58,10 @@ def test_a_table_moves_only_when_it_is_current(team, app, engine, change):
     team.link(moved)
 
 
-def test_a_move_that_cannot_be_checked_needs_a_higher_version(team, engine, caplog):
+def test_a_move_that_cannot_be_checked_needs_accept_stale(team, engine, caplog):
     assert_move_refused(engine, None, "Start with --link")
     assert_move_refused(engine, f"{team.url}_missing", "can't confirm")
-    with (moved := rentals(follows=None, version=2)).open(engine):
+    with (moved := rentals(follows=None, accept_stale=True)).open(engine):
         assert len(moved.rows()) == 2
     assert "may be stale" in caplog.text
 
