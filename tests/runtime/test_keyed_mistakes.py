@@ -1,18 +1,22 @@
 """A command that mutates a value and raises changes nothing, and a misrouted message needs attention."""
 
 from contextlib import suppress
+from pathlib import Path
 
 import msgspec
 import pytest
 
 from ropewalk import Applied, Service, open_node
+from ropewalk.core import PartitionId, decode_value
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import Send
 from ropewalk.core.machine import MUTATIONS_UNDONE, NO_ID, Request
+from ropewalk.core.partition import Partition
 from ropewalk.errors import OutcomeUnknown
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.memory import MemoryEngine, MemorySegmentStore
 from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.town import SOURCE, TARGET
+from tests.stored import records_in
 from tests.waiting import until
 
 
@@ -72,3 +76,15 @@ def test_a_message_that_writes_where_reads_do_not_look_needs_attention(via, home
             return [each.problem for each in node.cluster.attention.entries() if each.kind == "routing"]
 
     assert run_virtual(main()) == ["A message Append has written another partition's key in lists/2."] * count
+
+
+def test_a_stored_log_of_rules_6_replays_without_the_failed_mutation():
+    """The sample is the log of `after("first", "bad", "last")`."""
+    service = Service.keyed("lists", commands=Append, value=list[str], apply=apply, key=lambda it: it.key)
+    partition = Partition(service.machine(MemorySegmentStore(), PartitionId("lists")))
+    records = records_in(Path(__file__).parent / "stored" / "rules-6.txt", machine_version_max=1)
+    assert all(map(partition.admit, records))
+    for each in records:
+        partition.apply(each)
+    assert partition.written_by.rules == MUTATIONS_UNDONE
+    assert decode_value(partition.machine.read(encode_value("a")), list[str]) == ["first", "last"]

@@ -1,16 +1,31 @@
-"""Values are read as first stored by stock 5, catalogue 3, shipments 3, arrivals 3, tracks 4 and media 6."""
+"""Values are read as first stored by stock 5, catalogue 3, shipments 3, arrivals 3, tracks 4 and media 6.
+
+stored/0.5.0.msgpack adds commands, and values of payments 9 and clinical 6.
+"""
 
 from datetime import UTC, datetime
+from pathlib import Path
 
 import msgspec
 
+from ropewalk.core import OrderedStore
+from ropewalk.systems.clinical.messages import Asked, Erase, Note
+from ropewalk.systems.clinical.origins import content_checksum, origins_of
 from ropewalk.systems.commerce.catalogue.state import SoldOut
+from ropewalk.systems.commerce.stock.messages import Owed
 from ropewalk.systems.commerce.stock.state import Movements, OwedNote
 from ropewalk.systems.logistics.arrivals.machine import Trip
-from ropewalk.systems.logistics.shipments.messages import Place, Shipment
+from ropewalk.systems.logistics.shipments.messages import ExpireShipments, Place, Shipment, UpgradeItems
 from ropewalk.systems.logistics.shipments.state import RETURNED, Notations, Planned, Step, Upgrade
-from ropewalk.systems.logistics.tracks.messages import SetAside
+from ropewalk.systems.logistics.tracks.messages import SetAside, SetAsideMessage
 from ropewalk.systems.media.messages import Feed, File, MediaList
+from ropewalk.systems.payments.banks.messages import OpenInstitution, SetDebitCap
+from ropewalk.systems.payments.instant.messages import Take
+from ropewalk.systems.payments.instant.record import Payment
+from ropewalk.systems.payments.instant.rejections import Rejections
+from ropewalk.systems.payments.instant.shared_uetrs import SharedUetrs
+from ropewalk.systems.payments.processing.cross_shard_messages import Closed
+from ropewalk.systems.payments.processing.messages import SendPart
 
 PLACE = Place(1.0, 2.0, 3.0)
 VALUES = (
@@ -42,3 +57,41 @@ STORED = bytes.fromhex(
 
 def test_stored_values_are_read_whole() -> None:
     assert msgspec.msgpack.decode(STORED, type=tuple[*map(type, VALUES)]) == VALUES
+
+
+def sample(name):
+    return msgspec.msgpack.decode((Path(__file__).parent / "stored" / "0.5.0.msgpack").read_bytes())[name]
+
+
+def test_stored_commands_are_read_whole() -> None:
+    commands = (
+        OpenInstitution("991000122", "HARBOR", own_books=True, debit_cap_cents=5),
+        SetDebitCap("991000122", debit_cap_cents=6),
+        SendPart(b"upload", 0, b"101", bank="991000122"),
+        Closed(1, 2, recipients=[3]),
+        Owed(1, 2, inflow=3, moved=4),
+        UpgradeItems(),
+        ExpireShipments(("a",), days=7),
+        SetAsideMessage("van", 1, reason="why", message="text"),
+        Note(Asked("ada", "TREAT", "read"), 200, withheld=2),
+        Erase(Asked("ada", "TREAT", "delete"), (), kept=("Patient/7",)),
+    )
+    assert msgspec.msgpack.decode(sample("commands"), type=tuple[*map(type, commands)]) == commands
+
+
+def test_a_stored_payment_with_a_shared_uetr_keeps_its_key_and_its_rejection() -> None:
+    payment, key = (
+        msgspec.msgpack.decode(sample("payment"), type=Payment),
+        "5f0a7c52-3f0e-4d0c-9c7c-0d4f1f6b2a01/991000122",
+    )
+    (archive := OrderedStore()).put_all(sample("archive"))
+    assert payment.key == msgspec.msgpack.decode(sample("take"), type=Take).key == key
+    assert SharedUetrs(archive).keys_of(payment.transfer.uetr) == [key]
+    assert Rejections(archive).reason_of(payment.transfer) == "AM04"
+
+
+def test_a_stored_origin_names_its_source_and_shows_a_later_edit() -> None:
+    patient = msgspec.json.decode(sample("patient"))
+    [origin] = origins_of(patient)
+    assert (origin.key, origin.age) == ("Patient/7", (1_798_761_600_000, 3))
+    assert content_checksum(patient) == origin.checksum != content_checksum(patient | {"active": False})

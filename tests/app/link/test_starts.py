@@ -113,6 +113,11 @@ def test_an_old_backlog_is_a_problem(team, app):
     assert "has waited" in str(status(team, app).problems)
 
 
+def test_the_stored_counts_of_unfit_rows_are_in_the_status(team, app):
+    team("""UPDATE ropewalk_link_rentals.state SET unfit_rows = '{"customer": 2}'""")
+    assert "fields: 2." in str(status(team, app).problems)
+
+
 def test_unfit_rows_are_in_the_status_and_logged_once(team, app, caplog):
     with app.open("memory:", link=team.url):
         for count in 1, 2:

@@ -121,6 +121,15 @@ def test_a_new_archive_begins_after_an_outage(s3, tmp_path, error):
     asyncio.run(body())
 
 
+def test_a_stored_marker_names_the_only_archive_that_may_fail_at_a_start(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").touch()
+    (tmp_path / ".archived").write_bytes(b"file/archive")
+    asyncio.run(Archiver("file/archive", None, None).check(["town"], tmp_path))
+    with pytest.raises(Rejected, match="file/other"):
+        asyncio.run(Archiver("file/other", None, None).check(["town"], tmp_path))
+
+
 def test_a_node_whose_archive_has_worked_starts_without_its_rights_and_says_so(s3, tmp_path):
     async def body():
         s3.refusal = "unchecked", 400, "InvalidRequest"  # Object Lock

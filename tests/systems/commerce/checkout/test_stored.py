@@ -1,7 +1,9 @@
-"""Values are read as versions 2 and 3 of the shop stored them."""
+"""Values are read as versions 2 to 4 of the shop stored them."""
 
 from datetime import UTC, datetime
 from pathlib import Path
+
+from msgspec.structs import replace
 
 from ropewalk.coordination.sagas.messages import ListSagas
 from ropewalk.core import decode_value, encode_value
@@ -9,9 +11,19 @@ from ropewalk.storage import MemorySegmentStore
 from ropewalk.systems.commerce.checkout.discounts import Redeeming, Uses
 from ropewalk.systems.commerce.checkout.documents import Buyer, Order, Progress
 from ropewalk.systems.commerce.checkout.messages import PaymentRow, RefundRow
+from ropewalk.systems.commerce.checkout.order_records import count_unsent
 from ropewalk.systems.commerce.checkout.settings import Discount
-from ropewalk.systems.commerce.checkout.state import Count, HourStart, OrderKept, Unsent, Value
+from ropewalk.systems.commerce.checkout.state import (
+    Count,
+    HourStart,
+    OrderKept,
+    Unsent,
+    Value,
+    order_key,
+    payment_key,
+)
 from ropewalk.systems.commerce.service import commerce
+from ropewalk.systems.commerce.unsent_units import CountUnsent
 from tests.stored import replay
 
 STORED = bytes.fromhex(
@@ -32,6 +44,9 @@ STORED_3 = bytes.fromhex(
     "725f6964a16fa6616d6f756e7401a768616e646c6572a0a863757272656e6379a0a57374617465a0a7726566756e64739188a26964a172"
     "a6616d6f756e7401a377686fa0a3776879a0a5756e69747390a9726573746f636b656490ab726566756e6465645f6174c0a87265747572"
     "6e65649192a26c6901a8626567756e5f6e7307"
+)
+STORED_4 = bytes.fromhex(
+    "81bd6368616e6765642f303030303030303030303030303030303035302f3982a474797065a6756e73656e74a66e756d62657209"
 )
 VALUES = (
     Discount("EARLY", "fixed", 100, "Early", datetime(2027, 1, 1, tzinfo=UTC), 5000, 2),
@@ -64,3 +79,11 @@ def test_a_stored_checkout_and_refund_of_version_2_replay_their_unclear_answers(
     replay(Path(__file__).parent / "stored" / "sagas-2.txt", machine)
     sagas = decode_value(machine.read(encode_value(ListSagas())), list[dict])
     assert [each["state"] for each in sagas] == ["completed"] * 2
+
+
+def test_a_stocktake_finds_a_stored_change_only_if_it_counted_before() -> None:
+    """The order of payment 9 changed at the time 50."""
+    *_, order, payment = decode_value(STORED_3, list[Value])
+    order = replace(order, payment_number=9)
+    state = decode_value(STORED_4, dict[str, Value]) | {order_key("o"): order, payment_key(9): payment}
+    assert [[*count_unsent(state, CountUnsent(0, counted_ns=at)).changed] for at in (9, 100)] == [["p"], []]
