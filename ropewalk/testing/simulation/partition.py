@@ -49,6 +49,9 @@ from ropewalk.testing.virtual_time import virtual_loop
 ATTEMPTS_MAX = 300
 SITES = 2
 
+_PERSISTENT_ATTEMPTS_MAX = 6_000
+"""For a client that never gives up. That lasts a minute: faults can prevent any election for several seconds."""
+
 _BOUNDS = Bounds(batch_requests_max=6, queue_requests_max=12, outbox_messages_max=24, snapshot_log_bytes=4_000)
 _CLOCK_SKEW_S = 2.0
 _MISLED = 0.1
@@ -267,7 +270,7 @@ class SimulatedPartition:
     async def ask(self, request: Request, *, gives_up: bool) -> None:
         """Retry a request until it is acknowledged. With `gives_up`, the client may stop earlier."""
         asked_s = virtual_loop().time()
-        for _ in range(ATTEMPTS_MAX):
+        for _ in range(ATTEMPTS_MAX if gives_up else _PERSISTENT_ATTEMPTS_MAX):
             leader = self.any_leader()
             if leader is None:
                 await asyncio.sleep(0.01)
@@ -288,7 +291,8 @@ class SimulatedPartition:
                 self._context.note(f"{self.place.log_name} {what}")
                 return
         if not gives_up:
-            raise Broken("a request without end is answered in the end")
+            waited = f"{self.place.log_name} gave no answer in {virtual_loop().time() - asked_s:.0f} s"
+            raise Broken(f"a request without end is answered in the end [{waited}]")
 
     async def look(self, leader: LocalPartition, query: bytes) -> None:
         """Read at a random level, and record the result in the history."""

@@ -68,3 +68,17 @@ def test_simulations_are_busy_enough_to_prove_something(simulations: list[Passed
 @pytest.fixture(scope="module")
 def simulations() -> list[Passed]:
     return [simulation(seed) for seed in range(100, 112)]
+
+
+@pytest.mark.parametrize(("name", "seed"), [("coordination", 1097), ("commerce", 1251)])
+def test_seconds_without_a_leader_during_the_setup_break_no_promise(name: str, seed: int) -> None:
+    assert simulation(seed, name).acknowledged > 0
+
+
+def test_a_partition_that_never_answers_breaks_a_promise(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ropewalk.testing.simulation.partition.SimulatedPartition.any_leader", lambda _: None)
+
+    verdict = run_seed("coordination", 1097)
+
+    assert isinstance(verdict, Violation)
+    assert "gave no answer in 60 s" in verdict.claim
