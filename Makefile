@@ -87,7 +87,7 @@ newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14
 
 NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --no-compile
 
-# Every second seed has five partitions, so these are 2,000 of them; half an hour on two cores.
+# Every second seed has five partitions, so these are 2,000 of them; about two and a half hours on two cores.
 prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove payments --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove coordination --seeds $(or $(SEEDS),4000)
