@@ -7,7 +7,6 @@ from enum import Enum, Flag
 from types import SimpleNamespace
 from urllib.parse import quote
 
-import httpx
 import msgspec
 import pytest
 from pydantic import create_model
@@ -20,6 +19,7 @@ from ropewalk.errors import Failed
 from ropewalk.host.system import free_ports
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
+from tests import patient_httpx as httpx
 from tests.app.test_deploys import AB, BA, taking, version
 from tests.runtime.partition.test_leader import seconds_pass
 
