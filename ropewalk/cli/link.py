@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 @click.option(
     "--force",
     is_flag=True,
-    help="Drop the triggers of a moved table that may be stale. With --remove: also discard undelivered calls.",
+    help="Drop the triggers of a stale or unfrozen moved table. With --remove: also discard undelivered calls.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def link(
@@ -56,7 +56,10 @@ def link(
     app = found_app(name)
     if prints:
         schema, tables = link_schema(app.name), followed_tables(app.code.tables).values()
-        script = removal_sql(schema, discards_calls=force) if remove else installation_sql(schema, tables)
+        if remove:
+            script = removal_sql(schema, discards_calls=force)
+        else:
+            script = installation_sql(schema, tables, app.code.tables)
         print_result({"sql": script}, script, as_json=as_json)
         return
     if not database:

@@ -47,7 +47,8 @@ async def install(url: str, app: str, code: Registry, *, force: bool = False) ->
             raise Rejected("\n".join(defects))
         if not force:
             await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=False)
-        await _run_ddl(database, installation_sql(schema, [source.table for source in sources]))
+        tables = [source.table for source in sources]
+        await _run_ddl(database, installation_sql(schema, tables, () if force else code.tables))
         # Without a first fingerprint, the relay would discard changes that waiting calls may need.
         first = {source.table.source: source.fingerprint for source in await _sources(database, schema, code)}
         await database.run(

@@ -164,13 +164,20 @@ END $ropewalk$;
 """
 
 _DROP_TRIGGERS: Final = """
--- Drop the triggers of tables that are no longer followed.
+-- Drop the triggers of tables that are no longer followed. Those of a moved table report a second writer, so they
+-- stay until it is frozen: type 62 is a trigger before each INSERT, UPDATE, DELETE and TRUNCATE.
 DO $ropewalk$
 DECLARE
     unused regproc;
 BEGIN
     FOR unused IN SELECT oid FROM pg_proc WHERE pronamespace = to_regnamespace('{schema}')
         AND starts_with(proname, 'capture_') AND oid <> ALL ({kept}::regproc[])
+        AND NOT EXISTS (
+            SELECT FROM pg_trigger own WHERE tgfoid = pg_proc.oid AND tgparentid = 0
+            AND CASE WHEN starts_with(tgname, '_ropewalk_')
+                THEN obj_description(tgfoid, 'pg_proc')::jsonb ->> 'name' = ANY ({owned}::text[]) END
+            AND NOT EXISTS (
+                SELECT FROM pg_trigger WHERE tgrelid = own.tgrelid AND tgtype = 62 AND tgenabled IN ('A', 'O')))
     LOOP
         EXECUTE concat('DROP FUNCTION ', unused, ' CASCADE');
     END LOOP;
@@ -195,17 +202,22 @@ DROP SCHEMA IF EXISTS {schema};
 """
 
 
-def installation_sql(schema: str, tables: Collection[FollowedTable]) -> str:
-    """Return the script that creates the outbox, and gives triggers to exactly these tables."""
+def installation_sql(schema: str, tables: Collection[FollowedTable], app_tables: Iterable[str] = ()) -> str:
+    """Return the script that creates the outbox, and gives triggers to these tables.
+
+    It drops those of others, unless they have moved to one of `app_tables` and can still be written.
+    """
     kept = _array(capture_function(schema, table) for table in tables)
     triggers = "".join(_triggers_sql(schema, table) for table in tables)
-    return (_LOCK + _TABLES).format(schema=schema) + triggers + _DROP_TRIGGERS.format(schema=schema, kept=kept)
+    owned = _array(sorted({*app_tables} - {table.name for table in tables}))
+    removal = _DROP_TRIGGERS.format(schema=schema, kept=kept, owned=owned)
+    return (_LOCK + _TABLES).format(schema=schema) + triggers + removal
 
 
 def removal_sql(schema: str, *, discards_calls: bool) -> str:
     """Return the script that undoes `installation_sql`."""
     script = _LOCK + _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
-    return script.format(schema=schema, kept=_array([]))
+    return script.format(schema=schema, kept=_array([]), owned=_array([]))
 
 
 def capture_function(schema: str, table: FollowedTable) -> str:
@@ -238,7 +250,7 @@ def _triggers_sql(schema: str, table: FollowedTable) -> str:
         new_row=_json_of("NEW", table.columns),
         old_row=_json_of("OLD", table.columns),
         old_key=_json_of("OLD", table.key),
-        comment=literal(json.dumps({"key": table.key, "columns": table.columns})),
+        comment=literal(json.dumps({"name": table.name, "key": table.key, "columns": table.columns})),
     )
 
 

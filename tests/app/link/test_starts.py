@@ -19,6 +19,10 @@ pytestmark = pytest.mark.slow
 REWRITE = "ALTER TABLE customer ALTER name TYPE varchar(9) USING upper(name)"
 UPDATE = "UPDATE customer SET name = upper(name)"
 LOAD = f"ALTER TABLE customer DISABLE TRIGGER USER; {UPDATE}; ALTER TABLE customer ENABLE TRIGGER USER"
+FREEZE = """
+CREATE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'Moved.'; END$$;
+COMMENT ON FUNCTION frozen IS 'not JSON';
+CREATE TRIGGER frozen BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON customer EXECUTE FUNCTION frozen()"""
 
 
 def status(team, app):
@@ -84,6 +88,18 @@ def test_no_command_hides_a_due_copy(team, app, engine):
         assert_move_refused(engine, team.url, reason)
         team.link(app)
         assert_move_refused(engine, team.url, "is due")
+
+
+@pytest.mark.parametrize("end", [FREEZE, "DROP TABLE customer CASCADE", None], ids=["frozen", "dropped", "forced"])
+def test_a_moved_table_keeps_its_triggers_while_it_can_be_written(team, engine, end):
+    with (moved := rentals(follows=None)).open(engine, link=team.url):
+        team.link(moved)
+    team(UPDATE)
+    assert status(team, moved).changes == 2
+    if end:
+        team(end)
+    team.link(moved, partial(install, force=not end))
+    assert not team("SELECT proname FROM pg_proc WHERE starts_with(proname, 'capture_')")
 
 
 def test_a_missing_link_needs_attention_until_it_is_ended(team, tmp_path, caplog):
