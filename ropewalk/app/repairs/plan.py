@@ -177,7 +177,8 @@ class RepairPlan:
         database.create_function("key_in", 1, key_in, deterministic=True)
         match = f"FROM again WHERE identity = {'key_in(given.fields)' if may_differ else 'given.fields'}"
         database.execute(
-            "UPDATE given SET code = 'row_changed', detail = 'It was changed while it was being selected.' "
+            "UPDATE given SET code = 'row_changed', "
+            "detail = 'The row with the key ' || key_in(fields) || ' was changed while it was being selected.' "
             f"WHERE coalesce(code, '') IN ('', 'exists', 'unchanged') AND NOT EXISTS (SELECT 1 {match})"
         )
         if may_differ:

@@ -99,5 +99,5 @@ def test_an_interrupted_repair_changes_no_row_twice(served, monkeypatch, tmp_pat
 
 def test_a_row_that_changes_right_after_the_query_is_skipped(served, monkeypatch):
     intercept(monkeypatch, PreviewRows, lambda send: served.bill.call_sync([Invoice(3, total=Decimal(7))]) or send())
-    assert "row 4: row_changed" in served.cli(*DOUBLE, "--yes", code=1)
+    assert "row 4: row_changed: The row with the key [3] was" in served.cli(*DOUBLE, "--yes", code=1)
     assert served.totals() == {7, 25}
