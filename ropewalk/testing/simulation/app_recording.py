@@ -13,6 +13,7 @@ from ropewalk.app import messages
 from ropewalk.app.errors import Refuse
 from ropewalk.app.execution.evaluation import AnsweredElsewhere, AppEvaluation, CommandRunner, LeaderState, MustWait
 from ropewalk.app.execution.scheduler import QueueTask
+from ropewalk.app.limits import COMMAND_TIMEOUT_S
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import Call
 from ropewalk.app.partitions.query_view import Moment
@@ -127,7 +128,8 @@ def recording_machine(recording: Recording, seed: int) -> type[AppMachine]:
             run = CommandRun(messages.CALLS.decode(query), self._state.place, 0, seed)
             try:
                 with seeded(seed):
-                    run.reply = super().read_at(moment, query, timeout_s=timeout_s)
+                    # The caller's deadline is in virtual time, but the watchdog measures real time.
+                    run.reply = super().read_at(moment, query, timeout_s=max(timeout_s, COMMAND_TIMEOUT_S))
                 return run.reply
             finally:
                 run.time_ns = self._time_ns

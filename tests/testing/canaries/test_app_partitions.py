@@ -7,6 +7,7 @@ from uuid import uuid4
 import pytest
 
 from ropewalk import App
+from ropewalk.app.execution import evaluation
 from ropewalk.app.locking import lock_table
 from ropewalk.app.locking.leases import Leases
 from ropewalk.app.locking.lock_messages import Mode, Release, Reset
@@ -14,8 +15,10 @@ from ropewalk.app.locking.lock_table import LockIndex
 from ropewalk.app.partitions import query_view
 from ropewalk.app.partitions.coordinator import LockCoordinator
 from ropewalk.app.partitions.participant import LockParticipant
+from ropewalk.host.watchdog import Watch
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed, Violation
+from tests.app.partitions import contended
 from tests.app.partitions.contended import Name
 
 pytestmark = pytest.mark.slow
@@ -134,3 +137,12 @@ def test_a_new_leader_that_leaves_the_old_locks(monkeypatch):
     take = LockParticipant.take
     monkeypatch.setattr(LockParticipant, "take", lambda *given: isinstance(given[2], Reset) or take(*given))
     assert "no lock remains" in claim_found(counters)
+
+
+def test_a_stall_in_real_time_does_not_end_a_simulated_query(monkeypatch):
+    def stalled(name, limit_s, *others):
+        return Watch(name, limit_s - 2, *others)
+
+    monkeypatch.setattr(evaluation, "Watch", stalled)
+
+    assert isinstance(run_concurrently(contended.app, 108, partitions=4), Passed)
