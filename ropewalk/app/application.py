@@ -893,6 +893,12 @@ class App:
         machines = [cast(AppMachine, each.machine) for each in partitions]
         senders = await partitions_of_senders(machines, self._other_apps, running, engine)
         check_in_transit(machines, senders)
+        for machine, partition in zip(machines, partitions, strict=True):
+            machine.last_event_at_start = partition.feed.last
+        if self.code.sources:
+            from ropewalk.app.background.event_deploys import check_unread_events
+
+            check_unread_events(machines, [*partitions, *senders])
         await check_moves(machines, link)
         # Also for an app without jobs, which may have had some. Others don't import the queue.
         if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):

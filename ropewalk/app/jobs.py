@@ -84,7 +84,9 @@ class ResultCall(Call, frozen=True, gc=False):
 
 
 class AnswerCall(Call, frozen=True, gc=False):
-    """An answer to a workflow's wait. Its arguments are a `workflows.AnswerRun`."""
+    """An answer to a workflow's wait. Its arguments are a `workflows.AnswerRun`. HTTP doesn't carry `types`."""
+
+    types: bytes = b""
 
 
 class AwaitResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -81,6 +81,9 @@ class AppMachine(AppState, ReportingMachine):
     tick_ns = 1
     """The time that `CommitClock` puts between ordered effects. It is 0 in `App.test`, whose time stands."""
 
+    last_event_at_start: int | None = None
+    """The number of the last event that earlier code may have published: see `background.event_deploys`."""
+
     def __init__(self, code: Registry, store: OrderedStore, place: PartitionId, *, now_ns: Callable[[], int]) -> None:
         super().__init__(store, place)
         self.code, self.deployment, self.meter = code, Deployment(code, self), LoadMeter(place)

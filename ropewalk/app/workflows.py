@@ -26,7 +26,7 @@ from ropewalk.app import messages
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.calls.member_order import with_order
 from ropewalk.app.calls.step_results import is_stamped, upgraded
-from ropewalk.app.calls.type_stamps import split_result
+from ropewalk.app.calls.type_stamps import split_result, stamp_of_answer
 from ropewalk.app.embedded import request_id_for
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.jobs import (
@@ -174,13 +174,14 @@ class Workflow(QueuedFunction[P, R]):
             raise self._invalid(f"The answer is invalid: {reason_of(error)}.") from error
         if not is_json_data(value):
             TYPED_ANSWERS.append((id_, name))
-        return AnswerCall(self.name, to_json(answer))
+        return AnswerCall(self.name, to_json(answer), types=stamp_of_answer(value))
 
     def command_of(self, call: Call, options: Options) -> Start | Answer:
         """Return the journal's command for a start or an answer. Raises Refuse if it can't be stored."""
         if isinstance(call, AnswerCall):
             given = msgspec.json.decode(call.arguments, type=AnswerRun)
-            return Answer(given.id, given.name, self._storable(given.value), getattr(options.caller, "name", ""))
+            who = getattr(options.caller, "name", "")
+            return Answer(given.id, given.name, self._storable(given.value), who, types=call.types or msgspec.UNSET)
         id_ = self.id_for(options)
         if (options.after, options.at, options.job_priority) == (None, None, None):
             return Start(id_, self.name, self.input_of(call))

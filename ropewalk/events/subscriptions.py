@@ -175,7 +175,7 @@ async def heard_all(
     try:
         async with asyncio.timeout(deadline_s):
             for feed in feeds:
-                sender = _sender_of(log_name(name, feed.partition), 0)
+                sender = sender_of(log_name(name, feed.partition), 0)
                 while await own.partitions[0].last_accepted(sender) < feed.last:
                     await asyncio.sleep(_HEARING_S)
     except TimeoutError:
@@ -258,10 +258,10 @@ class Subscription:
     async def heard(self, log: str, *, by: int = 0) -> int:
         """Return the number of the last event of `log` that the subscriber's partition `by` has received."""
         begins_after = self.after.get(log, 0)
-        return begins_after + await self.own.partitions[by].last_accepted(_sender_of(log, begins_after))
+        return begins_after + await self.own.partitions[by].last_accepted(sender_of(log, begins_after))
 
 
-def _sender_of(log: str, begins_after: int) -> str:
+def sender_of(log: str, begins_after: int) -> str:
     """Return the sender name under which a subscriber receives a log's events.
 
     It includes the start offset, since message numbers count from 1.
@@ -355,7 +355,7 @@ class _Followed:
         self._partition = partition = feed.partition
         self._log = log = log_name(subscription.name, partition)
         self._begins_after = begins_after = subscription.after.get(log, 0)
-        self._sender = _sender_of(log, begins_after)
+        self._sender = sender_of(log, begins_after)
         self._anchor_sender = f"{ANCHORS}{log}@{begins_after}"
         self._anchor = 0
         """The anchor of the newest event that was read."""

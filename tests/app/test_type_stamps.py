@@ -1,9 +1,10 @@
 """Work that no deploy check has seen is never read under other enum numbers or field positions."""
 
 import asyncio
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from datetime import timedelta
 from enum import Enum, Flag
+from pprint import pformat
 from types import SimpleNamespace
 from urllib.parse import quote
 
@@ -13,7 +14,7 @@ from pydantic import create_model
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app.background import job_deploys
-from ropewalk.app.calls.type_stamps import split_result
+from ropewalk.app.calls.type_stamps import check_answer, split_result
 from ropewalk.app.deploys import deploy_checks
 from ropewalk.errors import Failed
 from ropewalk.host.system import free_ports
@@ -106,6 +107,75 @@ def test_a_run_is_stuck_only_if_it_would_misread_a_result(kind, old, value, new,
             test.restart(second.app)
             test.advance(minutes=1)
         assert repr(second.seen) == repr([] if message else [value])
+
+
+def answering(hint, value=None):
+    app, seen = App("shop"), []
+
+    @app.workflow
+    async def main(flow: Flow) -> None:
+        with suppress(Exception):
+            answer = await flow.wait("state", timeout_s=60, type=hint)
+            await flow.wait("go", timeout_s=60)
+            seen.append(answer)
+
+    @app.command
+    def decide() -> None:
+        main.answer("k", "state", value)
+
+    return SimpleNamespace(**locals())
+
+
+@CHANGES
+@pytest.mark.parametrize("sender", ["command", "early command", "caller"])
+def test_a_run_is_stuck_only_if_it_would_misread_an_answer(sender, old, value, new, message):
+    first, second = answering(old, value), answering(new)
+    with first.app.test() as test:
+        if sender == "early command":
+            first.decide.call_sync()
+        run = first.main.using(key="k").start_sync()
+        if sender != "early command":
+            first.decide.call_sync() if sender == "command" else run.answer_sync("state", value)
+        test.advance(seconds=1)
+        with pytest.raises(Failed, match=message) if message else nullcontext():
+            test.restart(second.app)
+            test.advance(minutes=2)
+        assert pformat(second.seen) == pformat([] if message else [value])
+
+
+def test_new_code_may_answer_an_older_wait_with_its_own_numbers():
+    first, second = answering(STATE), answering(SWAPPED, SWAPPED.PAID)
+    with first.app.test() as test:
+        first.main.using(key="k").start_sync()
+        test.advance(seconds=1)
+        test.restart(second.app)
+        second.decide.call_sync()
+        test.advance(minutes=2)
+    assert second.seen == [SWAPPED.PAID]
+
+
+def test_an_answer_may_have_two_enums_of_one_name():
+    code = answering(tuple[STATE, SWAPPED], value := (STATE.PAID, SWAPPED.PAID))
+    with code.app.test() as test:
+        code.main.using(key="k").start_sync().answer_sync("state", value)
+        test.advance(minutes=2)
+    assert code.seen == [value]
+
+
+@pytest.mark.slow
+def test_an_answer_keeps_its_stamp_on_a_node():
+    first, second, engine = answering(STATE), answering(SWAPPED), MemoryEngine()
+
+    async def main():
+        async with first.app.open(engine):
+            await (run := await first.main.start()).answer("state", STATE.PAID)
+            await seconds_pass(10)
+        async with second.app.open(engine):
+            await (run := second.main.run_with_id(run.id)).answer("go", True)
+            with pytest.raises(Failed, match="stuck"):
+                await run.result()
+
+    run_virtual(main())
 
 
 @pytest.mark.parametrize("kind", ["command", "job", "workflow"])
@@ -218,5 +288,7 @@ def test_the_stored_samples_are_read():
     ]:
         with pytest.raises(Refuse, match=r"read as NEW|has moved"):
             taking(hint, "job", None).function.arguments_in(arguments % sample)
+    with pytest.raises(Refuse, match="PAID in `State` would be read as NEW"):
+        check_answer(b'{"enums":[["State",[["NEW","1"],["PAID","2"]]]]}', [SWAPPED(2)])
     result = b"2\t\r\n\r\t\r\r\t\r "
     assert (split_result(result), msgspec.json.decode(result)) == ((b"2 ", b"{}"), 2)

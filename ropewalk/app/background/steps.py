@@ -24,6 +24,7 @@ import msgspec
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
+from ropewalk.app.calls.type_stamps import check_answer
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import KEY_REUSED, value_in
@@ -120,6 +121,11 @@ class _AppFlow(Flow):
                 raise Refuse(
                     "invalid_answer", f"The answer to {name} is invalid: {reason_of(error)}.", 422
                 ) from error
+            run = cast(replay.Replay, self._asks)
+            try:
+                check_answer(run.answer_types[name], value)
+            except Refuse as refusal:
+                raise run.misread(f"The answer to {name} can't be read any more. {refusal.detail}") from None
             if (self.id, name) in TYPED_ANSWERS.copy() and _has_untyped_parts(codec) and is_json_data(value):
                 warn_once(
                     f"`flow.wait` ({user_line()}) returns its answer as JSON data, such as text for a Decimal. Pass "

@@ -1,4 +1,4 @@
-"""The enum numbers and field positions under which a waiting call or a step's result was written.
+"""The enum numbers and field positions under which a waiting call, a step's result or an answer was written.
 
 No deploy check sees the work that other nodes hold or add later. So the work carries a stamp, and code that would
 misread it fails instead. Types without numbered enums and arrays have none.
@@ -6,10 +6,15 @@ misread it fails instead. Types without numbered enums and arrays have none.
 Release 0.4.0 must ignore a stamp. In arguments it is therefore the entry `$types` of `$upgrades`. A result may be a
 bare number, so its stamp follows it as whitespace, two bits a character.
 
+The sender of an answer declares no type. So its stamp describes the classes in its value, with their names as paths.
+
 Checked by: tests/app/test_type_stamps.py
 """
 
+from collections import Counter
 from collections.abc import Collection, Mapping
+from contextlib import suppress
+from enum import Enum
 from itertools import product
 from typing import Any, Final
 
@@ -17,8 +22,9 @@ import msgspec
 
 from ropewalk.app.calls.misreadings import Misreadings
 from ropewalk.app.rows.codec import MARK
-from ropewalk.app.rows.codecs import Codec
-from ropewalk.app.rows.fingerprints import parameter_types
+from ropewalk.app.rows.codecs import INVALID, Codec, to_json
+from ropewalk.app.rows.fingerprints import field_order, parameter_types
+from ropewalk.app.rows.forms import contents
 from ropewalk.app.store.schema import ParameterTypes
 from ropewalk.app.transactions.row_copies import UPGRADES
 
@@ -45,10 +51,7 @@ class TypeStamp:
 
     def __init__(self, codecs: Mapping[str, Codec]) -> None:
         self._types = types = parameter_types(codecs)
-        stored = _StoredTypes(
-            [(path, sorted(each.items())) for path, each in sorted(types.enums.items()) if _is_stamped(each)],
-            [(path, sorted(each.items())) for path, each in sorted(types.positions.items())],
-        )
+        stored = _stored(types)
         self.json = msgspec.json.encode(stored) if stored.enums or stored.positions else b""
         self.last_member = b"," + msgspec.json.encode({UPGRADES: {_TYPES: stored}})[1:]
         """The end of an object of arguments that has no other stamp."""
@@ -92,6 +95,51 @@ def split_result(json: bytes) -> tuple[bytes, bytes]:
     value = json.rstrip()
     stamp = bytes(_BYTES[json[at : at + 4]] for at in range(len(value), len(json) - 4, 4))
     return value + MARK * json.endswith(MARK), stamp
+
+
+def stamp_of_answer(value: object) -> bytes:
+    """Return the stamp of an answer, or no bytes if it needs none."""
+    stored = _stored(_types_of(_parts(value)))
+    return msgspec.json.encode(stored) if stored.enums or stored.positions else b""
+
+
+def check_answer(stamp: bytes, value: object) -> None:
+    """Raise Refuse if an answer, as its workflow has read it, meant something else under its stamp."""
+    if stamp and (misreadings := Misreadings(_decoded(stamp), _types_of(parts := _parts(value)), ())):
+        for each in parts:
+            misreadings.check({type(each).__qualname__: each})
+
+
+def _parts(value: object) -> list[object]:
+    """Return the enum members and arrays in a value. It may have cycles, through fields that are not encoded."""
+    parts, pending = dict[int, object](), [value]
+    while pending:
+        if id(each := pending.pop()) not in parts:
+            parts[id(each)] = each
+            pending += contents(each) or ()
+    return [each for each in parts.values() if isinstance(each, Enum) or field_order(type(each))]
+
+
+def _types_of(values: Collection[object]) -> ParameterTypes:
+    """Describe the classes of enum members and arrays, except those that share a name."""
+    types, classes = ParameterTypes(), {type(each) for each in values}
+    names = Counter(each.__qualname__ for each in classes)
+    for cls in (each for each in classes if names[each.__qualname__] == 1):
+        if issubclass(cls, Enum):
+            with suppress(*INVALID):
+                types.enums[cls.__qualname__] = {
+                    name: to_json(each).decode() for name, each in cls.__members__.items()
+                }
+        elif order := field_order(cls):
+            types.positions[cls.__qualname__] = {cls.__name__: order}
+    return types
+
+
+def _stored(types: ParameterTypes) -> _StoredTypes:
+    return _StoredTypes(
+        [(path, sorted(each.items())) for path, each in sorted(types.enums.items()) if _is_stamped(each)],
+        [(path, sorted(each.items())) for path, each in sorted(types.positions.items())],
+    )
 
 
 def _is_stamped(members: Mapping[str, str]) -> bool:

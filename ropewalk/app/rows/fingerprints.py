@@ -5,7 +5,7 @@ Checked by: tests/app/test_deploys.py
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import Codec, to_json
@@ -59,12 +59,16 @@ def positions_of(codec: RowCodec) -> Positions:
     """Return the order of the fields in a type's named tuples and `array_like` structs."""
     positions: Positions = {}
     for path, form in codec.paths:
-        cls = form.cls
-        if getattr(getattr(cls, "__struct_config__", None), "array_like", False):
-            positions.setdefault(path, {})[cls.__name__] = list(cls.__struct_encode_fields__)
-        elif isinstance(cls, type) and issubclass(cls, tuple) and hasattr(cls, "_fields"):
-            positions.setdefault(path, {})[cls.__name__] = list(cls._fields)
+        if (order := field_order(form.cls)) is not None:
+            positions.setdefault(path, {})[form.cls.__name__] = order
     return positions
+
+
+def field_order(cls: Any) -> list[str] | None:
+    """Return the fields of a named tuple or an `array_like` struct, or None for another type."""
+    if getattr(getattr(cls, "__struct_config__", None), "array_like", False):
+        return list(cls.__struct_encode_fields__)
+    return list(cls._fields) if isinstance(cls, type) and issubclass(cls, tuple) and hasattr(cls, "_fields") else None
 
 
 def moved_fields(before: Positions, now: Positions) -> Iterator[tuple[str, str, str]]:

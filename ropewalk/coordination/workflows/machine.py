@@ -185,7 +185,7 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
                 if entry.sender:
                     return unclaimed.keep(state, command, now_ns)
                 raise Rejected(f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}.")
-            applied = _apply_to_run(state, entry, Answer(id_, command.name, command.value, command.who))
+            applied = _apply_to_run(state, entry, command.addressed_to(id_))
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
             return unclaimed.keep_for_successor(state, id_, command, applied, now_ns)
@@ -353,7 +353,7 @@ def _changed(
                 return Applied(None)
             return Applied(None, {id_: msgspec.structs.replace(run, seen=0, is_delayed=False)})
         case Answer() as command:
-            return _answer(state, command, now_ns)
+            return _answer(state, command, now_ns, keeps_types=entry.version >= 4)
         case Operate() as command:
             return _operate(state, command, now_ns, settings or entry.settings)
         case Lead():
@@ -707,7 +707,7 @@ def _note(
     return Applied(run.entries + 1, writes, effects)
 
 
-def _answer(state: Mapping[str, Value], command: Answer, now_ns: int) -> Applied[Value]:
+def _answer(state: Mapping[str, Value], command: Answer, now_ns: int, *, keeps_types: bool) -> Applied[Value]:
     id_, name = command.id, command.name
     run = _run(state, id_)
     if run is None:
@@ -736,7 +736,11 @@ def _answer(state: Mapping[str, Value], command: Answer, now_ns: int) -> Applied
         detail = f"The run has {run.early} answers that it has not asked for yet. Answer what `waits_for` names."
         return _refused("too_many", detail)
     changes = {"early": run.early + 1} if begun is None else {"waits": run.waits - 1}
-    return _added(id_, run, What.ANSWERED, now_ns, step=name, value=value, who=command.who, changes=changes)
+    types = command.types if keeps_types and isinstance(command.types, bytes) else b""
+    digest = types if len(value) + len(types) <= DATA_BYTES_MAX else b""
+    return _added(
+        id_, run, What.ANSWERED, now_ns, step=name, value=value, digest=digest, who=command.who, changes=changes
+    )
 
 
 def _operate(

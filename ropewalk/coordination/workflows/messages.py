@@ -67,6 +67,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     """Send the value for a run's wait, even before the run reaches it. Only the first answer counts.
 
     An app's command sets `keyed_id`, the run's id if `id` is its key. Such an answer also waits for its run's start.
+    `types` is a stamp of `app.calls.type_stamps`.
     """
 
     id: str
@@ -75,6 +76,11 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     who: str = ""
     keyed_id: str | msgspec.UnsetType = msgspec.UNSET
     issued: Issued | msgspec.UnsetType = msgspec.UNSET
+    types: bytes | msgspec.UnsetType = msgspec.UNSET
+
+    def addressed_to(self, id_: str) -> "Answer":
+        """Return the answer for the run that its id or key has named."""
+        return Answer(id_, self.name, self.value, self.who, types=self.types)
 
 
 class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):

@@ -148,6 +148,7 @@ class Replay:
         self.has_undo_keys = True
         self.compares_arguments = True
         """False once the function has got a migrated value, from which its recorded steps' arguments may derive."""
+        self.answer_types: dict[str, bytes] = {}
         self.misfit = ""
         self.is_over = False
         self.cancelled = ""
@@ -198,6 +199,7 @@ class Replay:
                 # After a retry, steps have all their tries again.
                 self.failures.clear()
             case What.ANSWERED | What.TIMED_OUT:
+                self.answer_types[entry.step] = entry.digest
                 waiting = self.asked.get(entry.step)
                 if waiting is not None and waiting.begun and isinstance(waiting.what, Wait):
                     self._resolve(waiting, entry)
@@ -227,6 +229,11 @@ class Replay:
         """Stop the function, and record `why` as the reason it can't continue."""
         self._fail(why)
         self._go_on()
+
+    def misread(self, why: str) -> WorkflowUsageError:
+        """Return an error to raise inside the function. The run is stuck even if the function catches it."""
+        self._fail(why)
+        return WorkflowUsageError(why)
 
     def close(self) -> None:
         """Cancel all branches that are still waiting."""

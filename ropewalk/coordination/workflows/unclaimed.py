@@ -80,7 +80,7 @@ def claim(
             if overtook:
                 claimed.append(Operate(id_, each.what, each.who))
         elif overtook or each.keyed_id == id_ or (each.keyed_id and not (start and each.issued)):
-            claimed.append(Answer(id_, each.name, each.value, each.who))
+            claimed.append(each.addressed_to(id_))
         elif each.keyed_id:
             outdated.append(msgspec.structs.replace(each, keyed_id=OUTDATED))
     return claimed, outdated, writes

@@ -1,0 +1,115 @@
+"""A start is refused while a handler would misread events that still wait at their source."""
+
+from contextlib import nullcontext
+from dataclasses import make_dataclass
+from datetime import timedelta
+from types import SimpleNamespace
+
+import pytest
+
+from ropewalk import App
+from ropewalk.core.limits import EVENTS_BYTES_KEPT
+from ropewalk.errors import Rejected
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.test_deploys import AB, BA
+from tests.app.test_type_stamps import GROWN, STATE, SWAPPED
+from tests.runtime.partition.test_leader import seconds_pass
+
+pytestmark = pytest.mark.slow
+
+CHARGE, REFUND = (make_dataclass(name, [("cents", int)]) for name in ("Charge", "Refund"))
+
+
+def connected(hint, value=None, handler_name="note"):
+    shop, mail, seen = App("shop"), App("mail"), []
+
+    @shop.command
+    def sell(name: str = "ada") -> None:
+        shop.publish("sold", name, value)
+
+    @shop.command
+    def sell_later() -> None:
+        sell.using(after=timedelta(minutes=1)).enqueue()
+
+    @shop.command
+    def pad() -> None:
+        shop.publish("padded", "ada", "x" * 2**17)
+
+    def note(name: str, data: hint) -> None:
+        seen.append(data)
+
+    note.__name__ = handler_name
+    mail.subscribe(shop, "sold")(note)
+    return SimpleNamespace(**locals())
+
+
+async def run_both(code, engine, *, source_first=True, **options):
+    first, second = (code.shop, code.mail) if source_first else (code.mail, code.shop)
+    async with first.open(engine, together=[second], **options):
+        await seconds_pass(2)
+
+
+@pytest.mark.parametrize("source_first", [True, False])
+@pytest.mark.parametrize(
+    ("old", "value", "new", "message"),
+    [
+        (STATE, STATE.PAID, SWAPPED, "PAID in `data` would be read as NEW"),
+        (AB, AB(1, 2), BA, "has moved"),
+        (CHARGE, CHARGE(5), REFUND | CHARGE, "would be read as Refund"),
+        (STATE, STATE.SENT, SWAPPED, ""),
+        (STATE, STATE.PAID, GROWN, ""),
+    ],
+)
+def test_a_deploy_waits_only_for_events_that_it_would_misread(source_first, old, value, new, message):
+    first, second, engine = connected(old, value), connected(new), MemoryEngine()
+
+    async def main():
+        await run_both(first, engine, partitions=2)
+        async with first.shop.open(engine):
+            await first.sell.call("bob")
+        with pytest.raises(Rejected, match=message) if message else nullcontext():
+            await run_both(second, engine, source_first=source_first)
+        if message:
+            await run_both(first, engine)
+            await run_both(second, engine, source_first=source_first)
+        assert repr(first.seen + second.seen) == repr([value])
+
+    run_virtual(main())
+
+
+def test_events_that_the_new_code_publishes_during_the_start_refuse_nothing(monkeypatch):
+    class SlowSubscriber(MemoryEngine):
+        async def open(self, service, *args, **kwargs):
+            if service == "mail":
+                await seconds_pass(70)
+            return await super().open(service, *args, **kwargs)
+
+    first, second, engine = connected(STATE), connected(SWAPPED, SWAPPED.PAID), SlowSubscriber()
+
+    async def main():
+        monkeypatch.setattr("time.time_ns", virtual_loop().now_ns)
+        async with first.shop.open(engine, together=[first.mail]):
+            await seconds_pass(2)
+            await first.sell_later.call()
+        await run_both(second, engine)
+        assert second.seen == [SWAPPED.PAID]
+
+    run_virtual(main())
+
+
+def test_a_backlog_on_disk_is_refused_unless_the_handler_has_another_name():
+    second, renamed, engine = connected(SWAPPED, SWAPPED.PAID), connected(SWAPPED, None, "note_2"), MemoryEngine()
+
+    async def main():
+        await run_both(connected(STATE), engine)
+        async with second.shop.open(engine):
+            await second.sell.call()
+            for _ in range(EVENTS_BYTES_KEPT // 2**17):
+                await second.pad.call()
+        with pytest.raises(Rejected, match="too old to check"):
+            await run_both(second, engine)
+        await run_both(renamed, engine)
+        assert renamed.seen == [SWAPPED.PAID]
+
+    run_virtual(main())
