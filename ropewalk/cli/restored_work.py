@@ -129,7 +129,7 @@ async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None
         raise Rejected("--hold-timers holds only the timers of apps, and this data has none. Use --paused.")
     others = {at.service for at in head.partitions.values()}
     for app in apps:
-        journal = journal_service(app, {})
+        journal = journal_service(app, {}, defers_timeouts=True)
         others -= {app, journal.name, queue_service(app).name, endpoint_service(app).name}
         if journal_log(app) in head.partitions:
             await _write(journal, await engine.open(journal.name, 0), [HoldTimeouts(is_held=True)])

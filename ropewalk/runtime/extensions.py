@@ -158,6 +158,9 @@ NEW_COMPANIONS: Final = ExtensionKey[Callable[[Any], Sequence[str]]]("ropewalk.n
 Those may begin empty without a warning.
 """
 
+BEFORE_SERVING: Final = ExtensionKey[Callable[[Any], Awaitable[None]] | None]("ropewalk.before_serving", default=None)
+"""A function of the node, awaited once all partitions run, and before the node serves or runs jobs."""
+
 BEFORE_START: Final = ExtensionKey[Callable[[Sequence[Service]], None]](
     "ropewalk.before_start", default=lambda _: None
 )

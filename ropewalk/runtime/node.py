@@ -42,6 +42,7 @@ from ropewalk.runtime.extensions import (
     ADDED_LEADER_TASKS,
     AFTER_PURGE,
     BEFORE_PURGE,
+    BEFORE_SERVING,
     BEFORE_START,
     DURING_PURGE,
     LEADER_TASK,
@@ -238,6 +239,9 @@ async def open_nodes(
         if not apart:
             stack.enter_context(process.cluster.attention.exported())
         async with background_tasks(*process.supervisors()), nullcontext() if apart else process.cluster.joined():
+            for node in () if apart else process.nodes.values():
+                if (before_serving := BEFORE_SERVING.of(node.service)) is not None:
+                    await before_serving(node)
             async with background_tasks(*(process.workers() if works else ())):
                 try:
                     yield nodes

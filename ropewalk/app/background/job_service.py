@@ -25,6 +25,7 @@ from msgspec.structs import replace
 from starlette.requests import Request
 from starlette.responses import Response
 
+from ropewalk.app.background.delivery_barrier import wait_for_answers, wait_for_cancellations
 from ropewalk.app.calls.functions import Command, Options
 from ropewalk.app.calls.step_results import recorded, with_stamp_request, with_types
 from ropewalk.app.embedded import EmbeddedBackend
@@ -62,7 +63,7 @@ from ropewalk.http.authorization import count_batch, verified_caller
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, key_of, query_of
-from ropewalk.runtime.extensions import NEW_COMPANIONS, extend
+from ropewalk.runtime.extensions import BEFORE_SERVING, NEW_COMPANIONS, extend
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.operations import DEADLINE_PARAMETER, IN_HANDLER, JSON, WRITE_PARAMETERS, Operation, Parameter
 from ropewalk.runtime.service import Service
@@ -107,14 +108,14 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
     service = with_jobs(service, *_job_kinds(code), schedules=schedules)
     if code.workflows:
         from ropewalk.app.background.steps import definitions_of
-        from ropewalk.coordination.workflows.service import with_workflows
+        from ropewalk.coordination.workflows.service import BEFORE_TIMEOUTS, with_workflows
 
         # The platform's routes can start any workflow, and show any run.
         is_for_operators = all(
             "operator" in ROLES_WITH[each.needs] or each.needs == "public" for each in code.workflows.values()
         )
         service = with_workflows(
-            service,
+            extend(service, BEFORE_TIMEOUTS.to(wait_for_answers)),
             *definitions_of(code).values(),
             partitions=1,
             needs="operate" if is_for_operators else "admin",
@@ -125,6 +126,7 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
     return extend(
         service,
         RUNS_JOBS.to(work),
+        BEFORE_SERVING.to(wait_for_cancellations),
         DROPPED_QUEUES.to(code.dropped),
         NEW_COMPANIONS.to(partial(_new_companions, code)),
         operations=operations,

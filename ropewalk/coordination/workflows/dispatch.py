@@ -61,12 +61,16 @@ _LISTING: Final = Listing()
 _PARKED: Final = msgspec.json.Decoder(Parked)
 
 
-class WorkflowSettings(msgspec.Struct, frozen=True):
-    """The machine's settings since version 2: the retention, and the places of the runs and of the job queue."""
+class WorkflowSettings(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The machine's settings since version 2: the retention, and the places of the runs and of the job queue.
+
+    Since version 5, an app's journal `defers_timeouts`: see `overdue`.
+    """
 
     kept_s: int
     own: PartitionId
     queue: PartitionId
+    defers_timeouts: bool = False
 
 
 @lru_cache(64)

@@ -23,7 +23,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.coordination.jobs.messages import Issued, JobEnded, JobState
-from ropewalk.coordination.workflows import dispatch, unclaimed
+from ropewalk.coordination.workflows import dispatch, overdue, unclaimed
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
     ACTIVATION_TRIES,
@@ -46,6 +46,7 @@ from ropewalk.coordination.workflows.messages import (
     Answer,
     ChildEnded,
     Command,
+    ConfirmTimer,
     ExpireUnclaimed,
     Forget,
     GetJournal,
@@ -58,6 +59,7 @@ from ropewalk.coordination.workflows.messages import (
     Lead,
     Listed,
     ListNewest,
+    ListOverdue,
     ListRuns,
     ListUnended,
     Message,
@@ -101,7 +103,7 @@ from ropewalk.coordination.workflows.state import (
     plain,
 )
 from ropewalk.core import keyed
-from ropewalk.core.attention import Finding, ReportingMachine
+from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Send
 from ropewalk.core.keyed import Applied
@@ -113,10 +115,11 @@ Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
-VERSION: Final = 4
+VERSION: Final = 5
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
 Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
+Since 5, a timeout can wait for answers in transit, and an answer keeps its `types`.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
@@ -169,6 +172,8 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     command, now_ns = entry.command, entry.time_ns
     if entry.version < 4:
         return _apply_to_run(state, entry, _as_in_version_3(command))
+    if entry.version < 5 and isinstance(command, Answer):
+        command = msgspec.structs.replace(command, types=msgspec.UNSET)
     match command:
         case Note() | JobEnded():
             # Most commands are of these kinds, and each pattern that fails takes time.
@@ -185,10 +190,13 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
                 if entry.sender:
                     return unclaimed.keep(state, command, now_ns)
                 raise Rejected(f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}.")
-            applied = _apply_to_run(state, entry, command.addressed_to(id_))
+            given_ns = command.issued.time_ns if isinstance(command.issued, Issued) else 0
+            applied = _answer_in_time(state, entry, command.addressed_to(id_), given_ns)
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
             return unclaimed.keep_for_successor(state, id_, command, applied, now_ns)
+        case Answer() if not entry.sender:
+            return _answer_in_time(state, entry, command, TIME_MAX_NS)
         case Operate(issued=Issued()):
             applied = _apply_to_run(state, entry, command)
             return applied if applied.writes else unclaimed.keep(state, command, now_ns)
@@ -196,9 +204,42 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             return unclaimed.expire(state, command, now_ns)
         case HoldTimeouts(is_held):
             return Applied(int(TIMEOUT_HOLD in state), {TIMEOUT_HOLD: TimeoutHold() if is_held else None})
-        case TimeOver(what=What.TIMED_OUT) if TIMEOUT_HOLD in state and _changed(state, entry, None).writes:
-            return Applied(None, {}, [At(now_ns + _HELD_PAUSE_NS, command)])
+        case TimeOver():
+            return _time_over(state, entry, command, may_defer=dispatch.settings_in(entry.settings).defers_timeouts)
+        case ConfirmTimer():
+            return _confirm(state, entry, command)
     return _apply_to_run(state, entry, command)
+
+
+def _time_over(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], timer: TimeOver, *, may_defer: bool
+) -> Applied[Value]:
+    """End a sleep or a wait, unless timeouts are held, or an answer may be in transit."""
+    applied = _apply_to_run(state, entry, timer)
+    if applied.writes and timer.what is What.TIMED_OUT and TIMEOUT_HOLD in state:
+        return Applied(None, {}, [At(entry.time_ns + _HELD_PAUSE_NS, msgspec.structs.replace(timer, due_ns=0))])
+    if applied.writes and may_defer and cast(Run, state[timer.id]).waits:
+        return overdue.defer(state, timer, entry.time_ns)
+    return applied
+
+
+def _confirm(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], command: ConfirmTimer
+) -> Applied[Value]:
+    if (taken := overdue.take(state, command)) is None:
+        return Applied(0)
+    key, timer = taken
+    applied = _time_over(state, entry, timer, may_defer=False)
+    return Applied(1, {**applied.writes, key: None}, applied.effects)
+
+
+def _answer_in_time(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], answer: Answer, given_ns: int
+) -> Applied[Value]:
+    """Apply an answer, unless it was given after the deadline of its overdue wait."""
+    if overdue.is_late(state, answer.id, answer.name, given_ns):
+        return _refused("answered", f"The time to answer {answer.name!r} is over.")
+    return _apply_to_run(state, entry, answer)
 
 
 def _as_in_version_3(command: Command | Timer | Message) -> Command | Timer | Message:
@@ -353,7 +394,7 @@ def _changed(
                 return Applied(None)
             return Applied(None, {id_: msgspec.structs.replace(run, seen=0, is_delayed=False)})
         case Answer() as command:
-            return _answer(state, command, now_ns, keeps_types=entry.version >= 4)
+            return _answer(state, command, now_ns, keeps_types=entry.version >= 5)
         case Operate() as command:
             return _operate(state, command, now_ns, settings or entry.settings)
         case Lead():
@@ -412,9 +453,19 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         return isinstance(timer, Wake) or _noted(self._state, timer.id, run, timer.what, timer.step) is None
 
     def findings(self, now_ns: int) -> Iterator[Finding]:
-        """Yield a finding for stuck runs and one for paused runs. Ids and errors may be private, and are left out."""
+        """Yield findings for stuck, paused and overdue runs. Ids and errors may be private, and are left out."""
         del now_ns
         log = self._place.log_name
+        if waiting := overdue.listed(self._state, limit=1):
+            yield Finding(
+                "workflow",
+                f"{log} timeouts",
+                f"Waits in {log} don't time out.",
+                "An app's partition is unreachable or can't deliver its messages, which may answer them.",
+                "Bring that partition back.",
+                patience_s=STALLED_S,
+                progress=waiting[0],
+            )
         for kind, state, reason, verb in (
             ("workflow", State.STUCK, "Their code or an undo has failed, or doesn't match the journal.", "retry"),
             ("paused", State.PAUSED, "An operator has paused them.", "resume"),
@@ -459,6 +510,8 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
             states, limit = State if chosen is None else [chosen], max(0, min(limit, RUNS_PAGE_MAX))
             ids = _listed(state, list(states), after, limit, is_by_time=isinstance(query, ListNewest))
             return [_in_list(state, id_, run) for id_ in ids if (run := _run(state, id_)) is not None]
+        case ListOverdue():
+            return overdue.listed(state)
         case ListUnended():
             return _listed(state, [State.RUNNING, State.PAUSED, State.COMPENSATING], "", UNENDED_MAX)
 
@@ -696,7 +749,9 @@ def _note(
         changes = {"delegated": run.delegated + (what is not What.UNDO_ENQUEUED)}
     elif command.wait_ns:
         over = What.SLEPT if what is What.SLEEPING else What.TIMED_OUT
-        effects = [At(now_ns + command.wait_ns, TimeOver(id_, run.began_ns, step, over))]
+        due_ns = now_ns + command.wait_ns
+        timer = TimeOver(id_, run.began_ns, step, over, due_ns if settings and settings.defers_timeouts else 0)
+        effects = [At(due_ns, timer)]
     writes = _written(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
         slot=slot, changes=changes,

@@ -190,13 +190,26 @@ class Wake(msgspec.Struct, frozen=True, tag="workflow_wake", gc=False):
     activation: int
 
 
-class TimeOver(msgspec.Struct, frozen=True, tag="workflow_time_over", gc=False):
+class TimeOver(msgspec.Struct, frozen=True, tag="workflow_time_over", omit_defaults=True, gc=False):
     """Timer that ends a sleep or times out a wait. `began_ns` distinguishes runs with the same id."""
 
     id: str
     began_ns: int
     step: str
     what: What
+    due_ns: int = 0
+
+
+class ConfirmTimer(msgspec.Struct, frozen=True, tag="workflow_confirm_timer", gc=False):
+    """Let an overdue timer take effect, since no earlier answer is in transit. The reply is 1, or 0 for a repeat."""
+
+    id: str
+    began_ns: int
+    step: str
+
+
+class ListOverdue(msgspec.Struct, frozen=True, tag="workflow_list_overdue", gc=False):
+    """List some of a partition's overdue timers."""
 
 
 class Forget(msgspec.Struct, frozen=True, tag="workflow_forget", gc=False):
@@ -342,9 +355,9 @@ Reason = Literal[
     "not_stuck", "not_paused", "not_running", "superseded",
 ]  # fmt: skip
 
-Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts
+Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer
 Timer = TimeOver | Forget | Wake | ExpireUnclaimed
 Message = JobEnded | StartChild | ChildEnded
-Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended
+Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue
 Reply = Summary | Refused | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

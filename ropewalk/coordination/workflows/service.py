@@ -10,7 +10,8 @@ Checked by: tests/coordination/workflows/
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -22,6 +23,7 @@ from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
 from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext, running_jobs
+from ropewalk.coordination.workflows import overdue
 from ropewalk.coordination.workflows.activation import Workflows, activate
 from ropewalk.coordination.workflows.client import SUFFIX
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings, queue_settings
@@ -29,13 +31,24 @@ from ropewalk.coordination.workflows.flow import Call, Function, StepTarget, Wor
 from ropewalk.coordination.workflows.journal_client import WORKER_ENDPOINTS, JournalClients
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, WORKFLOWS_KEPT_S
 from ropewalk.coordination.workflows.machine import VERSION, WorkflowMachine, answer, apply, check
-from ropewalk.coordination.workflows.messages import Adopt, Command, Forget, Message, Query, Reply, Start, Timer
+from ropewalk.coordination.workflows.messages import (
+    Adopt,
+    Command,
+    ConfirmTimer,
+    Forget,
+    ListOverdue,
+    Message,
+    Query,
+    Reply,
+    Start,
+    Timer,
+)
 from ropewalk.coordination.workflows.replay import Workflow, workflow_of
 from ropewalk.coordination.workflows.routes import workflow_operations
 from ropewalk.coordination.workflows.schedules import START_KIND
-from ropewalk.coordination.workflows.state import PARTITION, Value, home_of
+from ropewalk.coordination.workflows.state import PARTITION, Overdue, Value, home_of
 from ropewalk.core.callers import Permission
-from ropewalk.core.codec import encode_value
+from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
@@ -48,9 +61,20 @@ from ropewalk.runtime.features import refuse_apps
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.retained_data import INVENTORY, expiring_values
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.read_levels import ANY_STALENESS
 
 WORKFLOWS: Final = ExtensionKey[Sequence[Function | Workflow]]("workflows", default=())
 """The workflow functions of a service."""
+
+DeliveryBarrier = Callable[[ServiceHandle, ServiceHandle], Awaitable[None]]
+
+BEFORE_TIMEOUTS: Final = ExtensionKey[DeliveryBarrier | None]("ropewalk.before_timeouts", default=None)
+"""A function of a service and its journal that waits for answers in transit. Set it before `with_workflows`."""
+
+_CONFIRM_PAUSE_S: Final = 0.05
+"""The pause after a round of timeouts. Each round reads all partitions, so the next ones gather meanwhile."""
+
+_OVERDUE_POLL_S: Final = 30.0
 
 _KEPT_MAX_S: Final = 10 * 366 * 86_400
 
@@ -96,9 +120,10 @@ def with_workflows(
             workflow = msgspec.structs.replace(workflow, undo_keys=True)
         if workflows.setdefault(workflow.name, workflow) is not workflow:
             raise Rejected(f"Two workflows are named {workflow.name!r}. Rename one of the functions.")
-    own = journal_service(service.name, workflows, kept_s=kept_s, partitions=partitions or service.partitions)
+    barrier, count = BEFORE_TIMEOUTS.of(service), partitions or service.partitions
+    own = journal_service(service.name, workflows, kept_s=kept_s, partitions=count, defers_timeouts=bool(barrier))
     kinds = [*workflow_kinds(workflows.values(), wrap=wrap), *([START_KIND] if schedules else [])]
-    service = with_companions(service, Companion(own, _adopt_old_runs))
+    service = with_companions(service, Companion(own, partial(_lead, barrier) if barrier else _adopt_old_runs))
     return extend(
         with_jobs(service, *kinds, schedules=schedules, is_recoverable=True),
         WORKFLOWS.to(functions),
@@ -107,7 +132,12 @@ def with_workflows(
 
 
 def journal_service(
-    name: str, workflows: Workflows, *, kept_s: int = WORKFLOWS_KEPT_S, partitions: int = 1
+    name: str,
+    workflows: Workflows,
+    *,
+    kept_s: int = WORKFLOWS_KEPT_S,
+    partitions: int = 1,
+    defers_timeouts: bool = False,
 ) -> Service:
     """Return the companion that stores the runs of the service `name`."""
     own = PartitionId(f"{name}{SUFFIX}", partitions=partitions)
@@ -126,7 +156,7 @@ def journal_service(
         version=VERSION,
         on_disk=True,
         exact=True,
-        settings=encode_value(WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"))),
+        settings=encode_value(WorkflowSettings(kept_s, own, PartitionId(f"{name}{jobs.SUFFIX}"), defers_timeouts)),
         partitions=partitions,
         vet=partial(_vet, workflows),
     )
@@ -174,6 +204,29 @@ class _JobStep(msgspec.Struct, frozen=True):
             raise WorkflowUsageError(f"Give the job {settings.name} one argument of up to {DATA_BYTES_MAX} bytes.")
         job = Enqueue(settings.name, settings.name, arguments, settings=settings)
         return Call(settings.name, arguments, job, msgspec.json.decode)
+
+
+async def _lead(barrier: DeliveryBarrier, node: ServiceHandle, own: ServiceHandle) -> None:
+    await _adopt_old_runs(node, own)
+    async with open_tasks() as tasks:
+        for each in own.partitions:
+            tasks.create_task(_confirm_timers(each, partial(barrier, node, own)))
+
+
+async def _confirm_timers(partition: PartitionHandle, barrier: Callable[[], Awaitable[None]]) -> None:
+    """Let overdue timers take effect once all earlier answers have arrived, until cancelled."""
+    while True:
+        # These errors pass with an election or an overload, and the machine reports timers that wait for long.
+        with suppress(NotAccepted, OutcomeUnknown):
+            async with partition.subscribe(overdue.SUBJECT) as watch:
+                read = await partition.read(encode_value(ListOverdue()), level=ANY_STALENESS)
+                if not (timers := decode_value(read.answer, list[Overdue])):
+                    await watch.event(deadline_s=_OVERDUE_POLL_S)
+                    continue
+            await barrier()
+            commands = [ConfirmTimer(each.id, each.began_ns, each.step) for each in timers]
+            await partition.submit([Request(NO_ID, encode_value(each)) for each in commands])
+        await asyncio.sleep(_CONFIRM_PAUSE_S)
 
 
 async def _adopt_old_runs(_: ServiceHandle, own: ServiceHandle) -> None:

@@ -186,7 +186,18 @@ class TimeoutHold(msgspec.Struct, frozen=True, tag="timeout_hold", gc=False):
     """The value of `TIMEOUT_HOLD` while no wait may time out."""
 
 
-Value = Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold
+class Overdue(msgspec.Struct, frozen=True, tag="overdue", gc=False):
+    """A timer that has fired, and waits for answers in transit. `number` is that of the entry which has set it."""
+
+    id: str
+    began_ns: int
+    step: str
+    what: What
+    due_ns: int
+    number: int
+
+
+Value = Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold | Overdue
 
 TIMEOUT_HOLD: Final = "\nhold"
 
@@ -198,6 +209,7 @@ JSON: Final = b"\xc1"
 
 _SEPARATOR: Final = "\n"
 _INDEX: Final = "\t"
+OVERDUE_KEYS: Final = f"{_INDEX}o"
 TIME_MAX_NS: Final = 2**63 - 1
 _ENTRIES: Final = msgspec.msgpack.Decoder(list[Entry])
 

@@ -11,11 +11,11 @@ import msgspec
 import pytest
 
 from ropewalk.coordination.jobs import messages as jobs
-from ropewalk.coordination.jobs.messages import Enqueue, JobEnded, JobState
+from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded, JobState
 from ropewalk.coordination.workflows import messages as m
 from ropewalk.coordination.workflows.limits import UNENDED_MAX
 from ropewalk.coordination.workflows.service import journal_service
-from ropewalk.coordination.workflows.state import State, What
+from ropewalk.coordination.workflows.state import Overdue, State, What
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Event, Message, Outcome, Received, Request
@@ -28,10 +28,10 @@ STORED = Path(__file__).parent / "stored"
 class Runs:
     """A partition of workflows. It delivers its own messages, and keeps those to the job queue in `jobs`."""
 
-    def __init__(self) -> None:
-        service = journal_service("shop", {})
+    def __init__(self, *, defers_timeouts: bool = False) -> None:
+        service = journal_service("shop", {}, defers_timeouts=defers_timeouts)
         self.machine: Any = service.machine(MemorySegmentStore(), service.places[0])
-        self.now_ns, self.version = S, 2
+        self.now_ns, self.version = S, 5 if defers_timeouts else 2
         self.jobs: list[Any] = []
         self.log: list[tuple[Batch, Outcome]] = []
 
@@ -189,6 +189,53 @@ def test_runs_of_version_1_are_listed_throughout_and_activated_once() -> None:
     assert [m.run_of_job(each.id) for each in runs.jobs] == ["answered", "running"]
 
 
+def overdue_waits() -> Runs:
+    """Return a run whose waits c, b and a were due at 2, 3 and 4 seconds, and have fired at 9."""
+    runs = Runs(defers_timeouts=True)
+    first = runs.start("r")
+    for seconds, name in enumerate("cba", 1):
+        runs.note(first, What.WAITING, name, wait_ns=seconds * S)
+    runs.note(first, What.SLEEPING, "nap", wait_ns=900 * S)
+    runs.now_ns = 9 * S
+    runs.apply([], [])
+    return runs
+
+
+def confirm_all(runs: Runs) -> list[tuple[str, What]]:
+    for each in decode_value(runs.machine.read(encode_value(m.ListOverdue())), list[Overdue]):
+        assert [runs.say(m.ConfirmTimer(each.id, began_ns, each.step)) for began_ns in (0, S, S)] == [0, 1, 0]
+    return [(each.step, each.what) for each in runs.view("r").journal[5:]]
+
+
+def answer_at_3_s(runs: Runs) -> None:
+    answers = [m.Answer("r", name, 1, keyed_id="order:r", issued=Issued("shop", 3 * S)) for name in "abc"]
+    runs.apply([], [Received("shop/0", encode_value(each)) for each in answers])
+
+
+def test_overdue_waits_take_only_earlier_answers_and_time_out_in_order() -> None:
+    answer_at_3_s(runs := overdue_waits())
+    assert confirm_all(runs) == [("a", What.ANSWERED), ("c", What.TIMED_OUT), ("b", What.TIMED_OUT)]
+
+
+def test_a_hold_covers_the_waits_that_were_overdue() -> None:
+    runs = overdue_waits()
+    runs.say(m.HoldTimeouts(is_held=True))
+    assert confirm_all(runs) == []
+    runs.say(m.HoldTimeouts(is_held=False))
+    runs.now_ns += 60 * S
+    runs.apply([], [])
+    assert confirm_all(runs) == [(name, What.TIMED_OUT) for name in "cba"]
+
+
+def sample_with_overdue_waits() -> bytes:
+    runs = overdue_waits()
+    middle, parts = len(runs.log), runs.machine.save().parts
+    answer_at_3_s(runs)
+    confirm_all(runs)
+    log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
+    return encode_value((log, middle, parts, runs.machine.digest()))
+
+
 def sample() -> bytes:
     runs = upgraded()
     runs.say(m.Adopt())
@@ -225,7 +272,7 @@ def sample() -> bytes:
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize("version", [2, 3])
+@pytest.mark.parametrize("version", [2, 3, 5])
 def test_the_stored_sample_gives_the_same_outcomes_and_state(version: int, is_restored: bool) -> None:
     kind = tuple[list[tuple[Batch, list[bytes], list[Message], list[Event]]], int, dict[str, bytes], bytes]
     log, middle, parts, digest = decode_value((STORED / f"version-{version}.msgpack").read_bytes(), kind)

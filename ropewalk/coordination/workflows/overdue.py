@@ -1,0 +1,64 @@
+"""The timers that are due, but must not overtake an answer that is still in an app's outbox.
+
+    timer fires ──► overdue ──all earlier messages have arrived──► `ConfirmTimer` ──► journal entry
+                       └── an answer from before the deadline still counts
+
+A sleep is treated alike while its run has a wait, since the two may race.
+
+Pure:       no I/O, clock or randomness.
+Checked by: tests/app/test_deadlines.py, tests/coordination/workflows/test_dispatch.py
+"""
+
+from collections.abc import Mapping
+from typing import Final, cast
+
+from ropewalk.coordination.workflows.messages import ConfirmTimer, TimeOver
+from ropewalk.coordination.workflows.state import OVERDUE_KEYS, Entry, Overdue, Run, Value, What, entry_key
+from ropewalk.core.effects import Publish
+from ropewalk.core.keyed import Applied
+from ropewalk.core.state import keys_after
+
+SUBJECT: Final = "/overdue"
+"""The subject of the events that announce overdue timers. No run has this id."""
+
+_LISTED_MAX: Final = 1_000
+
+
+def defer(state: Mapping[str, Value], timer: TimeOver, now_ns: int) -> Applied[Value]:
+    """Store a timer that has fired, until it is confirmed."""
+    begun = cast(Entry, state[entry_key(timer.id, "begin", timer.step)])
+    stored = Overdue(timer.id, timer.began_ns, timer.step, timer.what, timer.due_ns or now_ns, begun.number)
+    return Applied(None, {_key(timer.id, timer.step): stored}, [Publish("workflow_overdue", SUBJECT, None)])
+
+
+def take(state: Mapping[str, Value], command: ConfirmTimer) -> tuple[str, TimeOver] | None:
+    """Return the key and the timer that a command confirms, or None if that has happened already."""
+    stored = state.get(key := _key(command.id, command.step))
+    if not isinstance(stored, Overdue) or stored.began_ns != command.began_ns:
+        return None
+    return key, TimeOver(stored.id, stored.began_ns, stored.step, stored.what, stored.due_ns)
+
+
+def is_late(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> bool:
+    """Return True if a wait is overdue, and an answer at this time has missed its deadline."""
+    stored, run = state.get(_key(id_, name)), state.get(id_)
+    return (
+        isinstance(stored, Overdue)
+        and isinstance(run, Run)
+        # An answer to a cancelled run may be meant for its successor.
+        and not run.is_cancelled
+        and (stored.what, stored.began_ns) == (What.TIMED_OUT, run.began_ns)
+        and entry_key(id_, "answer", name) not in state
+        and given_ns >= stored.due_ns
+    )
+
+
+def listed(state: Mapping[str, Value], *, limit: int = _LISTED_MAX) -> list[Overdue]:
+    """Return some overdue timers, in the order in which they have fired."""
+    keys = [key for key in keys_after(state, OVERDUE_KEYS, limit=limit) if key.startswith(OVERDUE_KEYS)]
+    return sorted([cast(Overdue, state[key]) for key in keys], key=lambda each: (each.due_ns, each.number))
+
+
+def _key(id_: str, step: str) -> str:
+    # The first id keeps a run's timers together, and `home_of` reads the last.
+    return f"{OVERDUE_KEYS}{id_}/{step}/{id_}"

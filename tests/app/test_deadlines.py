@@ -1,0 +1,160 @@
+"""Work that becomes due doesn't overtake the answers and cancellations that are still in an outbox."""
+
+import asyncio
+from datetime import timedelta
+
+import pytest
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.app.background import delivery_barrier
+from ropewalk.coordination.workflows.messages import GetRun, ListOverdue, View
+from ropewalk.errors import NotAccepted
+from ropewalk.http.companions import ask_as
+from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.storage.memory import MemoryEngine
+from tests.waiting import until
+
+pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+
+app, desk, seen = App("deadlines"), App("desk"), []
+HOUR_S = 3_600
+
+
+@app.workflow
+async def approval(flow: Flow) -> str | None:
+    return await flow.wait("approve", timeout_s=HOUR_S)
+
+
+@app.workflow
+async def race(flow: Flow) -> str | None:
+    async with asyncio.TaskGroup() as tasks:
+        answer = tasks.create_task(flow.wait("approve", timeout_s=9 * HOUR_S))
+        await flow.sleep(HOUR_S)
+        was_answered = answer.done()
+    return answer.result() if was_answered else None
+
+
+@app.job
+async def charge() -> None:
+    seen.append("charged")
+
+
+@app.workflow
+async def trial(flow: Flow) -> None:
+    await flow.sleep(HOUR_S)
+    await flow.do(charge.function)
+
+
+@app.command
+def approve(run: str) -> None:
+    approval.answer(run, "approve", "yes")
+
+
+@desk.command
+def approve_at_desk(run: str) -> None:
+    approval.answer(run, "approve", "yes")
+
+
+@app.command
+def subscribe() -> str:
+    return charge.using(after=timedelta(hours=1)).enqueue()
+
+
+@app.command
+def cancel(run: str) -> None:
+    app.cancel(run)
+
+
+class World:
+    """An engine and a clock. While it `is_cut`, no app's message reaches a queue or a journal."""
+
+    def __init__(self):
+        self.engine, self.now_ns, self.is_cut, self.refusals = MemoryEngine(), 1_800_000_000 * 10**9, False, 0
+
+    def open(self, partitions=1):
+        return app.open(self.engine, together=[desk], partitions=partitions, clock_ns=lambda: self.now_ns)
+
+    def pass_deadline(self):
+        self.now_ns += 2 * HOUR_S * 10**9
+
+
+@pytest.fixture
+def world(monkeypatch):
+    world, deliver = World(), ReplicaSet.deliver
+
+    async def unless_cut(replicas, delivery):
+        if "-" not in delivery.sender and "-" in delivery.receiver and (world.is_cut or world.refusals):
+            world.refusals = max(0, world.refusals - 1)
+            raise NotAccepted("The link is cut.")
+        return await deliver(replicas, delivery)
+
+    monkeypatch.setattr(ReplicaSet, "deliver", unless_cut)
+    seen.clear()
+    return world
+
+
+async def started(node, workflow, *entries):
+    run = await workflow.start()
+
+    async def has_entries():
+        view = await ask_as(node.companions["deadlines-workflows"], GetRun(run.id), View)
+        return set(entries) <= {each.what for each in view.journal}
+
+    await until(has_entries)
+    return run
+
+
+def overdue(node):
+    return ask_as(node.companions["deadlines-workflows"], ListOverdue(), list)
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+async def test_an_acknowledged_answer_counts_after_an_outage_past_its_deadline(world, partitions, monkeypatch):
+    monkeypatch.setattr(delivery_barrier, "_START_WAIT_S", 0)
+    async with world.open(partitions) as node:
+        late, direct, other, *answered = [await started(node, approval, "waiting") for _ in range(9)]
+        raced = await started(node, race, "waiting", "sleeping")
+        world.is_cut = True
+        for run in *answered, raced:
+            await approve.call(run.id)
+        await approve_at_desk.call(other.id)
+    world.pass_deadline()
+    async with world.open(partitions) as node:
+        await until(lambda: overdue(node))
+        machine = node.companions["deadlines-workflows"].replicas[0].partition.machine
+        assert [each.problem for each in machine.findings(0)] == ["Waits in deadlines-workflows/0 don't time out."]
+        await approve.call(late.id)
+        with pytest.raises(Refuse, match="is over"):
+            await direct.answer("approve", "yes")
+        world.is_cut = False
+        assert [await run.result(timeout_s=60) for run in (other, raced, *answered)] == ["yes"] * 8
+        assert [await run.result(timeout_s=60) for run in (late, direct)] == [None, None]
+        assert await overdue(node) == []
+
+
+async def test_an_overdue_wait_times_out_after_a_restart(world):
+    async with world.open() as node:
+        answered, unanswered = [await started(node, approval, "waiting") for _ in range(2)]
+        world.is_cut = True
+        await approve.call(answered.id)
+        world.pass_deadline()
+        await until(lambda: overdue(node))
+    world.is_cut = False
+    async with world.open():
+        assert [await run.result(timeout_s=60) for run in (answered, unanswered)] == ["yes", None]
+
+
+async def test_cancelled_work_does_not_run_after_an_outage_past_its_due_time(world, monkeypatch):
+    monkeypatch.setattr(delivery_barrier, "_START_WAIT_S", 60)
+    async with world.open() as node:
+        runs = [charge.run_with_id(await subscribe.call()), await started(node, trial, "sleeping")]
+        world.is_cut = True
+        for run in runs:
+            await cancel.call(run.id)
+    world.pass_deadline()
+    world.is_cut, world.refusals = False, 8
+    async with world.open():
+        for run in runs:
+            with pytest.raises(Refuse, match="cancelled"):
+                await run.result(timeout_s=60)
+    assert seen == []
