@@ -206,6 +206,8 @@ class CommandClient:
     def __init__(self, http: httpx.Client) -> None:
         self._http = http
         self._has_posted = False
+        self.attempts = 0
+        """The number of requests sent, including retries."""
 
     def get(self, path: str, shape: type[T], **query: object) -> T:
         """GET a path, and return its JSON body, validated against `shape`."""
@@ -347,6 +349,7 @@ class CommandClient:
         retried = _RETRIED if asked.is_repeatable else {httpx.codes.SERVICE_UNAVAILABLE}
         failures, ends_s = count(1), time.monotonic() + asked.within_s
         while True:
+            self.attempts += 1
             given = how()
             own = {"Ropewalk-Deadline": str(min(asked.within_s, DEADLINE_MAX_S)), "Accept": f"*/*, {_PROBLEMS}"}
             given["headers"] = own | given.get("headers", {})

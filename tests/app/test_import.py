@@ -11,6 +11,7 @@ from ropewalk.app.imports.row_files import RowReader
 from ropewalk.app.serving.batches import _described
 from ropewalk.cli.main import main
 from ropewalk.errors import Rejected
+from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
 from tests.app.shop import APP, shop
 from tests.cli.running import running
@@ -142,6 +143,19 @@ def test_a_mounted_app_takes_imports_only_if_asked_and_only_from_operators():
 
     app = shop()
     assert asyncio.run(run()) == [404, 403, 200]
+
+
+@pytest.mark.parametrize("partitions", [1, 2])
+def test_only_one_of_several_concurrent_batches_reports_a_row_as_new(partitions):
+    async def run():
+        batch = [{"name": "register", "arguments": {"id": key, "name": key}, "key": key} for key in "abc"]
+        transport = httpx.ASGITransport(app.asgi(imports=True))
+        async with app.open("memory:", partitions=partitions), httpx.AsyncClient(transport=transport) as client:
+            return await asyncio.gather(*(client.post("http://localhost/commands", json=batch) for _ in range(3)))
+
+    app = shop()
+    by_row = zip(*(each.json()["results"] for each in run_virtual(run())), strict=True)
+    assert [sum("is_repeat" not in each for each in results) for results in by_row] == [1, 1, 1]
 
 
 @pytest.mark.slow

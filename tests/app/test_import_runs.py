@@ -1,8 +1,12 @@
 """An import resumes its own run, asks about any other file with its name, and loads rows that refer to each other."""
 
+from types import SimpleNamespace
+
 import pytest
 
+from ropewalk.app.cli import import_command
 from ropewalk.app.imports.runs import ImportRun, Intent
+from ropewalk.cli_toolkit.client import CommandClient, NotDone
 from ropewalk.errors import Rejected
 from tests.app.repairs.store import DUE, Invoice
 from tests.app.repairs.test_command import served  # noqa: F401
@@ -95,3 +99,39 @@ def test_a_table_that_refers_to_itself_loads_its_export_and_what_sql_prints(serv
     assert "--timezone" in cli("import", "load", file, code=1)
     assert "line 3: `due`" in cli("import", "load", file, "--timezone", "Europe/Berlin", code=1)
     assert served.all_invoices.call_sync()[150:] == [Invoice(200, due=DUE)]
+
+
+@pytest.mark.slow
+def test_the_counts_are_true_after_an_interruption_and_a_lost_response(served, tmp_path, monkeypatch):  # noqa: F811
+    def post(client, path, *arguments):
+        response = original(client, path, *arguments)
+        if path == "/commands" and (fault := next(faults, None)):
+            raise fault
+        return response
+
+    original, lost = CommandClient.post, NotDone("No response.", "unknown")
+    faults = iter([None, KeyboardInterrupt, None, lost, None, lost])
+    monkeypatch.setattr(CommandClient, "post", post)
+    (file := tmp_path / "new.csv").write_text("id\n" + "".join(f"{each}\n" for each in range(200, 710)))
+    assert "importing 250 rows, and perhaps up to 250 more" in served.cli("import", "load", file, code=130)
+    assert "Imported 10 rows. Skipped 500 " in served.cli("import", "load", file)
+    assert len(served.all_invoices.call_sync()) == 150 + 510
+
+
+@pytest.mark.slow
+def test_only_a_repeat_of_an_old_import_at_a_terminal_waits_for_ctrl_c(served, tmp_path, monkeypatch):  # noqa: F811
+    def press_ctrl_c(_):
+        raise KeyboardInterrupt
+
+    stderr = SimpleNamespace(isatty=lambda: True)
+    monkeypatch.setattr(import_command, "sys", SimpleNamespace(stderr=stderr))
+    monkeypatch.setattr(import_command, "time", SimpleNamespace(sleep=press_ctrl_c, monotonic=float))
+    # As after a day, the app remembers no row.
+    monkeypatch.setattr(import_command._Import, "_find", lambda *_: set())
+    (file := tmp_path / "weekly.csv").write_text("count\n2\n")
+    assert "Imported 1 row." in served.cli("import", "register", file)
+    assert "Press Ctrl-C" in served.cli("import", "register", file, code=130)
+    assert "Skipped 1 " in served.cli("import", "register", file, "--resume")
+    assert "Imported 1 row." in served.cli("import", "register", file, "--again")
+    stderr.isatty = lambda: False
+    served.cli("import", "register", file, code=0)

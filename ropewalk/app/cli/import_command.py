@@ -8,6 +8,7 @@ Checked by: tests/app/test_import.py, test_import_runs.py
 """
 
 import re
+import sys
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import tzinfo
@@ -61,6 +62,9 @@ _BATCH_BYTES: Final = 512 * 1_024
 _PATIENCE_S: Final = 60.0
 """How long one batch is retried, through overload or a failover."""
 
+_PAUSE_S: Final = 15
+"""The time to stop a repeat of an old import at a terminal. A question would block a script that has a terminal."""
+
 _COPY_MARKS: Final = re.compile(r"^Copy of |(?: -)? [Cc]opy(?: \d+)?| ?\(\d+\)")
 """The additions of browsers, file managers and spreadsheets to the name of a copy."""
 
@@ -69,7 +73,7 @@ _RESULTS: Final = json_with(results=[dict])
 
 
 class Imported(msgspec.Struct):
-    """The last line of `--json`: how many rows took effect now, had done so in an earlier run, and were refused."""
+    """The last line of `--json`: how many rows took effect now, did so in another run, and were refused."""
 
     imported: int = 0
     already_imported: int = 0
@@ -168,6 +172,8 @@ class _Import:
         self.scope = checksum(command.encode(), b"\0", name.encode(errors="surrogateescape"))
         self.counts = Imported()
         self._line, self._is_recorded = 0, True
+        self._unconfirmed = 0
+        self._earlier: set[int] = set()
         self._parents: dict[int, list[int]] = {}
 
     def show(self, rows: Iterable[Row]) -> None:
@@ -193,6 +199,9 @@ class _Import:
         self._run.follow(last.record, last.age_s, intent)
         if self._run.notice:
             warn(self._run.notice)
+        if self._run.repeats_last and sys.stderr.isatty():
+            warn(f"Starting in {_PAUSE_S} seconds. Press Ctrl-C to send nothing. --again starts at once.")
+            time.sleep(_PAUSE_S)
         if checks_zones and (fields := rows.naive & {*last.aware_fields}):
             self._check_zones(fields)
         for table in last.self_references:
@@ -216,6 +225,8 @@ class _Import:
         places = [place for place in range(len(self._rows.keys)) if place not in run.done]
         self.counts.already_imported = len(run.done)
         try:
+            if self._is_recorded:
+                self._earlier = {*run.imported_among(places)}
             self._save(has_ended=not places)
             self._send_all(progress.track(places, description="Sending"), waiting)
             for is_alone, groups in groupby(parents_first(waiting, self._parents), lambda each: len(each) == 1):
@@ -223,10 +234,16 @@ class _Import:
                     self._send_all((place for [place] in groups), None)
                 else:
                     for cycle in groups:
+                        self._unconfirmed = len(cycle)
                         self._send_cycle(cycle)
+                        self._unconfirmed = 0
             self._save(has_ended=True)
         except (KeyboardInterrupt, NotDone):
-            warn(f"Stopped after line {self._line}. Run the same command again to go on.")
+            perhaps = f", and perhaps up to {self._unconfirmed:,} more" if self._unconfirmed else ""
+            warn(
+                f"Stopped after importing {_rows(self.counts.imported)}{perhaps}. "
+                "Run the same command again to go on."
+            )
             raise
 
     def _send_all(self, places: Iterable[int], waiting: list[int] | None) -> None:
@@ -247,11 +264,15 @@ class _Import:
             for place, row in batch.items()
             if not row.problem
         ]
+        self._unconfirmed, attempts = len(commands), self._client.attempts
         results = iter(self._post("/commands", commands, _RESULTS)["results"] if commands else ())
+        # After a lost response, this run's own rows come back as repeats.
+        is_retry = self._is_recorded and self._client.attempts > attempts + 1
         for place, row in batch.items():
             result = {"refused": {"code": "unreadable", "detail": row.problem}} if row.problem else next(results)
             # A repeat whose numbers are spelled in another way is also refused, as `key_reused`.
             if (is_repeat := bool(result.get("is_repeat"))) or not (refused := result.get("refused")):
+                is_repeat &= not is_retry or place in self._earlier
                 run.note_imported(run.key_at(place), is_repeat=is_repeat)
                 self.counts.already_imported += is_repeat
                 self.counts.imported += not is_repeat
@@ -261,6 +282,7 @@ class _Import:
                 run.note_refused(place)
                 self._refuse(row, refused["code"], refused["detail"])
             self._line = row.line
+        self._unconfirmed = 0
         if self.counts.refused > refused_before:
             self._save(has_ended=False)
 
@@ -319,8 +341,12 @@ class _Import:
             say(f"line {row.line}: {detail}" if row.problem else f"line {row.line}: {code}: {detail}".rstrip(": "))
 
 
+def _rows(count: int) -> str:
+    return f"{count:,} row{'s' * (count != 1)}"
+
+
 def _summary(counts: Imported, *, again: bool) -> str:
-    words = f"Imported {counts.imported:,} row{'s' * (counts.imported != 1)}."
+    words = f"Imported {_rows(counts.imported)}."
     if counts.already_imported:
         words += f" Skipped {counts.already_imported:,} that an earlier run with this name has imported."
         if not counts.imported:

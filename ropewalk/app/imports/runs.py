@@ -44,7 +44,10 @@ class ImportRun:
         self._content, self._order = self._sums(range(len(keys)))
         self._lists_all_refused = True
         self.done: set[int] = set()
+        self._was_imported: list[bool | None] = [None if key else False for key in keys]
         self.notice = ""
+        self.repeats_last = False
+        """True if this run applies the rows of a finished one again, without `--again`."""
         self.needs_last_record = False
         """True if only the last record tells which rows are done, so that it must stay until this run ends."""
 
@@ -53,9 +56,12 @@ class ImportRun:
         return self._keys[place] + self._record.salt
 
     def imported_among(self, places: Sequence[int]) -> list[int]:
-        """Return the places of the rows that the app remembers."""
-        remembered = self._find(self.key_at(each) for each in places if self._keys[each])
-        return [each for each in places if self.key_at(each) in remembered]
+        """Return the places of the rows that the app remembered when this run first asked."""
+        unknown = [each for each in places if self._was_imported[each] is None]
+        remembered = self._find(map(self.key_at, unknown))
+        for place in unknown:
+            self._was_imported[place] = self.key_at(place) in remembered
+        return [each for each in places if self._was_imported[each]]
 
     def follow(self, last: ImportRecord | None, age_s: float, intent: Intent) -> None:
         """Relate this run to the last. Raises Rejected if the user must decide."""
@@ -65,6 +71,7 @@ class ImportRun:
         # An interrupted run with --again goes on when its command is repeated.
         if intent is Intent.AGAIN and not (is_same and last.salt and not last.has_ended and count == last.rows):
             self._record.salt = f".{secrets.token_hex(8)}"
+            self._was_imported = [False] * count
             return
         self._record.salt, self._record.last_key = last.salt, last.last_key
         if is_same:
@@ -106,9 +113,11 @@ class ImportRun:
             self.done = {each for each in expected if self._keys[each]}
             self.needs_last_record = bool(expected) and not self.imported_among(expected[:1])
         elif expected:
+            self.repeats_last = True
+            age = f"{age_s / 86_400:.0f} days" if age_s >= 2 * 86_400 else f"{age_s / 3_600:.0f} h"
             self.notice = (
-                f"A run has imported {len(expected):,} of these rows {age_s / 86_400:.0f} days ago, so this is a new "
-                "import. With --resume they would be skipped."
+                f"A run has imported {len(expected):,} of these rows {age} ago, so this is a new import, which "
+                "applies them again. With --resume they would be skipped."
             )
 
     def _ask(self, repeated: Sequence[int]) -> None:

@@ -10,12 +10,14 @@ reroutes all remaining commands of a home together, so they stay in order.
 
 Promise:    commands take effect in the given order; a command takes effect once for each key, for as long as request
             ids are remembered. A command that was refused runs again when it is sent again.
-Not given:  atomicity of the batch; the place in the order of a command that raised, or waited for a new index.
+Not given:  atomicity of the batch; the place in the order of a command that raised, or waited for a new index;
+            `is_repeat` between batches that run at the same time in different processes.
 Checked by: tests/app/test_import.py
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from itertools import count
 from typing import Any, Final
 
@@ -93,6 +95,7 @@ _BATCH: Final = msgspec.json.Decoder(list[BatchedCommand])
 
 def batch_operations(code: Registry) -> list[Operation]:
     """Return the operations that describe an app's commands, and run many of them."""
+    running = _RunningKeys()
 
     async def describe(_: Node, __: HttpRequest) -> Response:
         return json_response(_described(code))
@@ -108,7 +111,7 @@ def batch_operations(code: Registry) -> list[Operation]:
         batch = _Batch(node, http)
         for place, command in enumerate(commands):
             batch.add(code, place, command)
-        await batch.run()
+        await batch.run(running)
         results = [batch.results[place] for place in range(len(commands))]
         return json_response(BatchResults(results, str(batch.token)), token=batch.token)
 
@@ -208,6 +211,27 @@ async def request_ids_of(
     return await _REQUEST_IDS.of(partition, scoped, deadline_s=deadline_s_of(http), on_leader=True)
 
 
+class _RunningKeys:
+    """The keys of the batches in progress. Several may find a key unused, but only one may report it as new."""
+
+    def __init__(self) -> None:
+        self._holders: dict[bytes, int] = {}
+        self.reported: set[bytes] = set()
+
+    @contextmanager
+    def hold(self, keys: Sequence[bytes]) -> Iterator[None]:
+        for key in keys:
+            self._holders[key] = self._holders.get(key, 0) + 1
+        try:
+            yield
+        finally:
+            for key in keys:
+                if others := self._holders.pop(key) - 1:
+                    self._holders[key] = others
+                else:
+                    self.reported.discard(key)
+
+
 class _Batch:
     """The `OrderedBatch` of one request, and its results by place."""
 
@@ -242,7 +266,16 @@ class _Batch:
         key = checksum(self._keys, given.key.encode()) if given.key else self._request_id + place.to_bytes(4)
         self._entries.append(OrderedCall(place, key, command, call))
 
-    async def run(self) -> None:
+    async def run(self, running: _RunningKeys) -> None:
+        with running.hold([each.key for each in self._entries]):
+            await self._send()
+            for place, key, _, _ in self._entries:
+                if (result := self.results[place]).refused is None and not result.is_repeat:
+                    if key in running.reported:
+                        self.results[place] = Result(result.reply, is_repeat=True)
+                    running.reported.add(key)
+
+    async def _send(self) -> None:
         try:
             await send_ordered(self._node, self, deadline_s=deadline_s_of(self._http))
         except (NotAccepted, Rejected) as error:
