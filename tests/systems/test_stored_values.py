@@ -9,8 +9,10 @@ from pathlib import Path
 import msgspec
 
 from ropewalk.core import OrderedStore
+from ropewalk.storage import BlobRef
 from ropewalk.systems.clinical.messages import Asked, Erase, Note
 from ropewalk.systems.clinical.origins import content_checksum, origins_of
+from ropewalk.systems.commerce.catalogue.messages import SetAvailability
 from ropewalk.systems.commerce.catalogue.state import SoldOut
 from ropewalk.systems.commerce.stock.messages import Owed
 from ropewalk.systems.commerce.stock.state import Movements, OwedNote
@@ -18,13 +20,15 @@ from ropewalk.systems.logistics.arrivals.machine import Trip
 from ropewalk.systems.logistics.shipments.messages import ExpireShipments, Place, Shipment, UpgradeItems
 from ropewalk.systems.logistics.shipments.state import RETURNED, Notations, Planned, Step, Upgrade
 from ropewalk.systems.logistics.tracks.messages import SetAside, SetAsideMessage
-from ropewalk.systems.media.messages import Feed, File, MediaList
+from ropewalk.systems.media.messages import Feed, File, MediaList, PutFile, PutList
 from ropewalk.systems.payments.banks.messages import OpenInstitution, SetDebitCap
 from ropewalk.systems.payments.instant.messages import Take
 from ropewalk.systems.payments.instant.record import Payment
 from ropewalk.systems.payments.instant.rejections import Rejections
 from ropewalk.systems.payments.instant.shared_uetrs import SharedUetrs
+from ropewalk.systems.payments.processing.clearing_house import Course
 from ropewalk.systems.payments.processing.cross_shard_messages import Closed
+from ropewalk.systems.payments.processing.deliveries import Piece
 from ropewalk.systems.payments.processing.messages import SendPart
 
 PLACE = Place(1.0, 2.0, 3.0)
@@ -77,6 +81,17 @@ def test_stored_commands_are_read_whole() -> None:
         Erase(Asked("ada", "TREAT", "delete"), (), kept=("Patient/7",)),
     )
     assert msgspec.msgpack.decode(sample("commands"), type=tuple[*map(type, commands)]) == commands
+
+
+def test_stored_availability_encoders_and_deliveries_are_read_whole() -> None:
+    values = (
+        SetAvailability({"rose": False}),
+        PutFile("film", "1.ts", BlobRef("ab" * 32, 1, bytes(32)), encoder="ab12cd"),
+        PutList("film", "a.m3u8", MediaList(2, ()), encoder="ab12cd"),
+        Course(phase=1, recipients=[3]),
+        Piece(bank=1, file=2, first_row=3, batches=4, entries=5, records=6, debit_cents=7, credit_cents=8),
+    )
+    assert msgspec.msgpack.decode(sample("others"), type=tuple[*map(type, values)]) == values
 
 
 def test_a_stored_payment_with_a_shared_uetr_keeps_its_key_and_its_rejection() -> None:
