@@ -3,6 +3,7 @@
 import dataclasses
 import html
 import random
+from datetime import date, datetime
 from decimal import Decimal
 from itertools import count
 from typing import Annotated
@@ -348,14 +349,17 @@ def test_a_change_that_a_hook_would_count_is_refused_unless_the_command_counts(k
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("fee", [1000, -5, 0.25, Decimal("1.00")])
-def test_a_hook_adds_a_fee_once_to_each_new_value(kind, fee):
+def test_a_hook_adds_a_fee_once_to_each_new_value(kind, fee, caplog):
+    warn_once.cache_clear()
     hints = {"id": int, "likes": int, "discounted": type(fee)}
     order = class_of(kind, "Order", hints, lambda row: setattr(row, "discounted", row.discounted + fee))
     with table_of(order) as (table, do, read):
         do(lambda: table.add(order(id=1, likes=0, discounted=fee)))
         do(likes=1)
         assert (read().likes, read().discounted) == (1, 2 * fee)
+        assert "applied twice" not in caplog.text
         do(discounted=5 * fee)
+        assert "applied twice" in caplog.text
         assert read().discounted == 6 * fee
 
 
@@ -543,7 +547,7 @@ def test_stored_duplicates_of_a_unique_column_are_read_and_reported(partitions):
 class Checked(sqlmodel.SQLModel, table=True):
     __table_args__ = (
         sqlmodel.CheckConstraint("0 <= sold and sold<=capacity"),
-        sqlmodel.CheckConstraint("sold = 7 AND id = 7 OR id = 1"),
+        sqlmodel.CheckConstraint("sold / 2 = 7 OR id = 1"),
     )
     id: int = sqlmodel.Field(1, primary_key=True)
     sold: int = 0
@@ -554,7 +558,7 @@ class Checked(sqlmodel.SQLModel, table=True):
 def test_check_constraints_that_compare_numbers_are_enforced_and_others_are_named(caplog):
     warn_once.cache_clear()
     with table_of(Checked) as (table, do, read):
-        with pytest.raises(Refuse, match="`sold <= seats`"):
+        with pytest.raises(Refuse, match="sold<=capacity`"):
             do(lambda: table.add(Checked(sold=11)))
         do(lambda: table.add(Checked(sold=10)))
         for change in {"sold": -1}, {"seats": 9}, {"rate": 0.11}:
@@ -563,6 +567,46 @@ def test_check_constraints_that_compare_numbers_are_enforced_and_others_are_name
         do(sold=11, seats=None)
         assert read().sold == 11
     assert ["OR id = 1" in each for each in caplog.messages] == [True]
+
+
+class Stay(sqlmodel.SQLModel, table=True):
+    __table_args__ = (
+        sqlmodel.CheckConstraint("state IN ('open', 'paid')"),
+        sqlmodel.CheckConstraint("state <> 'paid' OR paid_at IS NOT NULL"),
+        sqlmodel.CheckConstraint("arrives < leaves AND refund + 0.1 <= 0.3"),
+        sqlmodel.CheckConstraint("code = 'A'"),
+        sqlmodel.Index("one_open", "code", unique=True, sqlite_where=sqlmodel.text("state = 'open'")),
+        sqlmodel.Index("one_paid", "code", unique=True, sqlite_where=sqlmodel.text("state = 'paid'")),
+    )
+    id: int = sqlmodel.Field(1, primary_key=True)
+    state: str = "open"
+    paid_at: datetime | None = None
+    arrives: date = date(2027, 1, 1)
+    leaves: date = date(2027, 1, 2)
+    refund: Decimal = Decimal("0.2")
+    code: str = sqlmodel.Field("a", sa_type=sqlmodel.String(collation="NOCASE"))
+
+
+def test_check_constraints_on_texts_nulls_dates_and_sums_hold_when_a_command_returns(caplog):
+    warn_once.cache_clear()
+    with table_of(Stay) as (table, do, read):
+        do(lambda: setattr(table.add(Stay(state="")), "state", "open"))
+        for change in {"state": "x"}, {"state": "paid"}, {"leaves": date(2027, 1, 1)}, {"refund": 0.21}:
+            with pytest.raises(Refuse, match="CHECK"):
+                do(**change)
+        do(state="paid", paid_at=datetime.fromisoformat("2027-01-01T00:00Z"))
+        assert read().state == "paid"
+    assert ["code = 'A'" in each for each in caplog.messages if "CheckConstraint" in each] == [True]
+
+
+@pytest.mark.parametrize("states", [["open"], ["open", "paid"]])
+def test_partial_unique_indexes_are_named_until_all_are_declared(states, caplog):
+    warn_once.cache_clear()
+    stays = (app := App("hotel")).table(Stay)
+    for state in states:
+        stays.unique("code", name=state, where=lambda row, state=state: row.state == state)
+    with app.test():
+        assert ("one_paid" in caplog.text) == ("paid" not in states)
 
 
 def test_a_stored_row_that_breaks_a_check_constraint_is_read_and_reported():

@@ -1,47 +1,40 @@
-"""The CHECK constraints of a SQLModel table class that mean the same in all databases: comparisons of numbers.
-
-    balance >= 0 AND sold <= seats
+"""The CHECK constraints of a SQLModel table class, as far as `sql_conditions` can evaluate them.
 
 Checked by: tests/app/test_row_rules.py
 """
 
-import operator
-import re
 from collections.abc import Iterator
+from datetime import date, datetime
 from decimal import Decimal
 from types import NoneType, UnionType
 from typing import Any, Final, NamedTuple, Union, get_args, get_origin
 
-_OPERATORS: Final = {
-    "<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge,
-    "=": operator.eq, "<>": operator.ne, "!=": operator.ne,
+from ropewalk.app.rows.sql_conditions import Kind, SqlExpression, UnsupportedSql, parse_condition
+
+_KINDS: Final[dict[Kind, tuple[type, ...]]] = {
+    "number": (int, Decimal), "float": (int, Decimal, float), "text": (str,), "boolean": (bool,),
+    "date": (date,), "datetime": (datetime,),
 }  # fmt: skip
-_COMPARISON: Final = re.compile(rf"\s*([-.\w]+)\s*({'|'.join(_OPERATORS)})\s*([-.\w]+)\s*")
-_NUMBER: Final = re.compile(r"-?\d+(\.\d+)?")
+_TEXT_TYPES: Final = ("AutoString", "String", "Text", "Unicode", "UnicodeText", "VARCHAR", "TEXT")
+"""The column types that compare texts exactly, unlike CHAR and CITEXT."""
 
 
-class SqlComparison(NamedTuple):
-    """A condition whose operands are numbers or the names of fields."""
+class SqlCheck(NamedTuple):
+    """An enforced constraint."""
 
-    left: str | Decimal
-    symbol: str
-    right: str | Decimal
+    text: str
+    condition: SqlExpression
 
     def check(self, row: Any) -> None:
         """Raise ValueError if the condition is false. As in SQL, a null passes."""
-        operands = [getattr(row, each) if isinstance(each, str) else each for each in (self.left, self.right)]
-        if None in operands:
-            return
-        if any(isinstance(each, float) for each in operands):
-            operands = [*map(float, operands)]
-        if not _OPERATORS[self.symbol](*operands):
-            raise ValueError(f"It breaks the CHECK constraint `{self.left} {self.symbol} {self.right}`")
+        if self.condition.value_in(row) is False:
+            raise ValueError(f"It breaks the CHECK constraint `{self.text}`")
 
 
-def checks_of(row_type: Any) -> list[SqlComparison]:
-    """Return the enforced conditions of a class, in the same order on all nodes."""
-    checks = [each for each in constraints_of(row_type) if type(each).__name__ == "CheckConstraint"]
-    return sorted((one for each in checks for one in comparisons_in(each, row_type)), key=repr)
+def checks_of(row_type: Any) -> list[SqlCheck]:
+    """Return the enforced constraints of a class, in the same order on all nodes."""
+    constraints = [each for each in constraints_of(row_type) if type(each).__name__ == "CheckConstraint"]
+    return sorted((check for each in constraints if (check := parse_check(each, row_type))), key=repr)
 
 
 def constraints_of(row_type: Any) -> Iterator[Any]:
@@ -53,21 +46,29 @@ def constraints_of(row_type: Any) -> Iterator[Any]:
         yield from (index for index in table.indexes if index.unique)
 
 
-def comparisons_in(constraint: Any, row_type: Any) -> list[SqlComparison]:
-    """Return the conditions that a constraint's text joins with AND, or none if it has anything else."""
-    numeric = {name for name, each in getattr(row_type, "model_fields", {}).items() if _is_number(each.annotation)}
-    fields = {column.name: name for name, column in row_type.__mapper__.columns.items() if name in numeric}
-    comparisons = []
-    for part in re.split(r"(?i)\sand\s", getattr(constraint.sqltext, "text", "")):
-        if (match := _COMPARISON.fullmatch(part)) is None:
-            return []
-        left, right = (Decimal(each) if _NUMBER.fullmatch(each) else fields.get(each) for each in match.group(1, 3))
-        if left is None or right is None:
-            return []
-        comparisons.append(SqlComparison(left, match[2], right))
-    return comparisons
+def parse_check(constraint: Any, row_type: Any) -> SqlCheck | None:
+    """Return a constraint's check, or None if it can't be enforced."""
+    fields, text = getattr(row_type, "model_fields", {}), getattr(constraint.sqltext, "text", "")
+    columns = {
+        column.name: SqlExpression("field", (name,), _kind_of(fields[name].annotation, column.type))
+        for name, column in row_type.__mapper__.columns.items()
+        if name in fields and not _converts_values(column.type)
+    }
+    try:
+        return SqlCheck(text, parse_condition(text, columns))
+    except UnsupportedSql:
+        return None
 
 
-def _is_number(hint: Any) -> bool:
+def _converts_values(sql_type: Any) -> bool:
+    """Return True for a user's column type, and for JSON, which doesn't store None as NULL."""
+    return hasattr(sql_type, "none_as_null") or not type(sql_type).__module__.startswith(("sqlalchemy.", "sqlmodel."))
+
+
+def _kind_of(hint: Any, sql_type: Any) -> Kind:
     members = get_args(hint) if get_origin(hint) in (Union, UnionType) else [hint]
-    return all(each in (int, float, Decimal, NoneType) for each in members)
+    is_exact_text = type(sql_type).__name__ in _TEXT_TYPES and not sql_type.collation
+    for kind, classes in _KINDS.items():
+        if all(each in (*classes, NoneType) for each in members) and (kind == "text") == is_exact_text:
+            return kind
+    return "opaque"

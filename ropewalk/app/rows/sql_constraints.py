@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from ropewalk.app.rows.definitions import IndexDefinition, TableDefinition
 from ropewalk.app.rows.ignored import warn_once
-from ropewalk.app.rows.sql_checks import comparisons_in, constraints_of
+from ropewalk.app.rows.sql_checks import constraints_of, parse_check
 
 
 def add_implied_indexes(table: TableDefinition) -> None:
@@ -60,15 +60,18 @@ def warn_of_sql_constraints(table: TableDefinition) -> None:
     """Warn of the constraints that the app must declare itself, unless it has."""
     name = table.row_type.__name__
     references = [{*dict(each.fields)} for each in table.indexes if each.target is not None] + table.unenforced
-    has_computed = any(each.is_unique and (each.key or each.where) for each in table.indexes)
+    declared = [each for each in table.indexes if each.is_unique and (each.key or each.where)]
+    needed = [
+        each for kind, each, _ in _constraints(table.row_type) if kind == "Index" and not _has_only_columns(each)
+    ]
     for kind, constraint, fields in _constraints(table.row_type):
         if kind == "ForeignKeyConstraint" and set(fields) not in references and not table.follows:
             warn_once(
                 f"A {kind} of {name} on `{fields[0]}` is not enforced. Use `references=`, or check it in commands."
             )
-        elif kind == "CheckConstraint" and not comparisons_in(constraint, table.row_type):
+        elif kind == "CheckConstraint" and not parse_check(constraint, table.row_type):
             warn_once(f"A {kind} of {name} is not enforced: {constraint.sqltext}. Check it in a validator.")
-        elif kind == "Index" and not _has_only_columns(constraint) and not has_computed:
+        elif constraint in needed and len(declared) < len(needed):
             warn_once(
                 f"The unique index {constraint.name} of {name} has an SQL expression, and is not enforced. "
                 "Declare it with `.unique(…)` on its table, with `where=` or `key=`."

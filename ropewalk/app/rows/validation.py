@@ -109,6 +109,9 @@ def _with_user_code(
                     f"A hook of {form.name} changes `{name}` at each run, so it applies only to a new value of that "
                     "field. If it is a version, set it in the command."
                 )
+        for name in assigned:
+            if type(result.get(name)) in NUMBERS and result[name] != values[name] and name not in rules.custom:
+                _warn_of_fee(form, change.run_hooks, result, name)
         _refuse_undoing(form, change.run_hooks, result, before, assigned)
     return result
 
@@ -120,6 +123,15 @@ def _refuse_counters(form: RecordForm, attempt: Attempt, values: Values, assigne
                 f"A hook of {form.name} adds to `{name}` at each run, so this change would miss a count or add an "
                 "amount twice. Count in the command. To add to each new value once, use a field validator."
             )
+
+
+def _warn_of_fee(form: RecordForm, attempt: Attempt, values: Values, name: str) -> None:
+    """Warn if hooks change a number again. Its value doesn't show whether it is new, or made from the stored one."""
+    if attempt(values).get(name, values[name]) != values[name] and not overwrites(attempt, values, name):
+        warn_once(
+            f"A hook of {form.name} changes each value that is assigned to `{name}`, so after `row.{name} += …` it "
+            "has applied twice. If it should apply once to a row, move it to the command that adds the row."
+        )
 
 
 def _refuse_undoing(form: RecordForm, attempt: Attempt, values: Values, before: Values, assigned: set[str]) -> None:
