@@ -4,7 +4,9 @@ Checked by: tests/coordination/workflows/test_cli.py
 """
 
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from typing import Final
+from urllib.parse import quote
 
 import click
 import msgspec
@@ -15,6 +17,7 @@ from ropewalk.cli_toolkit.client import (
     URL,
     CommandClient,
     Json,
+    WrongService,
     as_url,
     client_options,
     json_of,
@@ -101,11 +104,11 @@ def check(context: click.Context, *, service: str, url: str, as_json: bool) -> N
 
     The functions of MODULE:SERVICE go through the journals of all runs that have not ended. No step is called, and
     nothing is changed. Exits with 1 if a run doesn't fit: it would get stuck when this code is started. The service
-    is at URL, or where ROPEWALK_URL says.
+    is at URL, or where ROPEWALK_URL says. If several run there, the one with this code's name is checked.
     """
     code = found_service(service)
     count, rows = 0, []
-    with open_command_client(url) as client:
+    with open_command_client(_service_url(url, code.name)) as client:
         for run in unended(client):
             count += 1
             why = misfit(code, run["id"], run["workflow"], list(_journal(client, run["id"])))
@@ -116,6 +119,15 @@ def check(context: click.Context, *, service: str, url: str, as_json: bool) -> N
     else:
         say("1 run fits." if count == 1 else f"{count} runs fit.")
     context.exit(1 if rows else 0)
+
+
+def _service_url(url: str, name: str) -> str:
+    """Return the URL that has a service's workflows. A node with several services has them below its name."""
+    for candidate in url, f"{url.rstrip('/')}/{quote(name, safe='')}":
+        with open_command_client(candidate) as client, suppress(WrongService):
+            client.get(_WORKFLOWS.path, dict, limit=1)
+            return candidate
+    return url
 
 
 def unended(client: CommandClient) -> Iterator[Json]:

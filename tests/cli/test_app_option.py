@@ -37,6 +37,7 @@ def test_commands_reach_the_named_app(tmp_path):
         node = server.url.removesuffix("/first")
         for url in node, f"{node}/second":
             assert "Imported 1" in cli(url, "second", "import", "order", str(file), "--again").output
+            assert CliRunner().invoke(main, ["workflow", "check", f"{__name__}:second", url]).exit_code == 0
             for words in "job list", "schedule list", "workflow list", "split --partitions 2 --dry-run":
                 done = cli(url, "second", *words.split())
                 assert done.exit_code == 0, (url, words, done.output)
