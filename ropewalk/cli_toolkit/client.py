@@ -206,8 +206,8 @@ class CommandClient:
     def __init__(self, http: httpx.Client) -> None:
         self._http = http
         self._has_posted = False
-        self.attempts = 0
-        """The number of requests sent, including retries."""
+        self.unknown_outcomes = 0
+        """The number of attempts that failed, but may have taken effect."""
 
     def get(self, path: str, shape: type[T], **query: object) -> T:
         """GET a path, and return its JSON body, validated against `shape`."""
@@ -349,7 +349,6 @@ class CommandClient:
         retried = _RETRIED if asked.is_repeatable else {httpx.codes.SERVICE_UNAVAILABLE}
         failures, ends_s = count(1), time.monotonic() + asked.within_s
         while True:
-            self.attempts += 1
             given = how()
             own = {"Ropewalk-Deadline": str(min(asked.within_s, DEADLINE_MAX_S)), "Accept": f"*/*, {_PROBLEMS}"}
             given["headers"] = own | given.get("headers", {})
@@ -361,7 +360,10 @@ class CommandClient:
                     return response
                 response.read()
             except httpx.TransportError as error:
+                self.unknown_outcomes += 1
                 raise _unanswered(error, asked, url=self._http.base_url) from error
+            if response.is_server_error and response.status_code != httpx.codes.SERVICE_UNAVAILABLE:
+                self.unknown_outcomes += 1
             problem = _problem(response)
             wait_s = float(problem.get("retry_after_s", 0.1))
             if problem.get("type") == _TOO_MANY:

@@ -6,8 +6,8 @@ import pytest
 
 from ropewalk.app.cli import import_command
 from ropewalk.app.imports.runs import ImportRun, Intent
-from ropewalk.cli_toolkit.client import CommandClient, NotDone
 from ropewalk.errors import Rejected
+from tests import patient_httpx as httpx
 from tests.app.repairs.store import DUE, Invoice
 from tests.app.repairs.test_command import served  # noqa: F401
 
@@ -103,19 +103,25 @@ def test_a_table_that_refers_to_itself_loads_its_export_and_what_sql_prints(serv
 
 @pytest.mark.slow
 def test_the_counts_are_true_after_an_interruption_and_a_lost_response(served, tmp_path, monkeypatch):  # noqa: F811
-    def post(client, path, *arguments):
-        response = original(client, path, *arguments)
-        if path == "/commands" and (fault := next(faults, None)):
+    def send(transport, request):
+        (response := original(transport, request)).read()
+        fault = next(faults, None) if (request.method, request.url.path) == ("POST", "/commands") else None
+        if isinstance(fault, BaseException):
             raise fault
-        return response
+        return httpx.Response(fault) if fault else response
 
-    original, lost = CommandClient.post, NotDone("No response.", "unknown")
-    faults = iter([None, KeyboardInterrupt, None, lost, None, lost])
-    monkeypatch.setattr(CommandClient, "post", post)
+    original, lost = httpx.HTTPTransport.handle_request, httpx.ReadTimeout("No response")
+    # A 503 means that nothing happened, so the rows that its retry finds are another run's.
+    faults = iter([None, KeyboardInterrupt(), None, 504, None, lost, None, 504, None, 503])
+    monkeypatch.setattr(httpx.HTTPTransport, "handle_request", send)
     (file := tmp_path / "new.csv").write_text("id\n" + "".join(f"{each}\n" for each in range(200, 710)))
     assert "importing 250 rows, and perhaps up to 250 more" in served.cli("import", "load", file, code=130)
     assert "Imported 10 rows. Skipped 500 " in served.cli("import", "load", file)
     assert len(served.all_invoices.call_sync()) == 150 + 510
+    file.write_text("id\n800\n")
+    assert "Imported 1 row." in served.cli("import", "load", file)
+    file.write_text("id\n801\n")
+    assert "Imported 0 rows. Skipped 1 " in served.cli("import", "load", file)
 
 
 @pytest.mark.slow

@@ -264,10 +264,10 @@ class _Import:
             for place, row in batch.items()
             if not row.problem
         ]
-        self._unconfirmed, attempts = len(commands), self._client.attempts
+        self._unconfirmed, unknown_before = len(commands), self._client.unknown_outcomes
         results = iter(self._post("/commands", commands, _RESULTS)["results"] if commands else ())
         # After a lost response, this run's own rows come back as repeats.
-        is_retry = self._is_recorded and self._client.attempts > attempts + 1
+        is_retry = self._is_recorded and self._client.unknown_outcomes > unknown_before
         for place, row in batch.items():
             result = {"refused": {"code": "unreadable", "detail": row.problem}} if row.problem else next(results)
             # A repeat whose numbers are spelled in another way is also refused, as `key_reused`.
