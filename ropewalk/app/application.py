@@ -640,6 +640,7 @@ class App:
 
     def service(self, *, work: bool = True, partitions: int | None = None) -> Service:
         """Return the app as a service, for `open_node` and for features that take one. Options are as in `open`."""
+        from ropewalk.app.admin.dead_letters import APP_LETTERS
         from ropewalk.app.admin.import_routes import import_operation
         from ropewalk.app.admin.mirror_routes import MIRROR_OPERATION
         from ropewalk.app.admin.repair_calls import erase_deleted
@@ -663,6 +664,7 @@ class App:
             service,
             START_CHECK.to(self._check_start),
             QUERY_RUNNER.to(QueryCoordinator),
+            APP_LETTERS,
             QUERIES_WAIT.to(any(each.expires_by for each in self.code.tables.values())),
             APP_CODE.to(self.code),
             CONSOLE_EXTENSION.to(_console_extension),
@@ -899,12 +901,13 @@ class App:
             from ropewalk.app.background.event_deploys import check_unread_events
 
             check_unread_events(machines, [*partitions, *senders])
-        await check_moves(machines, link)
         # Also for an app without jobs, which may have had some. Others don't import the queue.
         if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
             from ropewalk.app.background.job_deploys import check_start
 
             await check_start(self.code, partitions, engine, senders)
+        # Last, since it freezes tables in PostgreSQL.
+        await check_moves(machines, link)
 
     def _check_together(self, others: "Sequence[App | Service]") -> None:
         if not isinstance(others, Sequence) or not all(isinstance(each, App | Service) for each in others):

@@ -28,7 +28,8 @@ dead_letters = Group(
     "dead-letters",
     help=(
         "List and retry dead letters: failed messages and timers.\n\n"
-        "A message or timer fails when the service's code raises an exception for it."
+        "A message or timer fails when the service's code raises an exception for it. "
+        "If the node has several apps, end --url with the name of one, as in http://127.0.0.1:8080/shop."
     ),
 )
 
@@ -43,7 +44,7 @@ def list_(client: CommandClient, *, limit: int, as_json: bool) -> None:
 
 
 def _shown(row: Json) -> Json:
-    return {**row, "since": moment(row["time_ns"]), "what": str(row["command"])}
+    return {**row, "since": moment(row["time_ns"]), "what": str(row.get("call") or row["command"])}
 
 
 @dead_letters.command()
@@ -62,4 +63,7 @@ def retry(
         raise click.UsageError("Numbers belong to a partition. Add --partition.")
     body = {"service": service, "partition": partition, "numbers": list(numbers)}
     result = client.post("/aside/retry", body, json_with(tried=int, left=int))
-    print_result(result, f"{result['tried']} retried, {result['left']} failed again and wait", as_json=as_json)
+    text = f"{result['tried']} retried, {result['left']} failed again and wait"
+    if pending := result.get("pending"):
+        text += f", {pending} may not have run yet. Check `ropewalk dead-letters list` later."
+    print_result(result, text, as_json=as_json)

@@ -374,7 +374,8 @@ class SharedEdge:
         for operation in operations:
             if operation.path.removeprefix("/") in nodes:
                 raise Rejected(f"{operation.path} is a path of the whole node. Rename the service, or run it alone.")
-        hint = f"This node runs several services. Their paths begin with {' or '.join(f'/{name}' for name in nodes)}."
+        paths = " or ".join(f"/{name}" for name in nodes)
+        hint = f"This node runs several services, so add the name of one to its URL. Their paths begin with {paths}."
         # What the cluster is asked, and for all data of the node, any of them answers.
         guard = guard_of(nodes)
         others = [*_without(more, nodes), *(_access_operations(guard, nodes) if guard else ())]

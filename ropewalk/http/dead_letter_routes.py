@@ -8,8 +8,8 @@ Messages, events and timers whose command raises wait here (`ropewalk.core.dead_
 Checked by: tests/runtime/test_failures.py
 """
 
-from collections.abc import Iterator, Sequence
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -19,6 +19,7 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import not_found
 from ropewalk.http.requests import parse_bounded_int
 from ropewalk.http.router import Router, check_limit
+from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import replica_of
@@ -31,10 +32,10 @@ class ListDeadLetters(msgspec.Struct, frozen=True):
     limit: int = 100
 
 
-class AsideView(msgspec.Struct, frozen=True):
+class AsideView(msgspec.Struct, frozen=True, omit_defaults=True):
     """A dead letter: a message or timer that raised, with its service, partition and error.
 
-    Timers have no sender.
+    Timers have no sender. In an app, `call` has the command's name and its arguments as JSON.
     """
 
     service: str
@@ -45,6 +46,7 @@ class AsideView(msgspec.Struct, frozen=True):
     error: str
     sender: str
     command: object
+    call: str = ""
 
 
 class AsidePage(msgspec.Struct, frozen=True):
@@ -62,11 +64,26 @@ class RetryAside(msgspec.Struct, frozen=True):
     numbers: Sequence[int] = ()
 
 
-class Retried(msgspec.Struct, frozen=True):
-    """The number of dead letters retried, and how many of them failed again."""
+class Retried(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The number of dead letters retried, how many of them failed again, and how many may not have run yet."""
 
     tried: int
     left: int
+    pending: int = 0
+
+
+class QueuedLetters(NamedTuple):
+    """The hooks of a service in which the retry of a dead letter only enqueues its command.
+
+    `describe` returns a command as text. `outcome` gets the node, and the retried commands by partition. It waits a
+    while, and returns how many have failed again, and how many may still be pending.
+    """
+
+    describe: Callable[[bytes], str]
+    outcome: Callable[[Node, Mapping[int, Sequence[bytes]]], Awaitable[tuple[int, int]]]
+
+
+QUEUED_LETTERS: Final = ExtensionKey[QueuedLetters | None]("ropewalk.queued_letters", default=None)
 
 
 def listed_aside(node: Node) -> Iterator[AsideView]:
@@ -74,7 +91,7 @@ def listed_aside(node: Node) -> Iterator[AsideView]:
     for own in _with_companions(node).values():
         for leader in own.replicas:
             for each in leader.dead_letters():
-                yield _view(own.service.name, leader.identity.partition, each)
+                yield _view(own, leader.identity.partition, each)
 
 
 async def retry_aside(node: Node, asked: RetryAside) -> Retried:
@@ -83,10 +100,10 @@ async def retry_aside(node: Node, asked: RetryAside) -> Retried:
     Raises Rejected if there is no such partition. Stopped partitions are skipped. If only stopped ones are selected,
     this raises as `Node.call` does.
     """
-    tried = left = 0
+    tried = left = pending = 0
     nodes = [each for name, each in _with_companions(node).items() if asked.service in (None, name)]
     selected = [
-        (own, handle)
+        (own, handle, number)
         for own in nodes
         for number, handle in enumerate(own.partitions)
         if asked.partition in (None, number)
@@ -94,17 +111,24 @@ async def retry_aside(node: Node, asked: RetryAside) -> Retried:
     if not selected:
         raise not_found(f"This node has no partition {asked.partition} of {asked.service or node.service.name}.")
     waiting = []
-    for own, handle in selected:
+    for own, handle, partition in selected:
         letters = await _dead_letters(own, handle)
-        if numbers := [each.number for each in letters if not asked.numbers or each.number in asked.numbers]:
-            waiting.append((own, handle, numbers))
+        if letters := [each for each in letters if not asked.numbers or each.number in asked.numbers]:
+            waiting.append((own, handle, partition, letters))
     # If all have stopped, the first one refuses and tells why.
     running = [each for each in waiting if (local := replica_of(each[1])) is None or not local.has_ended]
-    for own, handle, numbers in running or waiting:
-        position = await handle.retry_dead_letters(numbers)
-        tried += len(numbers)
-        left += sum(each.number in numbers for each in await _dead_letters(own, handle, position=position))
-    return Retried(tried, left)
+    accepted: dict[str, dict[int, list[bytes]]] = {}
+    for own, handle, partition, letters in running or waiting:
+        position = await handle.retry_dead_letters([each.number for each in letters])
+        kept = {each.number for each in await _dead_letters(own, handle, position=position)}
+        commands = [each.message.command for each in letters if each.number not in kept]
+        accepted.setdefault(own.name, {})[partition] = commands
+        tried, left = tried + len(letters), left + len(letters) - len(commands)
+    for own in nodes:
+        if own.name in accepted and (hooks := QUEUED_LETTERS.of(own.service)):
+            failed, queued = await hooks.outcome(own, accepted[own.name])
+            left, pending = left + failed, pending + queued
+    return Retried(tried, left, pending)
 
 
 async def _dead_letters(node: Node, handle: PartitionHandle, *, position: int = 0) -> list[DeadLetter]:
@@ -122,14 +146,15 @@ def _with_companions(node: Node) -> dict[str, Node]:
     return found
 
 
-def _view(service: str, partition: int, each: DeadLetter) -> AsideView:
+def _view(node: Node, partition: int, each: DeadLetter) -> AsideView:
     try:
         command = msgspec.msgpack.decode(each.message.command)
         msgspec.json.encode(command)
     except (ValueError, TypeError):
         command = each.message.command.hex()
+    call = hooks.describe(each.message.command) if (hooks := QUEUED_LETTERS.of(node.service)) else ""
     return AsideView(
-        service, partition, each.number, each.time_ns, each.attempts, each.error, each.message.sender, command
+        node.name, partition, each.number, each.time_ns, each.attempts, each.error, each.message.sender, command, call
     )
 
 
@@ -138,10 +163,10 @@ async def _list(node: Node, body: ListDeadLetters, _: CallOptions) -> AsidePage:
     start = parse_bounded_int("after", str(body.after), most=2**63)
     items: list[AsideView] = []
     end = start + body.limit
-    for name, own in _with_companions(node).items():
+    for own in _with_companions(node).values():
         for number, handle in enumerate(own.partitions):
             if len(items) <= end:
-                items += [_view(name, number, each) for each in await _dead_letters(own, handle)]
+                items += [_view(own, number, each) for each in await _dead_letters(own, handle)]
     return AsidePage(items[start:end], str(end) if len(items) > end else None)
 
 

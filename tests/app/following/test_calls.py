@@ -9,7 +9,7 @@ from msgspec import Raw
 
 from ropewalk import Refuse
 from ropewalk.app.following.messages import InvalidEntry, LinkedCall, RowUpsert
-from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
+from ropewalk.http.dead_letter_routes import Retried, RetryAside, listed_aside, retry_aside
 from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from tests.app.following.rentals import Relay, call, delete, linked, put, raw, rentals
 from tests.waiting import until
@@ -70,7 +70,8 @@ def test_keys_and_delays_count_for_commands_jobs_and_workflows(partitions):
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-def test_entries_that_do_not_fit_are_dead_letters_that_later_code_can_retry(tmp_path, partitions):
+def test_entries_that_do_not_fit_are_dead_letters_that_later_code_can_retry(tmp_path, partitions, monkeypatch):
+    monkeypatch.setattr("ropewalk.app.admin.dead_letters._WAIT_S", 60)
     bad = [
         *(call(name, id="w") for name in ("waive", "unknown", "runs", "ropewalk.link", "ropewalk.repair", "rent")),
         call("rent", id="r", customer=404),
@@ -90,8 +91,10 @@ def test_entries_that_do_not_fit_are_dead_letters_that_later_code_can_retry(tmp_
             await relay.send(put(1), *bad, *good)
             await until(lambda: len(code.mails) == 4)
             assert (await code.runs.call(), len(relay.letters)) == ({"r": 1}, len(bad))
+            assert await retry_aside(relay.node, RetryAside()) == Retried(tried=len(bad), left=len(bad))
+            assert 'rent {"customer":404,"id":"r"}' in [each.call for each in listed_aside(relay.node)]
         async with linked(code := rentals(hides=False), f"sqlite:{tmp_path}") as relay:
-            await retry_aside(relay.node, RetryAside())
+            assert await retry_aside(relay.node, RetryAside()) == Retried(tried=len(bad), left=len(bad) - 1)
 
             async def has_run():
                 return await code.runs.call() == {"r": 1, "w": 0}
