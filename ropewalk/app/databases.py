@@ -43,11 +43,12 @@ def by_app(option: str, given: str | Mapping[str, str] | None, app: str) -> AppA
 def with_databases(services: Sequence[Service], options: DatabaseOptions) -> list[Service]:
     """Return the services with the tasks that the options ask for. Raises Rejected, but connects to nothing."""
     services = [*services]
-    for at, task in _mirror_tasks(services, options):
-        services[at] = _with_task(services[at], task)
     links = {_index_of_app("link", services, name): address for name, address in options.link}
     if len(links) < len(options.link):
         raise Rejected("An app has one link. Give --link once for each app.")
+    for at, task in _mirror_tasks(services, options):
+        link = links.get(at, LINK_OFF)
+        services[at] = _with_task(services[at], task if link == LINK_OFF else partial(_after_link, link, task))
     for at, address in links.items():
         services[at] = _with_link(services[at], address)
     return services
@@ -75,6 +76,15 @@ def _mirror_tasks(services: Sequence[Service], options: DatabaseOptions) -> Iter
             _index_of_app("mirror", services, name),
             partial(run_mirror, address, with_private=options.mirror_private),
         )
+
+
+async def _after_link(address: str, run_mirror: _Task, node: Any) -> None:
+    """Keep the empty app in a mistyped folder from claiming a new mirror."""
+    from ropewalk.app.link.relay import wait_for_own_link
+    from ropewalk.app.sql.addresses import checked_link
+
+    await wait_for_own_link(checked_link(address), node)
+    await run_mirror(node)
 
 
 def _with_link(service: Service, address: str) -> Service:

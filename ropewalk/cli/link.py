@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 @click.option(
     "--force",
     is_flag=True,
-    help="Drop the triggers of a stale or unfrozen moved table. With --remove: also discard undelivered calls.",
+    help="Drop the triggers of all tables that the code doesn't follow. With --remove: discard waiting calls.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def link(
@@ -94,6 +94,12 @@ def _described(status: "LinkStatus", name: str) -> str:
         f"Waiting:        {status.calls:,} calls and {status.changes:,} changes{oldest}",
         f"Last delivery:  {delivered or f'none. Run `ropewalk serve {name} --link DATABASE`.'}",
     ]
+    if status.other_tables:
+        lines.append(
+            f"This code doesn't follow {', '.join(status.other_tables)}. Those triggers stay while the deployed app "
+            "follows the table, or has taken it over unfrozen. Check MODULE:APP, or run `ropewalk link` after the "
+            "deploy. --force drops them."
+        )
     if status.is_resuming:
         lines.append("The app will copy the followed tables again. After a restore, calls may be lost or repeated.")
     return "\n".join(lines + status.problems)

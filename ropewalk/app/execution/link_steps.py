@@ -9,6 +9,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
+from msgspec import Raw
 from msgspec.structs import replace
 
 from ropewalk.app.calls.functions import Command
@@ -29,6 +30,7 @@ from ropewalk.app.following.messages import (
     ResetLink,
     RowDeletion,
     RowUpsert,
+    SourceColumns,
     StoredLink,
     SweepRows,
     TakeEntries,
@@ -37,6 +39,7 @@ from ropewalk.app.following.messages import (
     stored_link,
 )
 from ropewalk.app.following.rows import FollowedRows, is_incomplete, layout_of, marks_of, needs_copy, unfit_count
+from ropewalk.app.following.values import decoder_of
 from ropewalk.app.limits import BACKFILL_ROWS, LINK_LATE_CHANGES
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
@@ -119,6 +122,9 @@ class _StepRun:
                 state = self._new_state(definition)
                 state.layout, state.sweep_start = layout_of(table.schema), b""
                 state.marks_rows = transaction.count(table) > 0
+                if action.column_types is not None:
+                    labels = {name: Raw(msgspec.json.encode(each)) for name, each in action.enum_labels.items()}
+                    state.columns = SourceColumns(action.column_types, decoder_of(definition).has_names(labels))
             case SweepRows():
                 state = self._state(definition := self._definition(action.source))
                 rows = FollowedRows(transaction, definition, state)
@@ -217,7 +223,9 @@ class _StepRun:
         if (before := link.tables.get(definition.name)) is not None:
             link.garbage.append((before.prefix, before.prefix + END))
         link.prefixes += 1
-        link.tables[definition.name] = FollowState(definition.follows, LINK_STATE + link.prefixes.to_bytes(6))
+        link.tables[definition.name] = FollowState(
+            definition.follows, LINK_STATE + link.prefixes.to_bytes(6), columns=before.columns if before else None
+        )
         return link.tables[definition.name]
 
     def _note_unfollowed(self) -> None:

@@ -98,9 +98,11 @@ class TakeEntries(msgspec.Struct, frozen=True, tag="take"):
 
 
 class BeginCopy(msgspec.Struct, frozen=True, tag="begin"):
-    """Begin to note which rows of a table arrive."""
+    """Begin to note which rows of a table arrive. A truncation has no `column_types`, and keeps the earlier ones."""
 
     source: str
+    column_types: dict[str, str] | None = None
+    enum_labels: dict[str, list[str]] = {}
 
 
 class SweepRows(msgspec.Struct, frozen=True, tag="sweep"):
@@ -129,6 +131,17 @@ class LinkStep(msgspec.Struct, frozen=True):
     after: bytes = b""
 
 
+class SourceColumns(msgspec.Struct):
+    """The form of a source's values, which the mirror keeps after a move.
+
+    `types` has each column's type in PostgreSQL. `has_names` tells whether a column has an `Enum`'s names or its
+    values, once a label or a row has shown that.
+    """
+
+    types: dict[str, str] = {}
+    has_names: dict[str, bool] = {}
+
+
 class FollowState(msgspec.Struct):
     """The state of a table that is followed, or `has_moved` to the app. Its notes have a `prefix`: see `rows`.
 
@@ -144,6 +157,7 @@ class FollowState(msgspec.Struct):
     missing: list[str] = []
     has_moved: bool = False
     late_changes: int = 0
+    columns: SourceColumns | None = None
 
 
 class StoredLink(msgspec.Struct):

@@ -89,6 +89,8 @@ class FollowedRows:
             state.missing = sorted({*state.missing, *missing})
         elif state.missing:
             state.layout = b""
+        if state.columns is not None:
+            state.columns.has_names.update(self._decoder.has_names(columns))
         return self._decoder.row_of(columns, self._current(key) if missing else None)
 
     def _upsert(self, key: bytes, row: Any) -> None:
@@ -187,7 +189,10 @@ def layout_of(table: TableSchema) -> bytes:
 
 def needs_copy(table: TableSchema, state: FollowState | None) -> bool:
     """Return True unless a followed table has had a whole copy for its present fields and constraints."""
-    return state is None or state.sweep_start is not None or state.layout != layout_of(table)
+    if state is None or state.sweep_start is not None or state.layout != layout_of(table):
+        return True
+    # Earlier copies noted nothing about the source's columns.
+    return state.columns is None and bool(table.enums or ["datetime"] in table.types.values())
 
 
 def is_incomplete(store: Readable, state: FollowState) -> bool:

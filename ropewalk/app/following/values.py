@@ -40,6 +40,7 @@ class ColumnDecoder:
         self.names = self._class.stored_names
         self._converters = {name: each for name, hint in self._class.hints.items() if (each := _converter(hint))}
         self._binary = {name for name, hint in self._class.hints.items() if _has_bytes(hint)}
+        self._labels = {name: each for name, hint in self._class.hints.items() if (each := _enum_labels(hint))}
 
     def row_of(self, columns: Columns, before: Any = None) -> Any:
         """Return a validated row. A missing column keeps its value from `before`. Raises what validators raise."""
@@ -72,6 +73,16 @@ class ColumnDecoder:
     def key_columns(self, columns: Columns) -> dict[str, Raw]:
         """Return the columns of a row's key."""
         return {name: columns[name] for name in self._key if name in columns}
+
+    def has_names(self, columns: Columns) -> dict[str, bool]:
+        """Return True for each column that has the name of an enum's member, and False for one with its value."""
+        return {
+            name: labels[label]
+            for name, labels in self._labels.items()
+            if name in columns
+            for label in _scalars(_EXACT.decode(columns[name]))
+            if label in labels
+        }
 
     @cached_property
     def _key_codecs(self) -> dict[str, Codec]:
@@ -116,6 +127,25 @@ def _of_enum(kind: type[Enum]) -> _Converter | None:
     if any(isinstance(each, str) and values.get(each, each) != each for each in values.values()):
         return None
     return lambda value: values.get(value, value) if type(value) is str else value
+
+
+def _enum_labels(hint: Any) -> dict[str | int, bool]:
+    """Return the labels of an enum, or of a list's, that are only a name (True) or only a value (False)."""
+    if len(kinds := [each for each in alternatives(hint) if each is not NoneType]) != 1:
+        return {}
+    if (element := _element_of(kind := kinds[0])) is not None:
+        return _enum_labels(element)
+    if not (isinstance(kind, type) and issubclass(kind, Enum)):
+        return {}
+    values = {each.value for each in kind if isinstance(each.value, str | int)}
+    names = {*kind.__members__} if _of_enum(kind) else set()
+    return {label: label in names for label in names ^ values}
+
+
+def _scalars(value: Any) -> list[Any]:
+    if type(value) is list:
+        return [each for element in value for each in _scalars(element)]
+    return [] if type(value) is dict else [value]
 
 
 def _of_members(converter_of: Callable[[str], _Converter | None]) -> _Converter:

@@ -1,4 +1,4 @@
-"""The actions of `ropewalk link`, and the check of a move. They need the database, but no running node.
+"""The actions of `ropewalk link`, and the check and freeze of a move. They need no running node.
 
 Checked by: tests/app/link/test_command.py, tests/app/link/test_starts.py
 """
@@ -14,7 +14,8 @@ import msgspec
 from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkState, followed_tables
 from ropewalk.app.link.database import LinkedDatabase, TableBusy, open_database
-from ropewalk.app.link.ddl import installation_sql, removal_sql
+from ropewalk.app.link.ddl import capture_function, installation_sql, removal_sql
+from ropewalk.app.link.freeze import freeze_sql
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
 from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
 from ropewalk.app.registry import Registry
@@ -36,6 +37,8 @@ class LinkStatus(msgspec.Struct, frozen=True):
     delivered_at: datetime | None
     is_resuming: bool
     problems: list[str]
+    other_tables: list[str] = []
+    """The tables that have the link's triggers, although the code doesn't follow them."""
 
 
 async def install(url: str, app: str, code: Registry, *, force: bool = False) -> None:
@@ -48,7 +51,7 @@ async def install(url: str, app: str, code: Registry, *, force: bool = False) ->
         if not force:
             await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=False)
         tables = [source.table for source in sources]
-        await _run_ddl(database, installation_sql(schema, tables, () if force else code.tables))
+        await _run_ddl(database, installation_sql(schema, tables, code.tables, force=force))
         # Without a first fingerprint, the relay would discard changes that waiting calls may need.
         first = {source.table.source: source.fingerprint for source in await _sources(database, schema, code)}
         await database.run(
@@ -89,6 +92,12 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             f"FROM {schema}.outbox"
         )
         problems = await _unfollowed_problems(outbox, code, with_changes=False)
+        [[others]] = await database.run(
+            "SELECT ARRAY(SELECT DISTINCT tgrelid::regclass::text FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid "
+            f"WHERE pronamespace = '{schema}'::regnamespace AND starts_with(proname, 'capture_') AND tgparentid = 0 "
+            f"AND concat('{schema}.', proname) <> ALL (%(followed)s) ORDER BY 1)",
+            followed=[capture_function(schema, source.table) for source in sources],
+        )
     problems += [source.problem for source in sources if source.problem]
     if head.is_recreated:
         problems.append("The database was restored, so calls may be lost or repeated. Run `ropewalk link --resume`.")
@@ -99,7 +108,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             problems.append(f"The oldest entry has waited for {age_s:,.0f} s. Check that the app runs with --link.")
         problems += [unfit_problem(*each) for each in unfit.items()]
     tables, delivered_at = [source.table.source for source in sources], msgspec.convert(delivered, datetime | None)
-    return LinkStatus(f"{schema}.outbox", tables, calls, changes, age_s, delivered_at, head.resumes, problems)
+    return LinkStatus(f"{schema}.outbox", tables, calls, changes, age_s, delivered_at, head.resumes, problems, others)
 
 
 async def move_problems(
@@ -126,6 +135,16 @@ async def move_problems(
         elif name in changed:
             problems.append(f"Changes of {name} wait in the outbox.")
     return problems
+
+
+async def freeze(url: str, app: str, tables: Sequence[FollowedTable]) -> list[str]:
+    """Freeze the tables that can still be written, and return their names. If it raises Rejected, it froze none."""
+    schema = link_schema(app)
+    async with open_database(url) as database:
+        sources = [await inspect_source(database, schema, each) for each in tables]
+        if writable := [source for source in sources if not source.is_frozen]:
+            await _run_ddl(database, freeze_sql(schema, app, writable))
+    return [source.table.source for source in writable]
 
 
 def _is_copy_due(head: OutboxHead, source: SourceTable) -> bool:

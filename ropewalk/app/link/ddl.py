@@ -27,7 +27,7 @@ OUTPUT_SETTINGS: Final = {
 _ARGUMENTS_MAX: Final = 100
 """PostgreSQL's limit for a function call."""
 
-_LOCK: Final = """\
+LOCK: Final = """\
 -- Writers queue behind DDL that waits for a lock, so give up soon.
 SET LOCAL lock_timeout = '200ms';
 SELECT pg_advisory_xact_lock(hashtext('{schema}'));
@@ -64,6 +64,11 @@ CREATE TABLE IF NOT EXISTS {schema}.state (
 );
 INSERT INTO {schema}.state (outbox)
 SELECT '{schema}.outbox'::regclass WHERE NOT EXISTS (SELECT FROM {schema}.state);
+DO $ropewalk$ BEGIN
+    PERFORM used_functions FROM {schema}.state;
+EXCEPTION WHEN undefined_column THEN
+    ALTER TABLE {schema}.state ADD used_functions text[];
+END $ropewalk$;
 
 -- The triggers' slow path: send the row that has this key now, with the columns that still exist.
 CREATE OR REPLACE FUNCTION {schema}.resend(
@@ -163,26 +168,41 @@ BEGIN
 END $ropewalk$;
 """
 
+IS_FROZEN: Final = """(
+            SELECT coalesce(bit_or(tgtype) & 60 = 60, false)
+            FROM pg_trigger JOIN pg_proc body ON body.oid = tgfoid JOIN pg_class target ON target.oid = tgrelid
+            WHERE tgrelid = {relation} AND tgenabled IN ('A', 'O') AND tgqual IS NULL AND tgattr::text = ''
+            AND (target.relkind = 'r' OR tgtype & 1 = 1 OR tgtype & 28 = 0)
+            AND body.prosrc ~* '^[[:space:]]*BEGIN[[:space:]]+RAISE[[:space:]]+(EXCEPTION|USING|SQLSTATE|'')'
+            AND body.prosrc !~* 'EXCEPTION[[:space:]]+WHEN')"""
+"""True if each write to a table fires a trigger that begins by raising an error.
+
+The bits of `tgtype` are 1 for each row, 4 to 16 for INSERT, DELETE and UPDATE, and 32 for TRUNCATE.
+"""
+
 _DROP_TRIGGERS: Final = """
--- Drop the triggers of tables that are no longer followed. Those of a moved table report a second writer, so they
--- stay until it is frozen: type 62 is a trigger before each INSERT, UPDATE, DELETE and TRUNCATE.
+-- Drop the triggers that are no longer needed.
 DO $ropewalk$
 DECLARE
     unused regproc;
 BEGIN
     FOR unused IN SELECT oid FROM pg_proc WHERE pronamespace = to_regnamespace('{schema}')
-        AND starts_with(proname, 'capture_') AND oid <> ALL ({kept}::regproc[])
-        AND NOT EXISTS (
-            SELECT FROM pg_trigger own WHERE tgfoid = pg_proc.oid AND tgparentid = 0
-            AND CASE WHEN starts_with(tgname, '_ropewalk_')
-                THEN obj_description(tgfoid, 'pg_proc')::jsonb ->> 'name' = ANY ({owned}::text[]) END
-            AND NOT EXISTS (
-                SELECT FROM pg_trigger WHERE tgrelid = own.tgrelid AND tgtype = 62 AND tgenabled IN ('A', 'O')))
+        AND {condition}
     LOOP
         EXECUTE concat('DROP FUNCTION ', unused, ' CASCADE');
     END LOOP;
 END $ropewalk$;
 """
+
+_IS_UNUSED: Final = """
+        -- The deployed app may follow other tables than this code.
+        AND NOT EXISTS (SELECT FROM {schema}.state WHERE concat('{schema}.', proname) = ANY (used_functions))
+        -- Those of a moved table report a second writer, unless it is frozen.
+        AND NOT EXISTS (
+            SELECT FROM pg_trigger own WHERE tgfoid = pg_proc.oid AND tgparentid = 0
+            AND CASE WHEN starts_with(tgname, '_ropewalk_')
+                THEN obj_description(tgfoid, 'pg_proc')::jsonb ->> 'name' = ANY ({owned}::text[]) END
+            AND NOT {is_frozen})"""
 
 _REFUSE_CALLS: Final = """
 DO $ropewalk$ BEGIN
@@ -202,27 +222,33 @@ DROP SCHEMA IF EXISTS {schema};
 """
 
 
-def installation_sql(schema: str, tables: Collection[FollowedTable], app_tables: Iterable[str] = ()) -> str:
+def installation_sql(
+    schema: str, tables: Collection[FollowedTable], app_tables: Iterable[str] = (), *, force: bool = False
+) -> str:
     """Return the script that creates the outbox, and gives triggers to these tables.
 
-    It drops those of others, unless they have moved to one of `app_tables` and can still be written.
+    It drops those of others. That needs `force` if the deployed app follows them, or if they have moved to one of
+    `app_tables` and can still be written.
     """
     kept = _array(capture_function(schema, table) for table in tables)
     triggers = "".join(_triggers_sql(schema, table) for table in tables)
-    owned = _array(sorted({*app_tables} - {table.name for table in tables}))
-    removal = _DROP_TRIGGERS.format(schema=schema, kept=kept, owned=owned)
-    return (_LOCK + _TABLES).format(schema=schema) + triggers + removal
+    condition = f"starts_with(proname, 'capture_') AND oid <> ALL ({kept}::regproc[])"
+    if not force:
+        owned = _array(sorted({*app_tables} - {table.name for table in tables}))
+        condition += _IS_UNUSED.format(schema=schema, owned=owned, is_frozen=IS_FROZEN.format(relation="own.tgrelid"))
+    removal = _DROP_TRIGGERS.format(schema=schema, condition=condition)
+    return (LOCK + _TABLES).format(schema=schema) + triggers + removal
 
 
 def removal_sql(schema: str, *, discards_calls: bool) -> str:
-    """Return the script that undoes `installation_sql`."""
-    script = _LOCK + _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
-    return script.format(schema=schema, kept=_array([]), owned=_array([]))
+    """Return the script that undoes `installation_sql` and any freeze."""
+    script = LOCK + _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
+    return script.format(schema=schema, condition="proname ~ '^(capture|frozen)_'")
 
 
 def capture_function(schema: str, table: FollowedTable) -> str:
     """Return the qualified name of a table's trigger function."""
-    return f"{schema}.capture_{_digest(table.source)}"
+    return f"{schema}.capture_{digest(table.source)}"
 
 
 def column_list(columns: Iterable[str], prefix: str) -> str:
@@ -242,7 +268,7 @@ def _triggers_sql(schema: str, table: FollowedTable) -> str:
         schema=schema,
         function=function,
         # Triggers fire in the order of their names.
-        trigger=f"_ropewalk_{_digest(function)}",
+        trigger=f"_ropewalk_{digest(function)}",
         settings=" ".join(f"SET {name} = '{value}'" for name, value in OUTPUT_SETTINGS.items()),
         source=literal(table.source),
         key=_array(table.key),
@@ -265,5 +291,6 @@ def _array(texts: Iterable[str]) -> str:
     return f"ARRAY[{', '.join(map(literal, texts))}]"
 
 
-def _digest(name: str) -> str:
+def digest(name: str) -> str:
+    """Return a short part of an identifier for any name."""
     return checksum(name.encode()).hex()[:12]

@@ -181,6 +181,15 @@ class LinkOutbox:
         statement = "UPDATE {schema}.state SET unfit_rows = %(counts)s WHERE unfit_rows <> %(counts)s"
         await self._run(statement, counts=msgspec.json.encode(counts).decode())
 
+    async def store_used_functions(self, functions: list[str]) -> bool:
+        """Store the trigger functions that `ropewalk link` must keep. Return False if the schema is too old."""
+        has_column = await self._run(
+            "SELECT 1 FROM pg_attribute WHERE attrelid = '{schema}.state'::regclass AND attname = 'used_functions'"
+        )
+        if has_column:
+            await self._run("UPDATE {schema}.state SET used_functions = %(functions)s", functions=functions)
+        return bool(has_column)
+
     async def changed_sources(self) -> set[str]:
         """Return the tables that have waiting changes."""
         rows = await self._run("SELECT DISTINCT source FROM {schema}.outbox WHERE kind <> 'call'")

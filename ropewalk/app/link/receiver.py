@@ -109,9 +109,15 @@ class LinkReceiver:
         else:
             raise Refuse("link_position", f"Batch {batch} doesn't continue the app's batch {cursor.batch}.")
 
-    async def copy(self, source: str, pages: AsyncIterable[Sequence[bytes]]) -> None:
+    async def copy(
+        self,
+        source: str,
+        pages: AsyncIterable[Sequence[bytes]],
+        column_types: dict[str, str] | None = None,
+        enum_labels: dict[str, list[str]] | None = None,
+    ) -> None:
         """Make a table equal to the rows in `pages`. It keeps its earlier rows until they are replaced or swept."""
-        await self._send(BeginCopy(source))
+        await self._send(BeginCopy(source, column_types or {}, enum_labels or {}))
         async for page in pages:
             await self._take([RowUpsert(source, Raw(row)) for row in page], None)
         if self.state.stored.pending:

@@ -21,9 +21,11 @@ from typing import Final
 from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkedCall
 from ropewalk.app.link.database import open_database
+from ropewalk.app.link.ddl import capture_function
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, new_token
 from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
+from ropewalk.app.link.start_checks import local_links
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence
 from ropewalk.runtime.node import Node
@@ -48,6 +50,19 @@ async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) ->
             except RopewalkError as error:
                 relay.note_failure(error)
             await asyncio.sleep(_CHECK_S)
+
+
+async def wait_for_own_link(url: str, node: Node) -> None:
+    """Wait while the app was never linked, and the database may be linked to other data. The relay reports that."""
+    while not any(link.cursor.token for link in local_links(node)):
+        try:
+            async with open_database(url) as database:
+                if not (await LinkOutbox(database, link_schema(node.name)).read()).token:
+                    return
+        except RopewalkError as error:
+            if isinstance(error, NotLinked):
+                return
+        await asyncio.sleep(_CHECK_S)
 
 
 class _OutboxRelay:
@@ -94,8 +109,11 @@ class _OutboxRelay:
     async def run(self, outbox: LinkOutbox) -> None:
         await outbox.read()
         await self._receiver.read()
+        functions, are_stored = [capture_function(outbox.schema, each) for each in self._tables.values()], False
         while True:
-            if await self._agree(outbox) and await self._check_tables(outbox):
+            agrees = await self._agree(outbox)
+            are_stored = agrees and (are_stored or await outbox.store_used_functions(functions))
+            if agrees and await self._check_tables(outbox):
                 await self._report_unfit(outbox)
                 await self._relay_for(outbox, _CHECK_S)
             else:
@@ -208,6 +226,6 @@ class _OutboxRelay:
                 yield page
 
         LOG.info("The link of %s is copying %s.", self._app, name)
-        await self._receiver.copy(name, pages())
+        await self._receiver.copy(name, pages(), source.column_types, source.enum_labels)
         await outbox.store_fingerprint(name, source.fingerprint)
         self._has_copied = True

@@ -14,10 +14,10 @@ import msgspec
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.following.messages import FollowedTable
 from ropewalk.app.link.database import LinkedDatabase
-from ropewalk.app.link.ddl import capture_function, column_list, literal
+from ropewalk.app.link.ddl import IS_FROZEN, capture_function, column_list, literal
 from ropewalk.app.link.outbox import FETCH_BYTES, FETCH_ENCODING, FETCH_ROWS
 
-_INSPECT: Final = """
+_INSPECT: Final = f"""
 WITH RECURSIVE triggers AS (
     SELECT t.xmin, tgrelid, tgenabled, tgparentid FROM pg_depend JOIN pg_trigger t ON t.oid = objid
     WHERE (classid, refclassid, refobjid) = ('pg_trigger'::regclass, 'pg_proc'::regclass, to_regproc(%(function)s))
@@ -36,6 +36,10 @@ WITH RECURSIVE triggers AS (
     UNION SELECT unnest((
         SELECT ARRAY[typelem, typbasetype] || ARRAY(SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid)
         FROM pg_type WHERE oid = types.oid)) FROM types
+), bases AS (
+    SELECT attname, t.oid, typname, typbasetype, typelem FROM columns JOIN pg_type t ON t.oid = atttypid
+    UNION SELECT attname, t.oid, t.typname, t.typbasetype, t.typelem FROM bases b, pg_type t
+    WHERE t.oid = b.typbasetype
 ), composites AS (
     SELECT typrelid FROM pg_type WHERE oid = ANY (ARRAY(TABLE types))
 )
@@ -55,6 +59,11 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
         AND cardinality(names) = indnkeyatts LIMIT 1) AS unique_index,
     (SELECT count(*) FILTER (WHERE tgrelid = root.oid) = 2 AND bool_and(tgenabled IN ('A', 'O')) FROM triggers)
         AND obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb @> %(captured)s AS is_captured,
+    {IS_FROZEN.format(relation="root.oid")} AS is_frozen,
+    (SELECT json_object_agg(attname, typname) FROM bases WHERE typbasetype = 0) AS column_types,
+    (SELECT json_object_agg(attname, ARRAY(
+        SELECT enumlabel FROM pg_enum WHERE enumtypid IN (bases.oid, typelem) ORDER BY oid))
+     FROM bases WHERE typbasetype = 0) AS enum_labels,
     md5(concat(
         root.oid, ' ', pg_relation_filenode(to_regclass(%(outbox)s)),
         ARRAY(SELECT xmin::text FROM triggers ORDER BY 1),
@@ -100,6 +109,9 @@ class SourceTable(msgspec.Struct, frozen=True):
     is_readable: bool = False
     unique_index: list[str] | None = None
     is_captured: bool | None = None
+    is_frozen: bool = False
+    column_types: dict[str, str] | None = None
+    enum_labels: dict[str, list[str]] | None = None
     fingerprint: str = ""
 
     @property

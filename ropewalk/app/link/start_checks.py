@@ -1,6 +1,6 @@
-"""The link's checks of a start: a table moves only if it is current, and a missing link needs attention.
+"""The link's checks of a start: a table moves only if it is current and frozen. A missing link needs attention.
 
-Not given:  that the source stays unchanged after the check. The relay and `ropewalk link` report later changes.
+Not given:  that no migration alters the source after the check. `ropewalk link` reports that.
 Checked by: tests/app/link/test_starts.py
 """
 
@@ -9,7 +9,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, cast
 
-from ropewalk.app.following.messages import FollowedTable, LinkState, is_restored, stored_link
+from ropewalk.app.following.messages import FollowedTable, LinkState, StoredLink, is_restored, stored_link
 from ropewalk.app.following.rows import needs_copy
 from ropewalk.app.machine import AppMachine
 from ropewalk.core.attention import Finding
@@ -22,7 +22,7 @@ LOG = logging.getLogger("ropewalk")
 
 
 async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
-    """Raise Rejected if the code takes over a followed table that may differ from its source."""
+    """Freeze the sources of the tables that the code takes over. Raises Rejected if one may differ from its copy."""
     machine = min(machines, key=lambda each: each.place.partition)
     stored, code = machine.schema, machine.code
     # The last copy had the stored fields, which this deploy may change too.
@@ -40,6 +40,8 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
             f"{machine.name} can't take over {names}, whose rows may be stale. Nothing was changed. {reason} "
             "To move the rows as they are, use app.table(…, accept_stale=True)."
         )
+    if checked and url:
+        await _freeze(machine.name, checked, url)
     if names := ", ".join(each.name for each in tables if each not in checked):
         LOG.warning("%s takes over %s with accept_stale, so the rows may be stale.", machine.name, names)
 
@@ -67,22 +69,46 @@ async def _obstacle(machine: AppMachine, tables: Sequence[FollowedTable], url: s
     return " ".join([*problems, action]) if problems else ""
 
 
+async def _freeze(app: str, tables: Sequence[FollowedTable], url: str) -> None:
+    from ropewalk.app.link.administration import freeze
+
+    try:
+        frozen = await freeze(url, app, tables)
+    except (NotAccepted, Rejected) as error:
+        raise Rejected(
+            f"{app} can't freeze {', '.join(each.source for each in tables)} in PostgreSQL, and so has not taken "
+            f"over. {sentence(error)} Stop the writes, and start once with the role that ran `ropewalk link`. Or "
+            "freeze each table yourself: CREATE OR REPLACE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS "
+            "$$BEGIN RAISE 'This table has moved.'; END$$; CREATE TRIGGER frozen BEFORE INSERT OR UPDATE OR DELETE "
+            "ON … FOR EACH ROW EXECUTE FUNCTION frozen(); CREATE TRIGGER frozen_truncate BEFORE TRUNCATE ON … "
+            "EXECUTE FUNCTION frozen();"
+        ) from error
+    if frozen:
+        LOG.warning("%s takes over %s. From now on, PostgreSQL refuses writes there.", app, ", ".join(frozen))
+
+
+def local_links(node: "Node") -> Iterator[StoredLink]:
+    """Yield the link's state if this node has the app's first partition, unless it only prepares an offline split."""
+    for replica in node.local_replicas:
+        machine = cast(AppMachine, replica.partition.machine)
+        if replica.identity.partition == 0 and not machine.is_draining:
+            yield stored_link(machine.store)
+
+
 @contextmanager
 def reporting_missing_link(node: "Node") -> Iterator[None]:
     """Warn if the app has a link, which this node was not given."""
 
     def findings() -> Iterator[Finding]:
-        for replica in node.local_replicas:
-            if replica.identity.partition == 0:
-                link = stored_link(cast(AppMachine, replica.partition.machine).store)
-                if link.cursor.token and not link.has_ended:
-                    yield Finding(
-                        "link",
-                        node.name,
-                        f"{node.name} is linked to PostgreSQL, but {node.cluster.node_name} runs without the link.",
-                        "While it leads, followed tables go stale, and calls wait in the outbox.",
-                        "Restart it with --link URL or `link=`. If the link has ended, start once with --link off.",
-                    )
+        for link in local_links(node):
+            if link.cursor.token and not link.has_ended:
+                yield Finding(
+                    "link",
+                    node.name,
+                    f"{node.name} is linked to PostgreSQL, but {node.cluster.node_name} runs without the link.",
+                    "While it leads, followed tables go stale, and calls wait in the outbox.",
+                    "Restart it with --link URL or `link=`. If the link has ended, start once with --link off.",
+                )
 
     for each in findings():
         LOG.warning("%s", each.text)

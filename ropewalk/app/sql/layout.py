@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.exports.export import choice_types, json_types
+from ropewalk.app.following.messages import SourceColumns
 from ropewalk.app.store.schema import TableSchema
 
 STATUS: Final = "_ropewalk_mirror"
@@ -33,6 +34,7 @@ class ColumnType(StrEnum):
     """A column's type, which each database maps to one of its own. The values are stored."""
 
     TEXT = "text"
+    PADDED_TEXT = "padded text"
     INTEGER = "integer"
     FLOAT = "float"
     DECIMAL = "decimal"
@@ -79,13 +81,15 @@ IndexColumns = list[tuple[str, bool]]
 """An index's columns, each with whether it is descending."""
 
 
-class SqlLayout(msgspec.Struct, frozen=True):
+class SqlLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     """A table in SQL. `omitted` are the members of a row's JSON that have no column."""
 
     columns: dict[str, ColumnType]
     key: list[str]
     omitted: list[str]
     indexes: dict[str, IndexColumns]
+    enum_names: dict[str, dict[str, str]] = {}
+    """For the columns that have an enum's names: each name by its value as JSON."""
 
     @property
     def other_columns(self) -> list[str]:
@@ -94,7 +98,7 @@ class SqlLayout(msgspec.Struct, frozen=True):
 
     def has_columns_of(self, other: "SqlLayout") -> bool:
         """Return True if at most the indexes differ."""
-        return (self.columns, self.key, self.omitted) == (other.columns, other.key, other.omitted)
+        return msgspec.structs.replace(self, indexes=other.indexes) == other
 
 
 _VALUES_KEY: Final = ["table_name", "column_name", "row_key"]
@@ -111,14 +115,23 @@ class Misfit(Exception):
         self.table, self.widening = table, widening
 
 
-def layout_of(table: TableSchema, widenings: Collection[str], *, with_private: bool) -> SqlLayout:
-    """Return a table's layout. A widening is `KEY`, `EXTRA`, "COLUMN: TYPE" or "index NAME"."""
+def layout_of(
+    table: TableSchema, widenings: Collection[str], *, with_private: bool, source: SourceColumns | None = None
+) -> SqlLayout:
+    """Return a table's layout. A widening is `KEY`, `EXTRA`, "COLUMN: TYPE" or "index NAME".
+
+    A table that has moved from PostgreSQL has its values in the form of that `source`.
+    """
     names = table.stored_names
     private = {names[field] for field in table.private or ()}
-    columns = {}
-    for name in names.values():
+    columns, enum_names = {}, {}
+    for field, name in names.items():
         if with_private or name not in private:
             kind = _declared_type(table, name)
+            if source is not None:
+                kind = _source_type(source, field, kind)
+                if members := _source_names(source, table, field):
+                    enum_names[name], kind = members, ColumnType.TEXT if table.types[name] == ["enum"] else kind
             while f"{name}: {kind}" in widenings:
                 kind = ColumnType.LONG_DECIMAL if kind in _NUMBERS else ColumnType.TEXT
             columns[name] = kind
@@ -129,7 +142,8 @@ def layout_of(table: TableSchema, widenings: Collection[str], *, with_private: b
         columns[EXTRA] = ColumnType.JSON
     # The keys 17 and "17" of a union would be one row in a column of text.
     has_union = any(each.startswith("union of") for name in key for each in table.types.get(name, ()))
-    if KEY in widenings or has_union or any(columns.get(name) not in _KEY_TYPES for name in key):
+    kinds = {_declared_type(table, name) if name in enum_names else columns.get(name) for name in key}
+    if KEY in widenings or has_union or not kinds.issubset(_KEY_TYPES):
         columns[KEY], key, declared[KEY] = ColumnType.TEXT, [KEY], [(field, False) for field in table.key]
     indexes = {
         name: [(names[field], is_descending) for field, is_descending in fields]
@@ -137,7 +151,27 @@ def layout_of(table: TableSchema, widenings: Collection[str], *, with_private: b
         if fields and f"index {name}" not in widenings
         if all(columns.get(names.get(field, "")) not in (None, ColumnType.JSON) for field, _ in fields)
     }
-    return SqlLayout(columns, key, omitted, indexes)
+    return SqlLayout(columns, key, omitted, indexes, enum_names)
+
+
+def _source_type(source: SourceColumns, field: str, declared: ColumnType) -> ColumnType:
+    """Return the type in which values compare as they did. A new or renamed datetime is like all the others."""
+    types = [source.types[field]] if field in source.types else [*source.types.values()]
+    if declared is ColumnType.DATETIME and "timestamp" in types and "timestamptz" not in types:
+        return ColumnType.NAIVE_DATETIME
+    return ColumnType.PADDED_TEXT if (declared, source.types.get(field)) == (ColumnType.TEXT, "bpchar") else declared
+
+
+def _source_names(source: SourceColumns, table: TableSchema, field: str) -> dict[str, str]:
+    """Return a column's `enum_names`. If the source never showed its form, it is like all the other enums."""
+    may_have_names = source.types.get(field, "text").removeprefix("_") in ("text", "varchar")
+    if not source.has_names.get(field, may_have_names and {*source.has_names.values()} == {True}):
+        return {}
+    path = table.stored_names[field]
+    if {*table.types.get(path, ())} - {"list", "set", "frozenset", "tuple"} != {"enum"}:
+        return {}
+    # Of a value's names, the first is not an alias.
+    return {value: name for name, value in reversed(table.enums[path].items())}
 
 
 def _declared_type(table: TableSchema, name: str) -> ColumnType:

@@ -26,6 +26,7 @@ import msgspec
 from ropewalk.app.deploys.migrations import row_count
 from ropewalk.app.exports.copies import AppCopy, on_copy
 from ropewalk.app.exports.export import check_distinct
+from ropewalk.app.following.messages import SourceColumns, stored_link
 from ropewalk.app.partitions.undelivered import UndeliveredCommit
 from ropewalk.app.sql.changes import ChangeReader, ChangeStream, LogPositions
 from ropewalk.app.sql.layout import (
@@ -104,6 +105,8 @@ class _State(msgspec.Struct):
     """The partitions' `schema.ORIGIN`, which tell apart apps of one name."""
     restore_id: bytes = b""
     """The data's `schema.RESTORE_ID`, which tells a restored copy from its original."""
+    sources: dict[str, SourceColumns] = {}
+    """For the tables that have followed PostgreSQL. They are final at a move, which causes a copy."""
 
 
 class OtherApp(Rejected):
@@ -123,7 +126,8 @@ class SqlMirror:
 
     `on_news` gets sentences for the operator, and `on_progress` an activity, how much of it is done, and its total.
     It `replaces` the mirror of another app of the same name only if asked to. Without `follows_restores`, a restored
-    copy counts as another app. It has the tables that follow PostgreSQL only `with_followed`.
+    copy counts as another app. It has the tables that follow PostgreSQL only `with_followed`, and then has the
+    app's own form of all values.
     """
 
     def __init__(
@@ -452,6 +456,8 @@ class SqlMirror:
         """Fill the staging tables, and return them. Return None if the app must finish a migration first."""
         state, schemas = self._state, {each.place.log_name: self._mirrored(each.schema) for each in copy.machines}
         self._take_origins(copy)
+        followed = {} if self._with_followed else stored_link(copy.machines[0].store).tables
+        state.sources = {name: each.columns for name, each in followed.items() if each.columns}
         if self._reason_to_copy:
             self._on_news(f"{self._reason_to_copy} The tables will be copied again.")
         state.app, self._reason_to_copy = copy.name, ""
@@ -566,7 +572,8 @@ class SqlMirror:
         return layouts
 
     def _layout(self, name: str, table: TableSchema) -> SqlLayout:
-        return layout_of(table, self._state.widenings.get(name, ()), with_private=self._with_private)
+        widenings, source = self._state.widenings.get(name, ()), self._state.sources.get(name)
+        return layout_of(table, widenings, with_private=self._with_private, source=source)
 
     # The stored state.
 

@@ -50,6 +50,7 @@ _TRIGGERS: Final = "tgrelid = to_regclass($1) AND NOT tgisinternal AND tgenabled
 
 _TYPES: Final = {
     ColumnType.TEXT: "text",
+    ColumnType.PADDED_TEXT: "bpchar",
     ColumnType.INTEGER: "bigint",
     ColumnType.FLOAT: "double precision",
     ColumnType.DECIMAL: "numeric",

@@ -75,6 +75,8 @@ class RowConverter:
             if EXTRA not in self._layout.columns:
                 raise Misfit(self._name, EXTRA)
             row[EXTRA] = {name: value for name, value in row.items() if name not in self._members}
+        for column, names in self._layout.enum_names.items():
+            row[column] = _named(names, without_tags(row.get(column)))
         if self._has_hashed_key:
             [row[KEY]] = self.key(key)
         elif not self._fits_key([row.get(name) for name in self._layout.key]):
@@ -100,6 +102,11 @@ class RowConverter:
             values: list[Any] = msgspec.to_builtins(decode_key(key))
         except InvalidKey:
             values = [None] * len(self._layout.key)
+        if names := self._layout.enum_names:
+            values = [
+                _named(names[column], value) if column in names else value
+                for column, value in zip(self._layout.key, values, strict=True)
+            ]
         return values if self._fits_key(values) else []
 
     def original_key(self, key: bytes, column: str) -> list[str]:
@@ -136,6 +143,14 @@ class RowConverter:
         for name, columns in self._layout.indexes.items():
             if sum(len(cell_text(row.get(column)).encode()) for column, _ in columns) > KEY_BYTES_MAX:
                 raise Misfit(self._name, f"index {name}")
+
+
+def _named(names: Mapping[str, str], value: object) -> object:
+    if value is None:
+        return None
+    if (name := names.get(msgspec.json.encode(value).decode())) is not None:
+        return name
+    return [_named(names, each) for each in value] if type(value) is list else value
 
 
 def _text(value: object) -> str:
@@ -197,6 +212,7 @@ def _time(value: str) -> str:
 
 CONVERTERS: Final[Converters] = {
     ColumnType.TEXT: _text,
+    ColumnType.PADDED_TEXT: _text,
     ColumnType.INTEGER: _integer,
     ColumnType.FLOAT: _float,
     ColumnType.DECIMAL: _decimal,

@@ -5,10 +5,13 @@ import shutil
 from functools import partial
 
 import msgspec
+import psycopg
 import pytest
 
-from ropewalk.app.following.messages import stored_link
-from ropewalk.app.link.administration import install, read_status, remove
+from ropewalk import App
+from ropewalk.app.following.messages import followed_tables, stored_link
+from ropewalk.app.link.administration import freeze, install, read_status, remove, resume
+from ropewalk.app.link.start_checks import local_links
 from ropewalk.errors import Rejected
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
@@ -23,6 +26,7 @@ FREEZE = """
 CREATE FUNCTION frozen() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN RAISE 'Moved.'; END$$;
 COMMENT ON FUNCTION frozen IS 'not JSON';
 CREATE TRIGGER frozen BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON customer EXECUTE FUNCTION frozen()"""
+AUDIT = FREEZE.replace("frozen", "audit").replace("RAISE 'Moved.'", "RAISE NOTICE 'Written.'; RETURN NULL")
 
 
 def status(team, app):
@@ -92,14 +96,84 @@ def test_no_command_hides_a_due_copy(team, app, engine):
 
 @pytest.mark.parametrize("end", [FREEZE, "DROP TABLE customer CASCADE", None], ids=["frozen", "dropped", "forced"])
 def test_a_moved_table_keeps_its_triggers_while_it_can_be_written(team, engine, end):
-    with (moved := rentals(follows=None)).open(engine, link=team.url):
-        team.link(moved)
+    team(AUDIT)
+    catch_up(team, moved := rentals(follows=None, accept_stale=True), engine)
+    team.link(moved)
     team(UPDATE)
     assert status(team, moved).changes == 2
     if end:
         team(end)
     team.link(moved, partial(install, force=not end))
     assert not team("SELECT proname FROM pg_proc WHERE starts_with(proname, 'capture_')")
+
+
+def test_a_move_freezes_its_source_until_it_is_taken_back(team, app, engine):
+    team(f"{AUDIT}; CREATE TABLE shop (id int PRIMARY KEY); INSERT INTO shop VALUES (1)")
+    team("ALTER TABLE customer ADD shop int REFERENCES shop ON DELETE CASCADE")
+    catch_up(team, moved := rentals(follows=None), engine)
+    assert status(team, team.link(moved)).other_tables == []
+    team.link(app)
+    for write in UPDATE, "INSERT INTO customer VALUES (3)", "DELETE FROM customer", "TRUNCATE customer":
+        with pytest.raises(psycopg.Error, match="has moved to the Ropewalk app rentals") as refusal:
+            team(write)
+    team("DELETE FROM shop")
+    team(f"{refusal.value.diag.message_hint.partition(': ')[2]}; {UPDATE}")
+
+
+def test_a_change_just_before_the_freeze_undoes_it_and_so_does_the_removal_of_the_link(team, app):
+    tables = [*followed_tables(app.code.tables).values()]
+    team(UPDATE)
+    with pytest.raises(Rejected, match="still being written"):
+        asyncio.run(freeze(team.url, app.name, tables))
+    team(f"{UPDATE}; DELETE FROM {OUTBOX}")
+    assert [asyncio.run(freeze(team.url, app.name, tables)) for _ in range(2)] == [["customer"], []]
+    team.link(app, partial(remove, force=False))
+    team(UPDATE)
+
+
+def test_a_role_that_cannot_freeze_moves_only_a_frozen_table(team, engine):
+    role, schema, moved = f"node_{team.name}", "SCHEMA ropewalk_link_rentals", rentals(follows=None)
+    team.server.run(f"CREATE ROLE {role} LOGIN")
+    for grant in f"USAGE ON {schema}", f"ALL ON ALL TABLES IN {schema}", "SELECT ON customer":
+        team(f"GRANT {grant} TO {role}")
+    url = team.url.replace(team.name, role, 1)
+    with pytest.raises(Rejected, match="can't freeze customer") as refusal, moved.open(engine, link=url):
+        pass
+    team(str(refusal.value).partition("yourself: ")[2].replace("…", "customer"))
+    with moved.open(engine, link=url):
+        assert len(moved.rows()) == 2
+
+
+def test_other_code_leaves_the_triggers_of_the_deployed_app(team, app, engine):
+    team(FREEZE)
+    for other in App("rentals"), rentals(follows=None):
+        assert status(team, team.link(other)).other_tables == ["customer"]
+    assert status(team, app).problems == []
+
+
+def test_an_earlier_schema_and_comment_still_work(team, app, tmp_path):
+    [[function]] = team("SELECT oid::regproc::text FROM pg_proc WHERE starts_with(proname, 'capture_')")
+    team(f"""COMMENT ON FUNCTION {function} IS '{{"key": ["id"], "columns": ["id", "name"]}}'""")
+    team("ALTER TABLE ropewalk_link_rentals.state DROP used_functions")
+    for code in app, rentals(follows=None):
+        catch_up(team, code, f"sqlite:{tmp_path}")
+        assert status(team, code).problems == []
+    assert status(team, team.link(code)).other_tables == []
+
+
+@pytest.mark.usefixtures("engine")
+def test_an_empty_app_starts_no_mirror_until_it_has_the_link(team, app, tmp_path, monkeypatch, caplog):
+    async def run_mirror(_, node, **__):
+        tokens.extend(link.cursor.token for link in local_links(node))
+        await asyncio.Event().wait()
+
+    tokens = []
+    monkeypatch.setattr("ropewalk.app.sql.node_mirror.run_mirror", run_mirror)
+    with app.open(f"sqlite:{tmp_path}/typo", link=team.url, mirror=team.url):
+        until_sync(lambda: "linked to an app with other data" in caplog.text)
+        team.link(app, resume)
+        until_sync(lambda: tokens)
+    assert all(tokens)
 
 
 def test_a_missing_link_needs_attention_until_it_is_ended(team, tmp_path, caplog):

@@ -1,0 +1,53 @@
+"""The freeze of a moving table: triggers that make PostgreSQL refuse its writes, so that it never has two writers.
+
+They fire for rows. A statement's trigger would miss a write to a partition, and fail a cascade that changes nothing.
+
+Promise:    the freeze commits only if no change of the tables waits in the outbox.
+Checked by: tests/app/link/test_starts.py
+"""
+
+import re
+from collections.abc import Collection
+from typing import Final
+
+from ropewalk.app.link.ddl import LOCK, digest, literal
+from ropewalk.app.link.sources import SourceTable
+
+_FREEZE: Final = """
+DROP FUNCTION IF EXISTS {function} CASCADE;
+CREATE FUNCTION {function}() RETURNS trigger LANGUAGE plpgsql
+AS $ropewalk$ BEGIN RAISE USING MESSAGE = {message}, HINT = {hint}; END $ropewalk$;
+CREATE TRIGGER {trigger}_rows BEFORE INSERT OR UPDATE OR DELETE ON {relation}
+FOR EACH ROW EXECUTE FUNCTION {function}();
+CREATE TRIGGER {trigger}_truncate BEFORE TRUNCATE ON {relation} EXECUTE FUNCTION {function}();
+ALTER TABLE {relation} ENABLE ALWAYS TRIGGER {trigger}_rows, ENABLE ALWAYS TRIGGER {trigger}_truncate;
+"""
+
+_REFUSE_CHANGES: Final = """
+-- The triggers' lock has waited for the last writers.
+DO $ropewalk$ BEGIN
+    IF EXISTS (SELECT FROM {schema}.outbox WHERE kind <> 'call' AND source IN ({sources})) THEN
+        RAISE 'It is still being written, and changes wait in the outbox';
+    END IF;
+END $ropewalk$;
+"""
+
+
+def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
+    """Return the script that freezes these tables."""
+    script = LOCK.format(schema=schema)
+    for source in sources:
+        function = _function(schema, name := source.table.source)
+        script += _FREEZE.format(
+            function=function,
+            trigger=f"_ropewalk_{digest(function)}",
+            relation=source.relation,
+            message=literal(f"The table {name} has moved to the Ropewalk app {app}, and is read-only here."),
+            hint=literal(f"Call a command of the app. To take the table back: DROP FUNCTION {function} CASCADE"),
+        )
+    names = ", ".join(literal(source.table.source) for source in sources)
+    return script + _REFUSE_CHANGES.format(schema=schema, sources=names)
+
+
+def _function(schema: str, source: str) -> str:
+    return f"{schema}.frozen_{source if re.fullmatch(r'[a-z0-9_]{1,56}', source) else digest(source)}"

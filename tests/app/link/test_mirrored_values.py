@@ -1,0 +1,91 @@
+"""The mirror of a moved table has its values in the form that SQLAlchemy gave them."""
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import Enum
+
+import msgspec
+import pytest
+import sqlalchemy as sa
+
+from ropewalk import App
+from ropewalk.app.following.messages import FollowState, SourceColumns
+from tests.app.link.test_starts import status
+from tests.waiting import until_sync
+
+pytestmark = pytest.mark.slow
+
+
+class State(Enum):
+    FREE = "free"
+    SOLD = "verkäuflich nicht"
+    TAKEN = SOLD
+
+
+class Tier(Enum):
+    LOW = 1
+    HIGH = 2
+
+
+@dataclass
+class Seat:
+    tier: Tier
+    native: State
+    plain: State
+    by_value: State
+    several: list[State]
+    at: datetime
+    code: str
+    unused: State | None = None
+
+
+SEATS = sa.Table(
+    "seats",
+    sa.MetaData(),
+    sa.Column("tier", sa.Enum(Tier), primary_key=True),
+    sa.Column("native", sa.Enum(State)),
+    sa.Column("plain", sa.Enum(State, native_enum=False)),
+    sa.Column("by_value", sa.Enum(State, name="by_value", values_callable=lambda cls: [each.value for each in cls])),
+    sa.Column("several", sa.ARRAY(sa.Enum(State))),
+    sa.Column("at", sa.DateTime),
+    sa.Column("code", sa.CHAR(4)),
+    sa.Column("unused", sa.Enum(State)),
+)
+
+
+def tickets(follows):
+    app = App("tickets")
+    seats = app.table(Seat, key="tier", follows=follows)
+
+    @app.command
+    def sell() -> None:
+        del seats[Tier.LOW]
+        seat = seats[Tier.HIGH]
+        seat.native = seat.plain = seat.unused = State.SOLD
+
+    return app, sell
+
+
+def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path):
+    with sa.create_engine(team.url.replace("://", "+psycopg://"), poolclass=sa.NullPool).begin() as connection:
+        SEATS.metadata.create_all(connection)
+        values = *[State.FREE] * 3, [*State], datetime.fromisoformat("2027-01-01T12:00"), "ab"
+        connection.execute(SEATS.insert(), [vars(Seat(tier, *values)) for tier in Tier])
+    team("SET TimeZone = 'Asia/Tokyo'")
+    with (app := team.link(tickets("seats")[0])).open(f"sqlite:{tmp_path}", link=team.url, partitions=2):
+        until_sync(lambda: not status(team, app).problems, every_s=0.05)
+    app, sell = tickets(None)
+    with app.open(f"sqlite:{tmp_path}", link=team.url, mirror=team.url):
+        until_sync(lambda: team("SELECT to_regclass('seat')") != [[None]], every_s=0.05)
+        report = "SELECT to_jsonb(t), code = 'ab' FROM {} t ORDER BY 1"
+        assert team(report.format("seat")) == team(report.format("seats"))
+        sell.call_sync()
+        until_sync(lambda: len(team("TABLE seat")) == 1, every_s=0.05)
+    assert team("SELECT tier, native, plain, unused FROM seat") == [["HIGH", "SOLD", "SOLD", "SOLD"]]
+
+
+def test_the_stored_form_of_a_source_is_read():
+    stored = (
+        b"\x83\xa6source\xa1s\xa6prefix\xc4\x00\xa7columns\x82\xa5types\x81\xa1a\xa4text\xa9has_names\x81\xa1a\xc3"
+    )
+    assert msgspec.msgpack.decode(stored, type=FollowState).columns == SourceColumns({"a": "text"}, {"a": True})
