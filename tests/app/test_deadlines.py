@@ -3,6 +3,7 @@
 import asyncio
 from datetime import timedelta
 
+import msgspec
 import pytest
 
 from ropewalk import App, Flow, Refuse
@@ -10,8 +11,12 @@ from ropewalk.app.background import delivery_barrier
 from ropewalk.coordination.workflows.messages import GetRun, ListOverdue, View
 from ropewalk.errors import NotAccepted
 from ropewalk.http.companions import ask_as
+from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.replica_set import ReplicaSet
 from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.shared_memory import SharedMemory
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.runtime.partition.test_leader import seconds_pass
 from tests.waiting import until
 
 pytestmark = [pytest.mark.anyio, pytest.mark.slow]
@@ -71,8 +76,8 @@ class World:
     def __init__(self):
         self.engine, self.now_ns, self.is_cut, self.refusals = MemoryEngine(), 1_800_000_000 * 10**9, False, 0
 
-    def open(self, partitions=1):
-        return app.open(self.engine, together=[desk], partitions=partitions, clock_ns=lambda: self.now_ns)
+    def open(self, partitions=1, **options):
+        return app.open(self.engine, together=[desk], partitions=partitions, clock_ns=lambda: self.now_ns, **options)
 
     def pass_deadline(self):
         self.now_ns += 2 * HOUR_S * 10**9
@@ -158,3 +163,61 @@ async def test_cancelled_work_does_not_run_after_an_outage_past_its_due_time(wor
             with pytest.raises(Refuse, match="cancelled"):
                 await run.result(timeout_s=60)
     assert seen == []
+
+
+async def test_more_waits_time_out_than_one_record_holds(world):
+    async with world.open() as node:
+        runs = [await started(node, approval, "waiting") for _ in range(20)]
+    world.pass_deadline()
+    async with world.open(bounds=Bounds(batch_requests_max=8)):
+        assert [await run.result(timeout_s=60) for run in runs] == [None] * 20
+
+
+def release(field, **changes):
+    shop = App("shop")
+    shop.table(msgspec.defstruct("Customer", [("id", int), (field, str)]), **changes)
+
+    @shop.workflow
+    async def order(flow: Flow) -> str | None:
+        return await flow.wait("approve", timeout_s=20)
+
+    @shop.command
+    def accept(run: str) -> None:
+        order.answer(run, "approve", "yes")
+
+    return shop, order, accept
+
+
+def test_an_answer_counts_while_a_node_with_outdated_code_leads_the_journal(world, monkeypatch):
+    (old, _, _), (new, order, accept) = release("name"), release("title", renamed={"name": "title"})
+
+    async def main():
+        shared, clock_ns = SharedMemory(), virtual_loop().now_ns
+        async with old.open(shared.engine(), clock_ns=clock_ns) as first:
+            await seconds_pass(1)
+            async with new.open(shared.engine(), clock_ns=clock_ns) as second:
+                await second.cluster.move("shop/0", "member-2")
+                run = await order.start()
+                await seconds_pass(10)
+                assert first.replicas[0].only_shows and first.companions["shop-workflows"].replicas[0].leads
+                # Such a replica forwards reads, so nothing makes it catch up.
+                mailbox = first.replicas[0].partition.mailbox
+                stale = mailbox.counts()
+                outdated = first.replicas[0].replica.storage.log
+                read = outdated.read
+
+                async def read_slowly(*args, **kwargs):
+                    records = await read(*args, **kwargs)
+                    await seconds_pass(30)
+                    return records
+
+                monkeypatch.setattr(outdated, "read", read_slowly)
+                await seconds_pass(5)
+                world.is_cut = True
+                await accept.call(run.id)
+                await seconds_pass(10)
+                assert mailbox.counts() == stale
+                world.is_cut = False
+                assert await run.result(timeout_s=60) == "yes"
+
+    run_virtual(main())

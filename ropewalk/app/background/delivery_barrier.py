@@ -17,11 +17,12 @@ from ropewalk.app.calls.rerouting import active_partitions
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import RopewalkError
 from ropewalk.host.retry_loops import retry, schedule
-from ropewalk.runtime.handles import ServiceHandle
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition_count import is_app
+from ropewalk.runtime.placed_partition import replica_of
 from ropewalk.runtime.scatter_gather import ask_each
 from ropewalk.storage.read_levels import STRONG
 
@@ -53,13 +54,19 @@ async def _wait_for_messages(node: Node, receivers: Sequence[ServiceHandle], *, 
 async def _wait_for_one_hop(services: Sequence[ServiceHandle]) -> None:
     """Wait until the partitions of some services have accepted what they have sent to each other so far."""
     partitions = [each for service in services for each in await active_partitions(service)]
-    counts = await ask_each(partitions, lambda number: _COUNTS.of(partitions[number], None))
+    counts = await ask_each(partitions, lambda number: _current_counts(partitions[number]))
     for receiver, own in zip(partitions, counts, strict=True):
         accepted, pauses = own.accepted, schedule(_PAUSES_S)
         for sender, other in zip(partitions, counts, strict=True):
             while accepted.get(sender.log_name, 0) < other.sent.get(receiver.log_name, 0):
                 await asyncio.sleep(next(pauses))
-                accepted = (await _COUNTS.of(receiver, None)).accepted
+                accepted = (await _current_counts(receiver)).accepted
+
+
+async def _current_counts(partition: PartitionHandle) -> MailCounts:
+    # A replica with outdated code forwards Strong reads, so it may be behind after one.
+    is_outdated = (local := replica_of(partition)) is not None and local.only_shows
+    return await _COUNTS.of(partition, None, on_leader=is_outdated)
 
 
 async def _counts(local: LocalPartition, _: None) -> MailCounts:

@@ -225,8 +225,19 @@ async def _confirm_timers(partition: PartitionHandle, barrier: Callable[[], Awai
                     continue
             await barrier()
             commands = [ConfirmTimer(each.id, each.began_ns, each.step) for each in timers]
-            await partition.submit([Request(NO_ID, encode_value(each)) for each in commands])
+            await _submit_in_order(partition, [Request(NO_ID, encode_value(each)) for each in commands])
         await asyncio.sleep(_CONFIRM_PAUSE_S)
+
+
+async def _submit_in_order(partition: PartitionHandle, requests: Sequence[Request]) -> None:
+    """Submit requests that are safe to repeat, in halves if they don't fit one record."""
+    try:
+        await partition.submit(requests)
+    except Rejected:
+        if not (half := len(requests) // 2):
+            raise
+        await _submit_in_order(partition, requests[:half])
+        await _submit_in_order(partition, requests[half:])
 
 
 async def _adopt_old_runs(_: ServiceHandle, own: ServiceHandle) -> None:
