@@ -1,6 +1,7 @@
 """Work that becomes due doesn't overtake the answers and cancellations that are still in an outbox."""
 
 import asyncio
+from contextlib import AsyncExitStack
 from datetime import timedelta
 
 import msgspec
@@ -13,6 +14,7 @@ from ropewalk.errors import NotAccepted
 from ropewalk.http.companions import ask_as
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.replica_set import ReplicaSet
+from ropewalk.runtime.rpc_server import INSPECTIONS
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -199,7 +201,8 @@ def test_an_answer_counts_while_a_node_with_outdated_code_leads_the_journal(worl
                 await second.cluster.move("shop/0", "member-2")
                 run = await order.start()
                 await seconds_pass(10)
-                assert first.replicas[0].only_shows and first.companions["shop-workflows"].replicas[0].leads
+                assert first.replicas[0].only_shows
+                assert first.companions["shop-workflows"].replicas[0].leads
                 # Such a replica forwards reads, so nothing makes it catch up.
                 mailbox = first.replicas[0].partition.mailbox
                 stale = mailbox.counts()
@@ -219,5 +222,24 @@ def test_an_answer_counts_while_a_node_with_outdated_code_leads_the_journal(worl
                 assert mailbox.counts() == stale
                 world.is_cut = False
                 assert await run.result(timeout_s=60) == "yes"
+
+    run_virtual(main())
+
+
+def test_waits_time_out_while_leaders_on_other_nodes_lack_the_inspection(world, monkeypatch):
+    monkeypatch.delitem(INSPECTIONS, "app.current_mail_counts")
+
+    async def main():
+        shared, clock_ns = SharedMemory(), virtual_loop().now_ns
+        async with AsyncExitStack() as stack:
+            for shop, _, _ in (releases := [release("name") for _ in range(5)]):
+                await stack.enter_async_context(shop.open(shared.engine(), partitions=4, clock_ns=clock_ns))
+            _, order, accept = releases[-1]
+            answered, unanswered = await order.start(), await order.start()
+            world.is_cut = True
+            await accept.call(answered.id)
+            await seconds_pass(25)
+            world.is_cut = False
+            assert [await run.result(timeout_s=20) for run in (answered, unanswered)] == ["yes", None]
 
     run_virtual(main())

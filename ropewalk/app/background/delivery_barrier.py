@@ -15,7 +15,7 @@ from typing import Final, cast
 
 from ropewalk.app.calls.rerouting import active_partitions
 from ropewalk.core.mailbox import MailCounts
-from ropewalk.errors import RopewalkError
+from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.host.retry_loops import retry, schedule
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.inspections import Inspection
@@ -54,19 +54,28 @@ async def _wait_for_messages(node: Node, receivers: Sequence[ServiceHandle], *, 
 async def _wait_for_one_hop(services: Sequence[ServiceHandle]) -> None:
     """Wait until the partitions of some services have accepted what they have sent to each other so far."""
     partitions = [each for service in services for each in await active_partitions(service)]
-    counts = await ask_each(partitions, lambda number: _current_counts(partitions[number]))
+    counts = await ask_each(partitions, lambda number: _current_counts(partitions[number], partitions))
     for receiver, own in zip(partitions, counts, strict=True):
         accepted, pauses = own.accepted, schedule(_PAUSES_S)
         for sender, other in zip(partitions, counts, strict=True):
             while accepted.get(sender.log_name, 0) < other.sent.get(receiver.log_name, 0):
                 await asyncio.sleep(next(pauses))
-                accepted = (await _current_counts(receiver)).accepted
+                accepted = (await _current_counts(receiver, partitions)).accepted
 
 
-async def _current_counts(partition: PartitionHandle) -> MailCounts:
+async def _current_counts(partition: PartitionHandle, peers: Sequence[PartitionHandle]) -> MailCounts:
     # A replica with outdated code forwards Strong reads, so it may be behind after one.
     is_outdated = (local := replica_of(partition)) is not None and local.only_shows
-    return await _COUNTS.of(partition, None, on_leader=is_outdated)
+    try:
+        return await _COUNTS.of(partition, None, on_leader=is_outdated)
+    except NotAccepted as error:
+        if local is not None or not isinstance(error.__cause__, Rejected):
+            raise
+    # The leader lacks the inspection, as in release 0.4.0, or in code without jobs.
+    logs = [each.log_name for each in peers]
+    sent = await ask_each(peers, lambda number: partition.last_sent(logs[number]))
+    accepted = await ask_each(peers, lambda number: partition.last_accepted(logs[number]))
+    return MailCounts(dict(zip(logs, accepted, strict=True)), dict(zip(logs, sent, strict=True)), {})
 
 
 async def _counts(local: LocalPartition, _: None) -> MailCounts:
