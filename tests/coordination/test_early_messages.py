@@ -74,7 +74,7 @@ def test_an_answer_over_the_limit_is_a_dead_letter(runs, has_started):
     assert [each.index for each in runs.apply([], mail(*answers)).failures] == [EARLY_MAX]
 
 
-@pytest.mark.parametrize("version", [1, 3, 4])
+@pytest.mark.parametrize("version", [1, 3, 4, 5])
 def test_replicas_keep_the_types_of_an_answer_only_if_all_of_them_can(version):
     plain, stamped = Runs(), Runs()
     for runs, extra in (plain, {}), (stamped, {"types": b"{}"}):
@@ -82,7 +82,7 @@ def test_replicas_keep_the_types_of_an_answer_only_if_all_of_them_can(version):
         runs.say(m.Start("r", "order", None))
         runs.apply([], mail({"type": "workflow_answer", "id": "r", "name": "go", "value": 2, **extra}))
         assert runs.view("r").journal[-1].value == 2
-    assert (plain.machine.digest() == stamped.machine.digest()) == (version < 4)
+    assert (plain.machine.digest() == stamped.machine.digest()) == (version < 5)
 
 
 def test_a_held_wait_times_out_within_a_minute_of_its_resumption(runs):
