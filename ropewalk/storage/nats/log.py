@@ -29,16 +29,10 @@ from ropewalk.core.chain import START, Position
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import READ_RECORDS_MAX
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.host.io_timeouts import IoTimeout
 from ropewalk.storage.log import LogFull, LogRecord, Trimmed
 from ropewalk.storage.nats.capacity import Capacity
-from ropewalk.storage.nats.connection import (
-    HEADER_ROOM_BYTES,
-    ApiError,
-    Connection,
-    NoSubscriber,
-    Refused,
-    heeding_cancellation,
-)
+from ropewalk.storage.nats.connection import HEADER_ROOM_BYTES, ApiError, Connection, NoSubscriber, Refused
 from ropewalk.storage.nats.streams import NO_STREAM, configure_stream, create_stream
 
 LOG = logging.getLogger("ropewalk")
@@ -532,7 +526,10 @@ class NatsLog:
         """
         client = self._connection.client
         inbox = client.new_inbox()
-        subscription = await client.subscribe(inbox)
+        # Not `next_msg`, which takes five turns of the event loop for each message. On a busy node, a replay would
+        # then be hardly faster than the log grows.
+        messages: asyncio.Queue[Msg] = asyncio.Queue()
+        subscription = await client.subscribe(inbox, cb=messages.put)
         found: dict[int, bytes] = {}
         ends_s = self._now_s() + patience_s
 
@@ -544,8 +541,7 @@ class NatsLog:
             await ask(limit)
             while True:
                 try:
-                    with heeding_cancellation():
-                        message = await subscription.next_msg(timeout=patience_s if found else _ANOTHER_S)
+                    message = await _next_message(messages, timeout_s=patience_s if found else _ANOTHER_S)
                 except TimeoutError:
                     if found or self._now_s() >= ends_s:
                         raise
@@ -714,6 +710,18 @@ class NatsLog:
             await self._connection.api(f"STREAM.PURGE.{self._pieces_stream}", {"seq": before})
             self._pieces = {position: numbers for position, numbers in self._pieces.items() if max(numbers) >= before}
             self._abandoned = {number for number in self._abandoned if number >= before}
+
+
+async def _next_message(messages: asyncio.Queue[Msg], *, timeout_s: float) -> Msg:
+    """Return the next message, without yielding to the event loop if it has arrived. Raises TimeoutError."""
+    if messages.empty():
+        try:
+            async with IoTimeout(timeout_s):
+                return await messages.get()
+        except TimeoutError:
+            if messages.empty():
+                raise
+    return messages.get_nowait()
 
 
 def _pieces_named_by(message: bytes) -> Sequence[int]:

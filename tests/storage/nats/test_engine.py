@@ -2,14 +2,13 @@
 
 import asyncio
 import socket
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
-import nats.errors
 import pytest
 from nats.aio.client import Client
 
@@ -393,7 +392,7 @@ FIRST = SimpleNamespace(headers={"Nats-Sequence": "1"}, data=b"first")
 class Stopping:
     """A connection to servers of which the first `silent` that are asked for a record are stopped, and the leader.
 
-    Then two answer at once, both with the first record. `waited_s` is how long was waited for the others.
+    Then two answer at once, both with the first record. `waited_s` is the time of requests that got no answer.
     """
 
     def __init__(self, *, silent: int) -> None:
@@ -402,7 +401,7 @@ class Stopping:
         self.is_closed = False
         self.waited_s = 0.0
         self._silent = silent
-        self._answers: list[SimpleNamespace] = []
+        self.messages = [FIRST, FIRST]
 
     async def request(self, _: str, __: bytes, *, timeout_s: float) -> SimpleNamespace:
         self._silent -= 1
@@ -418,24 +417,20 @@ class Stopping:
     def new_inbox(self) -> str:
         return "inbox"
 
-    async def subscribe(self, _: str) -> "Stopping":
+    async def subscribe(self, _: str, *, cb: Callable[[SimpleNamespace], Awaitable[None]]) -> "Stopping":
+        self._deliver = cb
         return self
 
     async def unsubscribe(self) -> None:
-        self._answers.clear()
+        del self._deliver
 
     async def publish(self, _: str, __: bytes, *, reply: str) -> None:
         assert reply == "inbox"
         self._silent -= 1
         if self._silent < 0:
             ends = SimpleNamespace(headers={"Status": "204"}, data=b"")
-            self._answers = [FIRST, FIRST, ends, ends]
-
-    async def next_msg(self, *, timeout: float) -> SimpleNamespace:
-        if self._answers:
-            return self._answers.pop(0)
-        self.waited_s += timeout
-        raise nats.errors.TimeoutError
+            for message in (*self.messages, ends, ends):
+                await self._deliver(message)
 
 
 @pytest.mark.parametrize("limit", [1, 2])
@@ -443,11 +438,26 @@ def test_a_read_that_stopped_servers_get_is_soon_given_to_another(limit: int) ->
     async def main() -> None:
         stopping = Stopping(silent=4)
         log = NatsLog(cast(Connection, stopping), names_of("stopped", 0), replicas=3, release=lambda through: through)
-        log._now_s = lambda: stopping.waited_s
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
+        log._now_s = lambda: now_s() - began_s + stopping.waited_s
         assert await log._batch("stream", "subject", 1, limit) == [(1, b"first")]
-        assert stopping.waited_s < 0.5
+        assert log._now_s() < 0.5
 
-    asyncio.run(main())
+    run_virtual(main())
+
+
+def test_a_batch_that_has_arrived_is_read_without_waiting_for_other_tasks() -> None:
+    async def main() -> None:
+        server = Stopping(silent=0)
+        server.messages = [SimpleNamespace(headers={"Nats-Sequence": str(each)}, data=b"") for each in range(1, 65)]
+        log = NatsLog(cast(Connection, server), names_of("busy", 0), replicas=3, release=lambda through: through)
+        has_yielded = asyncio.Event()
+        asyncio.get_running_loop().call_soon(has_yielded.set)
+        assert len(await log._batch("stream", "subject", 1, 64)) == 64
+        assert not has_yielded.is_set()
+
+    run_virtual(main())
 
 
 def test_namespaces_share_no_log_member_or_name(one_server: LocalServers, tmp_path: Path) -> None:
