@@ -83,6 +83,18 @@ SNAPSHOT_BYTES_A_RECORD: Final = 200
 This keeps their share of the time small.
 """
 
+SNAPSHOT_INTERVAL_S: Final = 20.0
+"""Seconds after which a busy partition writes a snapshot, or 2 seconds per MB of the last one if that is longer.
+
+Records that were applied within this time can be replayed within it, whatever each costs.
+"""
+
+SNAPSHOT_INTERVAL_RECORDS: Final = 1_000
+"""The fewest records for such a snapshot in a cluster, or one per 10 kB of the last snapshot if that is more.
+
+A single node waits for `SNAPSHOT_LOG_RECORDS`, since its logs don't grow while it starts.
+"""
+
 SNAPSHOTS_KEPT: Final = 2
 """Number of snapshots retained: the newest, and one in case it is damaged.
 

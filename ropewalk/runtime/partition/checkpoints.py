@@ -19,24 +19,38 @@ Checked by: tests/runtime/partition/test_checkpoints.py, ropewalk.testing.simula
 
 import asyncio
 import logging
+import math
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
 from itertools import chain
 from typing import Final, Protocol
 
 from ropewalk.core.chain import START, Position
-from ropewalk.core.limits import SNAPSHOT_BYTES_A_RECORD, SNAPSHOT_LOG_RECORDS, SNAPSHOTS_KEPT
+from ropewalk.core.limits import (
+    SNAPSHOT_BYTES_A_RECORD,
+    SNAPSHOT_INTERVAL_RECORDS,
+    SNAPSHOT_INTERVAL_S,
+    SNAPSHOT_LOG_RECORDS,
+    SNAPSHOTS_KEPT,
+)
 from ropewalk.core.machine import Saved
 from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged, Failed, NotAccepted, RopewalkError
 from ropewalk.runtime.blob_scrubber import check_slowly
 from ropewalk.storage.engine import Storage
+from ropewalk.storage.log import SharedLog
 from ropewalk.storage.segment_store import CheckedSegmentStore
 from ropewalk.storage.snapshots import check_blobs, read_blob_names, read_snapshot, read_stored, write_snapshot
 
 LOG = logging.getLogger("ropewalk")
 
 _HOLD_S: Final = 3_600.0
+
+_INTERVAL_BYTES_A_SECOND: Final = 500_000
+"""The most that periodic snapshots write on average, so that those of a large state take little of the time."""
+
+_INTERVAL_BYTES_A_RECORD: Final = 10_000
+"""The most that a periodic snapshot writes for each record. More would take longer than the replay that it saves."""
 
 SCRUB_AFTER_S: Final = 0.5
 """The delay of scrubbing at a start. It loads NumPy, which would slow the first requests."""
@@ -87,6 +101,11 @@ class Checkpoints:
         self.newest = START
         self.newest_bytes = 0
         self.log_bytes = self.log_records = 0
+        self._interval_records = (
+            SNAPSHOT_INTERVAL_RECORDS if isinstance(storage.log, SharedLog) else SNAPSHOT_LOG_RECORDS
+        )
+        self._now_s = asyncio.get_running_loop().time
+        self._captured_s = self._now_s()
         self.is_saving = False
         self.changed = asyncio.Event()
         self.upload_failure: RopewalkError | None = None
@@ -119,13 +138,27 @@ class Checkpoints:
             self.log_bytes >= max(self._every_bytes, self.newest_bytes)
             or self.log_records >= max(SNAPSHOT_LOG_RECORDS, self.newest_bytes // SNAPSHOT_BYTES_A_RECORD)
             or (self.log_records > 0 and (self._is_due_early or self._is_wanted()))
+            or (self.log_records >= self._interval_records and self._is_interval_over())
         )
+
+    def _is_interval_over(self) -> bool:
+        # Not the measured cost of the records: replicas must keep one pace, or they take over each other's uploads.
+        interval_s = max(SNAPSHOT_INTERVAL_S, self.newest_bytes / _INTERVAL_BYTES_A_SECOND)
+        is_worthwhile = self.log_records * _INTERVAL_BYTES_A_RECORD >= self.newest_bytes
+        return is_worthwhile and self._now_s() - self._captured_s >= interval_s
+
+    def note_replay(self, *, records: int, size: int) -> None:
+        """Count the records that a start has replayed. If they are many, the next start need not repeat them."""
+        self.log_records, self.log_bytes = records, size
+        if records >= self._interval_records:
+            self._captured_s = -math.inf
 
     def save(self, partition: Partition) -> Coroutine[object, object, None]:
         """Capture the state now, and return a coroutine that writes it, to be awaited or run as a task."""
         if self.hold is not None:
             self.hold.note_growth(self._log_name, partition.applied.position, self.log_bytes)
         self.log_bytes = self.log_records = 0
+        self._captured_s = self._now_s()
         self._is_due_early = False
         # A blob that comes later belongs to a later state.
         present = self._blob_names()

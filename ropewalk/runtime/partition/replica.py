@@ -135,8 +135,8 @@ class Replica:
             LOG.warning("%s: %s Using an older snapshot.", self.identity.log_name, damaged.reason)
         if self.partition.evaluating is not None:
             self.partition.evaluating.check_code(is_starting=True)
-        self.checkpoints.log_bytes = recovered.log_bytes
-        self.checkpoints.log_records = self.partition.read_through - recovered.position
+        replayed = self.partition.read_through - recovered.position
+        self.checkpoints.note_replay(records=replayed, size=recovered.log_bytes)
         for damaged in recovered.damaged:
             await self.storage.snapshots.remove(damaged.position)
             if damaged.file:

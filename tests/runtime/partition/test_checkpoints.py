@@ -12,9 +12,12 @@ from ropewalk.core.limits import SNAPSHOTS_KEPT
 from ropewalk.core.machine import Saved
 from ropewalk.core.partition import Partition
 from ropewalk.errors import Damaged
+from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.storage.engine import Storage
+from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.storage.urls import open_engine
+from ropewalk.testing.virtual_time import run_virtual
 from tests.runtime.counter import counter
 
 
@@ -151,3 +154,45 @@ def test_after_a_machine_that_could_not_be_saved_the_next_one_is_saved(
         assert await storage.snapshots.positions() == [0]
 
     run(url, body)
+
+
+@pytest.mark.parametrize(
+    ("is_shared", "state_mb", "records_a_second", "interval_s"),
+    [
+        (True, 0, 100, 20),
+        (True, 8, 100, 20),
+        (True, 0, 10, 100),
+        (True, 0, 1_000, 5),
+        (True, 100, 1_000, 200),
+        (True, 100, 20, 500),
+        (False, 0, 100, 50),
+        (False, 8, 100, 50),
+    ],
+)
+def test_snapshots_are_spaced_by_time_records_and_size(
+    *, is_shared: bool, state_mb: int, records_a_second: int, interval_s: int
+) -> None:
+    async def main() -> list[int]:
+        engine = SharedMemory().engine() if is_shared else open_engine("memory:")
+        checkpoints = Checkpoints(await engine.open("any", 0), every_bytes=2**26)
+        saved_at_s = []
+        for second in range(1, 2 * interval_s + 1):
+            await is_set_within(asyncio.Event(), 1.0)
+            checkpoints.newest_bytes = state_mb * 1_000_000
+            checkpoints.log_records += records_a_second
+            if checkpoints.is_due:
+                saved_at_s.append(second)
+                await checkpoints.save(Partition(counter()))
+        return saved_at_s
+
+    assert run_virtual(main()) == [interval_s, 2 * interval_s]
+
+
+@pytest.mark.parametrize(("records", "is_due"), [(999, False), (1_000, True)])
+def test_a_long_replay_in_a_cluster_is_saved_at_once(*, records: int, is_due: bool) -> None:
+    async def main() -> bool:
+        checkpoints = Checkpoints(await SharedMemory().engine().open("any", 0), every_bytes=2**26)
+        checkpoints.note_replay(records=records, size=records)
+        return checkpoints.is_due
+
+    assert run_virtual(main()) == is_due
