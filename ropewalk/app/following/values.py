@@ -40,7 +40,7 @@ class ColumnDecoder:
         self.names = self._class.stored_names
         self._converters = {name: each for name, hint in self._class.hints.items() if (each := _converter(hint))}
         self._binary = {name for name, hint in self._class.hints.items() if _has_bytes(hint)}
-        self._labels = {name: each for name, hint in self._class.hints.items() if (each := _enum_labels(hint))}
+        self._labels = {name: own for name, hint in self._class.hints.items() if (own := _enum_labels(hint))}
 
     def row_of(self, columns: Columns, before: Any = None) -> Any:
         """Return a validated row. A missing column keeps its value from `before`. Raises what validators raise."""
