@@ -10,6 +10,8 @@ import sqlalchemy as sa
 
 from ropewalk import App
 from ropewalk.app.following.messages import FollowState, SourceColumns
+from ropewalk.app.sql.layout import ColumnType, SqlLayout
+from ropewalk.app.sql.mirror import _State
 from tests.app.link.test_starts import status
 from tests.waiting import until_sync
 
@@ -89,3 +91,11 @@ def test_the_stored_form_of_a_source_is_read():
         b"\x83\xa6source\xa1s\xa6prefix\xc4\x00\xa7columns\x82\xa5types\x81\xa1a\xa4text\xa9has_names\x81\xa1a\xc3"
     )
     assert msgspec.msgpack.decode(stored, type=FollowState).columns == SourceColumns({"a": "text"}, {"a": True})
+
+
+def test_the_stored_forms_of_a_mirror_are_read():
+    state = b'{"format":2,"app":"a","salt":"","sources":{"Seat":{"types":{"a":"text"},"has_names":{"a":true}}}}'
+    assert msgspec.json.decode(state, type=_State).sources == {"Seat": SourceColumns({"a": "text"}, {"a": True})}
+    stored = b'{"columns":{"b":"padded text"},"key":["b"],"omitted":[],"indexes":{},"enum_names":{"a":{"1":"LOW"}}}'
+    layout = msgspec.json.decode(stored, type=SqlLayout)
+    assert (layout.columns, layout.enum_names) == ({"b": ColumnType.PADDED_TEXT}, {"a": {"1": "LOW"}})
