@@ -164,4 +164,5 @@ def _mirrored(database: sqlite3.Connection, schema: str) -> Iterator[MirrorColum
         notes = tables.notes.get(table, ValueNotes())
         for name, kind in layout.columns.items():
             has_zones = notes.has_zones.get(name, False)
-            yield MirrorColumn(schema, table, name, kind, tuple(layout.key), name in notes.with_originals, has_zones)
+            held = ColumnType.FLOAT if kind is ColumnType.REAL else kind
+            yield MirrorColumn(schema, table, name, held, tuple(layout.key), name in notes.with_originals, has_zones)

@@ -36,6 +36,7 @@ class ColumnType(StrEnum):
     TEXT = "text"
     PADDED_TEXT = "padded text"
     INTEGER = "integer"
+    REAL = "real"
     FLOAT = "float"
     DECIMAL = "decimal"
     LONG_DECIMAL = "long decimal"
@@ -73,7 +74,11 @@ _OF_JSON: Final = {
     "number": ColumnType.FLOAT,
     "boolean": ColumnType.BOOLEAN,
 }
-_NUMBERS: Final = (ColumnType.INTEGER, ColumnType.FLOAT, ColumnType.DECIMAL)
+_NUMBERS: Final = (ColumnType.INTEGER, ColumnType.REAL, ColumnType.FLOAT, ColumnType.DECIMAL)
+_OF_SOURCE: Final = {
+    (ColumnType.TEXT, "bpchar"): ColumnType.PADDED_TEXT,
+    (ColumnType.FLOAT, "float4"): ColumnType.REAL,
+}
 _KEY_TYPES: Final = (ColumnType.TEXT, ColumnType.INTEGER, ColumnType.UUID, ColumnType.DATE)
 """The types whose values can be read from an encoded key, which is all that the log has of a deleted row."""
 
@@ -159,7 +164,7 @@ def _source_type(source: SourceColumns, field: str, declared: ColumnType) -> Col
     types = [source.types[field]] if field in source.types else [*source.types.values()]
     if declared is ColumnType.DATETIME and "timestamp" in types and "timestamptz" not in types:
         return ColumnType.NAIVE_DATETIME
-    return ColumnType.PADDED_TEXT if (declared, source.types.get(field)) == (ColumnType.TEXT, "bpchar") else declared
+    return _OF_SOURCE.get((declared, source.types.get(field, "")), declared)
 
 
 def _source_names(source: SourceColumns, table: TableSchema, field: str) -> dict[str, str]:

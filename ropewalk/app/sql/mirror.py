@@ -28,6 +28,7 @@ from ropewalk.app.exports.copies import AppCopy, on_copy
 from ropewalk.app.exports.export import check_distinct
 from ropewalk.app.following.messages import SourceColumns, stored_link
 from ropewalk.app.partitions.undelivered import UndeliveredCommit
+from ropewalk.app.sql.changed_columns import changed_columns
 from ropewalk.app.sql.changes import ChangeReader, ChangeStream, LogPositions
 from ropewalk.app.sql.layout import (
     KEY,
@@ -471,6 +472,8 @@ class SqlMirror:
         layouts, versions = self._layouts(schemas.values()), {log: _versions(each) for log, each in schemas.items()}
         for name in layouts:
             self._target.has_table(name)
+            if name in state.sources and (news := changed_columns(name, layouts[name], state.sources[name])):
+                self._on_news(news)
         staged = state.staged
         if staged and (staged.layouts, staged.versions, staged.with_private) == (
             layouts,

@@ -8,6 +8,7 @@ Checked by: tests/app/sql/test_mirror.py, tests/app/sql/test_guest.py
 """
 
 import re
+import struct
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
@@ -52,6 +53,7 @@ _TYPES: Final = {
     ColumnType.TEXT: "text",
     ColumnType.PADDED_TEXT: "bpchar",
     ColumnType.INTEGER: "bigint",
+    ColumnType.REAL: "real",
     ColumnType.FLOAT: "double precision",
     ColumnType.DECIMAL: "numeric",
     ColumnType.LONG_DECIMAL: "numeric",
@@ -81,6 +83,11 @@ def _numeric(value: object) -> str:
     return "NaN" if "NaN" in text else text
 
 
+def _real(value: object) -> float:
+    """Round as the moved table's column did. Raises OverflowError for a number that it couldn't hold."""
+    return float(struct.unpack("<f", struct.pack("<f", CONVERTERS[ColumnType.FLOAT](value)))[0])
+
+
 def _timestamp(value: object) -> str:
     try:
         return str(CONVERTERS[ColumnType.DATETIME](value))
@@ -97,6 +104,7 @@ def _without_nul(json: str) -> str:
 
 _CONVERTERS: Final = {
     **CONVERTERS,
+    ColumnType.REAL: _real,
     ColumnType.DECIMAL: _numeric,
     ColumnType.LONG_DECIMAL: _numeric,
     ColumnType.DATETIME: _timestamp,

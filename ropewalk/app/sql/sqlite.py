@@ -46,6 +46,7 @@ _SETTINGS: Final = (
 
 _TYPES: Final = dict.fromkeys(ColumnType, "TEXT") | {
     ColumnType.INTEGER: "INTEGER",
+    ColumnType.REAL: "REAL",
     ColumnType.FLOAT: "REAL",
     # Not NUMERIC, which would store 9.00 as an integer, so that half of it would be 4.
     ColumnType.DECIMAL: "REAL",
@@ -81,6 +82,7 @@ _CONVERTERS: Final[dict[ColumnType, Callable[[Any], Any]]] = {
     **CONVERTERS,
     ColumnType.DECIMAL: _decimal,
     ColumnType.INTEGER: partial(_number, ColumnType.INTEGER),
+    ColumnType.REAL: partial(_number, ColumnType.FLOAT),
     ColumnType.FLOAT: partial(_number, ColumnType.FLOAT),
     ColumnType.DURATION: _seconds,
 }
