@@ -80,12 +80,12 @@ def link(
                 action = administration.resume if resume else administration.install
                 asyncio.run(action(url, app.name, app.code, force=force))
         result = asyncio.run(administration.read_status(url, app.name, app.code, expects_node=status))
-    print_result(result, _described(result, name), as_json=as_json)
+    print_result(result, _described(result, name, lists_parts=status), as_json=as_json)
     if result.problems:
         raise SystemExit(1)
 
 
-def _described(status: "LinkStatus", name: str) -> str:
+def _described(status: "LinkStatus", name: str, *, lists_parts: bool) -> str:
     oldest = "" if status.oldest_age_s is None else f", the oldest for {status.oldest_age_s:,.1f} s"
     delivered = f"{status.delivered_at:%F %T} UTC" if status.delivered_at else ""
     lines = [
@@ -94,6 +94,9 @@ def _described(status: "LinkStatus", name: str) -> str:
         f"Waiting:        {status.calls:,} calls and {status.changes:,} changes{oldest}",
         f"Last delivery:  {delivered or f'none. Run `ropewalk serve {name} --link DATABASE`.'}",
     ]
+    for table, parts in status.left_behind.items() if lists_parts else ():
+        lines.append(f"If you move {table}, the app doesn't get these. Declare or check there those that you need:")
+        lines += [f"  {each}" for each in parts]
     if status.other_tables:
         lines.append(
             f"This code doesn't follow {', '.join(status.other_tables)}. Those triggers stay while the deployed app "

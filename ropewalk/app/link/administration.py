@@ -16,6 +16,7 @@ from ropewalk.app.following.messages import FollowedTable, LinkState, followed_t
 from ropewalk.app.link.database import LinkedDatabase, TableBusy, open_database
 from ropewalk.app.link.ddl import capture_function, installation_sql, removal_sql
 from ropewalk.app.link.freeze import freeze_sql
+from ropewalk.app.link.left_behind import left_behind
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
 from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
 from ropewalk.app.registry import Registry
@@ -39,6 +40,8 @@ class LinkStatus(msgspec.Struct, frozen=True):
     problems: list[str]
     other_tables: list[str] = []
     """The tables that have the link's triggers, although the code doesn't follow them."""
+    left_behind: dict[str, list[str]] = {}
+    """The parts of each followed table that a move would not take to the app."""
 
 
 async def install(url: str, app: str, code: Registry, *, force: bool = False) -> None:
@@ -92,6 +95,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             f"FROM {schema}.outbox"
         )
         problems = await _unfollowed_problems(outbox, code, with_changes=False)
+        parts = await _left_behind(database, sources, code)
         [[others]] = await database.run(
             "SELECT ARRAY(SELECT DISTINCT tgrelid::regclass::text FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid "
             f"WHERE pronamespace = '{schema}'::regnamespace AND starts_with(proname, 'capture_') AND tgparentid = 0 "
@@ -108,7 +112,9 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             problems.append(f"The oldest entry has waited for {age_s:,.0f} s. Check that the app runs with --link.")
         problems += [unfit_problem(*each) for each in unfit.items()]
     tables, delivered_at = [source.table.source for source in sources], msgspec.convert(delivered, datetime | None)
-    return LinkStatus(f"{schema}.outbox", tables, calls, changes, age_s, delivered_at, head.resumes, problems, others)
+    return LinkStatus(
+        f"{schema}.outbox", tables, calls, changes, age_s, delivered_at, head.resumes, problems, others, parts
+    )
 
 
 async def move_problems(
@@ -145,6 +151,22 @@ async def freeze(url: str, app: str, tables: Sequence[FollowedTable]) -> list[st
         if writable := [source for source in sources if not source.is_frozen]:
             await _run_ddl(database, freeze_sql(schema, app, writable))
     return [source.table.source for source in writable]
+
+
+async def read_left_behind(
+    url: str, app: str, tables: Sequence[FollowedTable], code: Registry
+) -> dict[str, list[str]]:
+    """Return the parts of moving tables that the code doesn't take over, by source."""
+    async with open_database(url) as database:
+        sources = [await inspect_source(database, link_schema(app), each) for each in tables]
+        return await _left_behind(database, sources, code)
+
+
+async def _left_behind(
+    database: LinkedDatabase, sources: Sequence[SourceTable], code: Registry
+) -> dict[str, list[str]]:
+    parts = {each.table.source: await left_behind(database, each, code.tables[each.table.name]) for each in sources}
+    return {name: each for name, each in parts.items() if each}
 
 
 def _is_copy_due(head: OutboxHead, source: SourceTable) -> bool:

@@ -10,8 +10,10 @@ import re
 from collections.abc import Collection
 from typing import Final
 
-from ropewalk.app.link.ddl import LOCK, digest, literal
+from ropewalk.app.link.database import LinkedDatabase
+from ropewalk.app.link.ddl import IS_FROZEN, LOCK, digest, literal
 from ropewalk.app.link.sources import SourceTable
+from ropewalk.app.sql.target import MARK
 
 _FREEZE: Final = """
 DROP FUNCTION IF EXISTS {function} CASCADE;
@@ -32,6 +34,17 @@ DO $ropewalk$ BEGIN
 END $ropewalk$;
 """
 
+_WRITABLE: Final = f"""
+SELECT name FROM unnest(%(sources)s::text[]) AS name, pg_class root
+WHERE root.oid = coalesce(to_regclass(quote_ident(name)), (
+        SELECT oid FROM pg_class WHERE relname = btrim(split_part(name, '.', 2), '"')
+        AND btrim(relnamespace::regnamespace::text, '"') = btrim(split_part(name, '.', 1), '"')))
+    AND relkind IN ('r', 'p') AND NOT {IS_FROZEN.format(relation="root.oid")}
+    AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = root.oid AND conname = '{MARK}')
+ORDER BY 1
+"""
+"""A mirror may have taken the name of a dropped table. `to_regclass` would fail without access to a named schema."""
+
 
 def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
     """Return the script that freezes these tables."""
@@ -43,10 +56,18 @@ def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
             trigger=f"_ropewalk_{digest(function)}",
             relation=source.relation,
             message=literal(f"The table {name} has moved to the Ropewalk app {app}, and is read-only here."),
-            hint=literal(f"Call a command of the app. To take the table back: DROP FUNCTION {function} CASCADE"),
+            hint=literal(
+                "Call a command of the app. These rows are stale, so to take the table back, stop the app, and copy "
+                f"its rows here in one transaction with: DROP FUNCTION {function} CASCADE"
+            ),
         )
     names = ", ".join(literal(source.table.source) for source in sources)
     return script + _REFUSE_CHANGES.format(schema=schema, sources=names)
+
+
+async def writable_tables(database: LinkedDatabase, sources: Collection[str]) -> list[str]:
+    """Return those of the moved tables that still exist, and are not frozen."""
+    return [name for [name] in await database.run(_WRITABLE, sources=[*sources])] if sources else []
 
 
 def _function(schema: str, source: str) -> str:

@@ -80,6 +80,13 @@ class LinkReceiver:
         self._limit = LINK_STEP_ENTRIES
         self.state = LinkState(StoredLink())
 
+    @property
+    def moved_sources(self) -> list[str]:
+        """The sources of the tables that the app has taken over, unless another table follows them."""
+        owned = {name for name, each in self._code.tables.items() if not each.follows}
+        sources = {each.source for name, each in self.state.stored.tables.items() if name in owned}
+        return sorted(sources - self._decoders.keys())
+
     async def read(self) -> LinkState:
         """Return the stored state. Raises Rejected while a node runs a release without links."""
         logs = {each.log_name for each in self._node.partitions}

@@ -22,6 +22,7 @@ from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkedCall
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.ddl import capture_function
+from ropewalk.app.link.freeze import writable_tables
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, new_token
 from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
@@ -75,6 +76,7 @@ class _OutboxRelay:
         self._logged = self._catalog = ""
         self._has_copied = False
         self._unfit: Mapping[str, int] | None = None
+        self._unfrozen: dict[str, Finding] = {}
 
     def findings(self) -> Iterator[Finding]:
         yield self._outage or Finding(
@@ -89,6 +91,7 @@ class _OutboxRelay:
         for name, source in self._sources.items():
             if source.problem:
                 yield Finding.from_text("link", f"{self._app}/{name}", source.problem)
+        yield from self._unfrozen.values()
 
     def note_failure(self, error: RopewalkError) -> None:
         if isinstance(error, NotLinked):
@@ -113,6 +116,7 @@ class _OutboxRelay:
         while True:
             agrees = await self._agree(outbox)
             are_stored = agrees and (are_stored or await outbox.store_used_functions(functions))
+            await self._check_freezes(outbox)
             if agrees and await self._check_tables(outbox):
                 await self._report_unfit(outbox)
                 await self._relay_for(outbox, _CHECK_S)
@@ -165,6 +169,22 @@ class _OutboxRelay:
             if not source.problem and (has_gap or name in self._receiver.state.uncopied):
                 await self._copy(outbox, source, has_gap=has_gap)
         return True
+
+    async def _check_freezes(self, outbox: LinkOutbox) -> None:
+        """Report the moved tables that can have a second writer."""
+        unfrozen = {
+            name: Finding(
+                "link",
+                f"{self._app}/{name}",
+                f"The table {name} has moved to {self._app}, but PostgreSQL accepts writes to it.",
+                "It is not frozen, and neither side sees the other's changes.",
+                "Check it for new writes, then freeze or drop it. To take it back, stop the app first.",
+            )
+            for name in await writable_tables(outbox.database, self._receiver.moved_sources)
+        }
+        for name in sorted(unfrozen.keys() - self._unfrozen.keys()):
+            LOG.warning("%s", unfrozen[name].text)
+        self._unfrozen = unfrozen
 
     async def _report_unfit(self, outbox: LinkOutbox) -> None:
         """Log a table's first unfit rows, without the reasons, which may quote values."""

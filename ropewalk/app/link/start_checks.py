@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 from ropewalk.app.following.messages import FollowedTable, LinkState, StoredLink, is_restored, stored_link
 from ropewalk.app.following.rows import needs_copy
 from ropewalk.app.machine import AppMachine
+from ropewalk.app.registry import Registry
 from ropewalk.core.attention import Finding
 from ropewalk.errors import NotAccepted, Rejected, sentence
 
@@ -41,7 +42,7 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
             "To move the rows as they are, use app.table(…, accept_stale=True)."
         )
     if checked and url:
-        await _freeze(machine.name, checked, url)
+        await _freeze(machine.name, checked, url, code)
     if names := ", ".join(each.name for each in tables if each not in checked):
         LOG.warning("%s takes over %s with accept_stale, so the rows may be stale.", machine.name, names)
 
@@ -69,10 +70,11 @@ async def _obstacle(machine: AppMachine, tables: Sequence[FollowedTable], url: s
     return " ".join([*problems, action]) if problems else ""
 
 
-async def _freeze(app: str, tables: Sequence[FollowedTable], url: str) -> None:
-    from ropewalk.app.link.administration import freeze
+async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Registry) -> None:
+    from ropewalk.app.link.administration import freeze, read_left_behind
 
     try:
+        parts = await read_left_behind(url, app, tables, code)
         frozen = await freeze(url, app, tables)
     except (NotAccepted, Rejected) as error:
         raise Rejected(
@@ -85,6 +87,13 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str) -> None:
         ) from error
     if frozen:
         LOG.warning("%s takes over %s. From now on, PostgreSQL refuses writes there.", app, ", ".join(frozen))
+    for name, each in parts.items():
+        LOG.warning(
+            "The move of %s leaves behind %s. In %s, only its own indexes, validators and commands enforce rules.",
+            name,
+            "; ".join(each),
+            app,
+        )
 
 
 def local_links(node: "Node") -> Iterator[StoredLink]:

@@ -11,7 +11,10 @@ import pytest
 from ropewalk import App
 from ropewalk.app.following.messages import followed_tables, stored_link
 from ropewalk.app.link.administration import freeze, install, read_status, remove, resume
+from ropewalk.app.link.database import open_database
+from ropewalk.app.link.freeze import writable_tables
 from ropewalk.app.link.start_checks import local_links
+from ropewalk.app.sql.target import MARK
 from ropewalk.errors import Rejected
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
@@ -118,6 +121,54 @@ def test_a_move_freezes_its_source_until_it_is_taken_back(team, app, engine):
             team(write)
     team("DELETE FROM shop")
     team(f"{refusal.value.diag.message_hint.partition(': ')[2]}; {UPDATE}")
+
+
+def test_a_lifted_freeze_needs_attention(team, engine, caplog):
+    async def main():
+        async with rentals(follows=None).open(engine, link=team.url) as node:
+
+            def is_listed():
+                return "PostgreSQL accepts writes" in str(node.cluster.attention.entries())
+
+            team("DROP FUNCTION ropewalk_link_rentals.frozen_customer CASCADE")
+            await until(is_listed, every_s=0.05)
+            team(FREEZE)
+            await until(lambda: not is_listed(), every_s=0.05)
+
+    asyncio.run(main())
+    assert caplog.text.count("PostgreSQL accepts writes") == 1
+
+
+def test_a_view_or_a_mirror_with_the_old_name_is_no_second_writer(team):
+    async def main():
+        async with open_database(team.url) as database:
+            return await writable_tables(database, ["a b", "gone x", "mirrored", "viewed", 'sales."Seat"', "no.seat"])
+
+    team('CREATE TABLE "a b" (); CREATE SCHEMA sales; CREATE TABLE sales."Seat" (); CREATE VIEW viewed AS SELECT 1')
+    team(f"CREATE TABLE mirrored (CONSTRAINT {MARK} CHECK (true))")
+    assert asyncio.run(main()) == ["a b", 'sales."Seat"']
+
+
+def test_the_rules_and_columns_that_a_move_leaves_behind_are_named(team, app, engine, caplog):
+    team(f"""{AUDIT}; CREATE TABLE shop (id int PRIMARY KEY, boss int REFERENCES customer);
+        ALTER TABLE customer ALTER name TYPE varchar(9) COLLATE "C", ADD UNIQUE (name) INCLUDE (id),
+        ADD CHECK (id > 0), ADD CONSTRAINT implied UNIQUE (id, name), ADD shop int REFERENCES shop""")
+    catch_up(team, app, engine)
+    parts = [
+        "the CHECK customer_id_check",
+        "the collation of name",
+        "the column secret",
+        "the column shop",
+        "the foreign key customer_shop_fkey",
+        "the foreign key shop_boss_fkey of shop",
+        "the trigger audit",
+        "the type character varying(9) of name",
+    ]
+    assert status(team, app).left_behind == {"customer": [*parts, "the unique index customer_name_id_key"]}
+    moved = App("rentals")
+    moved.table(app.code.tables["Customer"].row_type).index("name", unique=True)
+    with moved.open(engine, link=team.url):
+        assert f"leaves behind {'; '.join(parts)}. " in caplog.text
 
 
 def test_a_change_just_before_the_freeze_undoes_it_and_so_does_the_removal_of_the_link(team, app):
