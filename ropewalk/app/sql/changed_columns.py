@@ -14,7 +14,8 @@ from ropewalk.app.sql.layout import ColumnType, SqlLayout
 _EQUIVALENTS: Final = {
     ColumnType.TEXT: ("text", "varchar"),
     ColumnType.PADDED_TEXT: ("bpchar",),
-    ColumnType.INTEGER: ("int2", "int4", "int8"),
+    ColumnType.INTEGER_32: ("int2", "int4"),
+    ColumnType.INTEGER: ("int8",),
     ColumnType.REAL: ("float4",),
     ColumnType.FLOAT: ("float8",),
     ColumnType.DECIMAL: ("numeric",),
@@ -38,6 +39,7 @@ def changed_columns(table: str, layout: SqlLayout, source: SourceColumns) -> str
         _change(column, old, kind)
         for column, kind in layout.columns.items()
         if (old := source.types.get(column)) and old not in _EQUIVALENTS.get(kind, ())
+        if not (column in layout.key and kind is ColumnType.INTEGER)
     ]
     return f"Check the reports that read {table} instead of its old table. {' '.join(changes)}" if changes else ""
 
@@ -45,5 +47,6 @@ def changed_columns(table: str, layout: SqlLayout, source: SourceColumns) -> str
 def _change(column: str, old: str, kind: ColumnType) -> str:
     if old in ("json", "jsonb") and kind is ColumnType.JSON:
         return f"In `{column}`, JSON's null is NULL, an untyped 2.50 is 2.5, and a class has only its own members."
+    shown = "bigint" if kind is ColumnType.INTEGER else kind
     before = "was an array" if old.startswith("_") else f"had the type {old}"
-    return f"`{column}` {before}, and now sorts and compares as {kind}."
+    return f"`{column}` {before}, and now sorts, compares and computes as {shown}."

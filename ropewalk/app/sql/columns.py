@@ -12,7 +12,7 @@ import msgspec
 
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.decimals import ExactArithmetic
-from ropewalk.app.sql.layout import STATUS, VALUES, ColumnType, SqlLayout
+from ropewalk.app.sql.layout import STATUS, VALUES, WIDE_TYPES, ColumnType, SqlLayout
 from ropewalk.app.sql.stand_ins import StandIns
 from ropewalk.app.sql.tokens import SqlToken, Tokens, aliases, call_of, flattened, operand_at, parse
 from ropewalk.app.sql.values import ValueNotes
@@ -164,5 +164,5 @@ def _mirrored(database: sqlite3.Connection, schema: str) -> Iterator[MirrorColum
         notes = tables.notes.get(table, ValueNotes())
         for name, kind in layout.columns.items():
             has_zones = notes.has_zones.get(name, False)
-            held = ColumnType.FLOAT if kind is ColumnType.REAL else kind
+            held = WIDE_TYPES.get(kind, kind)
             yield MirrorColumn(schema, table, name, held, tuple(layout.key), name in notes.with_originals, has_zones)

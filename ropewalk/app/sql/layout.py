@@ -35,6 +35,7 @@ class ColumnType(StrEnum):
 
     TEXT = "text"
     PADDED_TEXT = "padded text"
+    INTEGER_32 = "32-bit integer"
     INTEGER = "integer"
     REAL = "real"
     FLOAT = "float"
@@ -74,11 +75,15 @@ _OF_JSON: Final = {
     "number": ColumnType.FLOAT,
     "boolean": ColumnType.BOOLEAN,
 }
-_NUMBERS: Final = (ColumnType.INTEGER, ColumnType.REAL, ColumnType.FLOAT, ColumnType.DECIMAL)
+_NUMBERS: Final = (ColumnType.INTEGER, ColumnType.FLOAT, ColumnType.DECIMAL)
 _OF_SOURCE: Final = {
     (ColumnType.TEXT, "bpchar"): ColumnType.PADDED_TEXT,
     (ColumnType.FLOAT, "float4"): ColumnType.REAL,
+    (ColumnType.INTEGER, "int2"): ColumnType.INTEGER_32,
+    (ColumnType.INTEGER, "int4"): ColumnType.INTEGER_32,
 }
+WIDE_TYPES: Final = {ColumnType.INTEGER_32: ColumnType.INTEGER, ColumnType.REAL: ColumnType.FLOAT}
+"""The types that a moved table's narrow columns have in SQLite, and after a value that doesn't fit."""
 _KEY_TYPES: Final = (ColumnType.TEXT, ColumnType.INTEGER, ColumnType.UUID, ColumnType.DATE)
 """The types whose values can be read from an encoded key, which is all that the log has of a deleted row."""
 
@@ -134,11 +139,12 @@ def layout_of(
         if with_private or name not in private:
             kind = _declared_type(table, name)
             if source is not None:
-                kind = _source_type(source, field, kind)
+                if not (kind is ColumnType.INTEGER and field in table.key):
+                    kind = _source_type(source, field, kind)
                 if members := _source_names(source, table, field):
                     enum_names[name], kind = members, ColumnType.TEXT if table.types[name] == ["enum"] else kind
             while f"{name}: {kind}" in widenings:
-                kind = ColumnType.LONG_DECIMAL if kind in _NUMBERS else ColumnType.TEXT
+                kind = WIDE_TYPES.get(kind, ColumnType.LONG_DECIMAL if kind in _NUMBERS else ColumnType.TEXT)
             columns[name] = kind
     omitted = sorted({*names.values(), *(path for path in table.fields if "." not in path)} - columns.keys())
     key = [names[field] for field in table.key]

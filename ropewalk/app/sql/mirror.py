@@ -35,6 +35,7 @@ from ropewalk.app.sql.layout import (
     STATUS,
     VALUES,
     VALUES_LAYOUT,
+    WIDE_TYPES,
     ColumnType,
     IndexColumns,
     Misfit,
@@ -201,7 +202,7 @@ class SqlMirror:
             f"{name}.{column}"
             for name, layout in sorted(live.layouts.items())
             for column in (sorted(live.notes[name].with_originals) if name in live.notes else ())
-            if layout.columns.get(column) in (ColumnType.DECIMAL, ColumnType.INTEGER, ColumnType.FLOAT)
+            if layout.columns.get(column) in (ColumnType.DECIMAL, ColumnType.INTEGER, ColumnType.FLOAT, *WIDE_TYPES)
         )
         return listed and (
             f"SQLite rounds the numbers of over 15 digits in {listed}. Read all their digits with `ropewalk sql`, or "

@@ -52,6 +52,7 @@ _TRIGGERS: Final = "tgrelid = to_regclass($1) AND NOT tgisinternal AND tgenabled
 _TYPES: Final = {
     ColumnType.TEXT: "text",
     ColumnType.PADDED_TEXT: "bpchar",
+    ColumnType.INTEGER_32: "integer",
     ColumnType.INTEGER: "bigint",
     ColumnType.REAL: "real",
     ColumnType.FLOAT: "double precision",
@@ -83,6 +84,12 @@ def _numeric(value: object) -> str:
     return "NaN" if "NaN" in text else text
 
 
+def _integer_32(value: object) -> int:
+    if not isinstance(value, int) or not -(2**31) <= value < 2**31:
+        raise ValueError("not a 32-bit integer")
+    return int(value)
+
+
 def _real(value: object) -> float:
     """Round as the moved table's column did. Raises OverflowError for a number that it couldn't hold."""
     return float(struct.unpack("<f", struct.pack("<f", CONVERTERS[ColumnType.FLOAT](value)))[0])
@@ -104,6 +111,7 @@ def _without_nul(json: str) -> str:
 
 _CONVERTERS: Final = {
     **CONVERTERS,
+    ColumnType.INTEGER_32: _integer_32,
     ColumnType.REAL: _real,
     ColumnType.DECIMAL: _numeric,
     ColumnType.LONG_DECIMAL: _numeric,

@@ -45,6 +45,7 @@ _SETTINGS: Final = (
 )
 
 _TYPES: Final = dict.fromkeys(ColumnType, "TEXT") | {
+    ColumnType.INTEGER_32: "INTEGER",
     ColumnType.INTEGER: "INTEGER",
     ColumnType.REAL: "REAL",
     ColumnType.FLOAT: "REAL",
@@ -81,6 +82,7 @@ def _number(kind: ColumnType, value: object) -> Any:
 _CONVERTERS: Final[dict[ColumnType, Callable[[Any], Any]]] = {
     **CONVERTERS,
     ColumnType.DECIMAL: _decimal,
+    ColumnType.INTEGER_32: partial(_number, ColumnType.INTEGER),
     ColumnType.INTEGER: partial(_number, ColumnType.INTEGER),
     ColumnType.REAL: partial(_number, ColumnType.FLOAT),
     ColumnType.FLOAT: partial(_number, ColumnType.FLOAT),

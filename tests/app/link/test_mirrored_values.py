@@ -38,6 +38,7 @@ class Seat:
     several: list[State]
     at: datetime
     code: str
+    cents: int
     score: float
     extra: dict | None
     unused: State | None = None
@@ -53,6 +54,7 @@ SEATS = sa.Table(
     sa.Column("several", sa.ARRAY(sa.Enum(State))),
     sa.Column("at", sa.DateTime),
     sa.Column("code", sa.CHAR(4)),
+    sa.Column("cents", sa.Integer),
     sa.Column("score", sa.REAL),
     sa.Column("extra", sa.JSON),
     sa.Column("unused", sa.Enum(State)),
@@ -68,7 +70,7 @@ def tickets(follows):
         del seats[Tier.LOW]
         seat = seats[Tier.HIGH]
         seat.native = seat.plain = seat.unused = State.SOLD
-        seat.score = 1e-50
+        seat.score, seat.cents = 1e-50, 2**31
 
     return app, sell
 
@@ -76,7 +78,7 @@ def tickets(follows):
 def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
     with sa.create_engine(team.url.replace("://", "+psycopg://"), poolclass=sa.NullPool).begin() as connection:
         SEATS.metadata.create_all(connection)
-        values = *[State.FREE] * 3, [*State], datetime.fromisoformat("2027-01-01T12:00"), "ab", 0.3, None
+        values = *[State.FREE] * 3, [*State], datetime.fromisoformat("2027-01-01T12:00"), "ab", 199, 0.3, None
         connection.execute(SEATS.insert(), [vars(Seat(tier, *values)) for tier in Tier])
     team("SET TimeZone = 'Asia/Tokyo'")
     with (app := team.link(tickets("seats")[0])).open(f"sqlite:{tmp_path}", link=team.url, partitions=2):
@@ -84,11 +86,13 @@ def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
     app, sell = tickets(None)
     with app.open(f"sqlite:{tmp_path}", link=team.url, mirror=team.url):
         until_sync(lambda: team("SELECT to_regclass('seat')") != [[None]], every_s=0.05)
-        report = "SELECT to_jsonb(t), code = 'ab', score > 0.3 FROM {} t ORDER BY 1"
+        report = "SELECT to_jsonb(t), code = 'ab', score > 0.3, sum(cents) OVER () / 100 FROM {} t ORDER BY 1"
         assert team(report.format("seat")) == team(report.format("seats"))
         sell.call_sync()
-        until_sync(lambda: len(team("TABLE seat")) == 1, every_s=0.05)
-    assert team("SELECT tier, native, plain, unused, score FROM seat") == [["HIGH", "SOLD", "SOLD", "SOLD", 0]]
+        until_sync(lambda: team("SELECT count(*) FROM seat") == [[1]], every_s=0.05)
+    assert team("SELECT tier, native, plain, unused, score, cents FROM seat") == [
+        ["HIGH", "SOLD", "SOLD", "SOLD", 0, 2**31]
+    ]
     news = next(each for each in caplog.messages if "Check the reports" in each)
     assert {*news.split("`")[1::2]} == {"tier", "native", "by_value", "several", "extra", "unused"}
 
@@ -106,4 +110,4 @@ def test_the_stored_forms_of_a_mirror_are_read():
     stored = b'{"columns":{"b":"padded text"},"key":["b"],"omitted":[],"indexes":{},"enum_names":{"a":{"1":"LOW"}}}'
     layout = msgspec.json.decode(stored, type=SqlLayout)
     assert (layout.columns, layout.enum_names) == ({"b": ColumnType.PADDED_TEXT}, {"a": {"1": "LOW"}})
-    assert ColumnType("real") is ColumnType.REAL
+    assert [*map(ColumnType, ["real", "32-bit integer"])] == [ColumnType.REAL, ColumnType.INTEGER_32]

@@ -165,7 +165,7 @@ def test_the_rules_and_columns_that_a_move_leaves_behind_are_named(team, app, en
         "the type character varying(9) of name",
     ]
     assert status(team, app).left_behind == {"customer": [*parts, "the unique index customer_name_id_key"]}
-    moved = App("rentals")
+    moved = App("rentals", dropped=["Rental"])
     moved.table(app.code.tables["Customer"].row_type).unique("name")
     with moved.open(engine, link=team.url):
         assert f"leaves behind {'; '.join(parts)}. " in caplog.text
