@@ -46,6 +46,7 @@ from ropewalk.coordination.jobs.messages import (
     JobView,
     QueueSettings,
     Reply,
+    UnstorableResult,
 )
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import checksum
@@ -444,7 +445,7 @@ class Job(QueuedFunction[P, R]):
             encoded = self.results.encode(result)
         except INVALID as error:
             mistake = f"{self.name} ran, but its result doesn't fit its return annotation: {reason_of(error)}."
-            raise Rejected(f"{self.line}: {mistake}") from error
+            raise UnstorableResult(f"{self.line}: {mistake}") from error
         return encoded
 
 

@@ -161,7 +161,11 @@ def _job_kinds(code: Registry) -> list[JobKind]:
     """Return a kind for each job and each command with a schedule, and one for internal commands as steps."""
     kinds = [
         JobKind(
-            job.settings, _with_backend(code, partial(_handle_job, job)), job.timeout_s, encode_refusal=encode_refusal
+            job.settings,
+            _with_backend(code, partial(_handle_job, job)),
+            job.timeout_s,
+            encode_refusal=encode_refusal,
+            runs_to_end=partial(_is_step_in_thread, job),
         )
         for job in code.jobs.values()
     ]
@@ -174,6 +178,11 @@ def _job_kinds(code: Registry) -> list[JobKind]:
     if code.workflows and any(each.is_internal for each in code.commands.values()):
         kinds.append(JobKind(COMMAND_STEPS, handler, needs_node=True, encode_refusal=encode_refusal))
     return kinds
+
+
+def _is_step_in_thread(job: Job[Any, Any], id_: str) -> bool:
+    """Return True if a run must wait for a cancelled job's thread, or else might undo the step before its effect."""
+    return not (job.is_async or is_job_id(id_))
 
 
 async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | None = None) -> bytes:

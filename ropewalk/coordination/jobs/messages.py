@@ -13,6 +13,7 @@ import msgspec
 from ropewalk.coordination.jobs import limits
 from ropewalk.core.json_layouts import LayoutNode
 from ropewalk.core.refusals import Refused
+from ropewalk.errors import Rejected
 
 READY: Final = "ready/"
 """The subject prefix of the event that a queue has jobs to lease, after it had none. Its name follows."""
@@ -290,6 +291,10 @@ class Moved(msgspec.Struct, frozen=True, tag=True):
     """A redirect from partition 0, which has done nothing: the partitions of all queues that have left it."""
 
     queues: dict[str, int]
+
+
+class UnstorableResult(Rejected):
+    """A job has run, but its result can't be stored. The class's name begins the job's error, and so is stored."""
 
 
 class JobEnded(msgspec.Struct, frozen=True, tag="job_ended", gc=False):

@@ -32,7 +32,15 @@ from ropewalk.coordination.jobs.limits import (
     POLL_BYTES,
     WORKER_LISTED_S,
 )
-from ropewalk.coordination.jobs.messages import AttemptOutcome, AttemptResult, LeasedJob, Poll, Polled, QueueSettings
+from ropewalk.coordination.jobs.messages import (
+    AttemptOutcome,
+    AttemptResult,
+    LeasedJob,
+    Poll,
+    Polled,
+    QueueSettings,
+    UnstorableResult,
+)
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, described
 from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
@@ -75,7 +83,8 @@ class JobKind(msgspec.Struct, frozen=True):
 
     Without `has_grace`, a stopping worker hands its jobs back at once. With `needs_node`, nodes run it even if they
     leave other jobs to workers. `encode_refusal` returns the JSON that is stored as a rejected job's result.
-    `weight` is how much a running job counts against the worker's concurrency.
+    `weight` is how much a running job counts against the worker's concurrency. `runs_to_end` tells, for a job's id,
+    whether its cancellation must wait for the handler, because that can't stop the work.
     """
 
     settings: QueueSettings
@@ -85,6 +94,7 @@ class JobKind(msgspec.Struct, frozen=True):
     needs_node: bool = False
     encode_refusal: Callable[[Rejected], bytes] = lambda _: b""
     weight: float = 1.0
+    runs_to_end: Callable[[str], bool] = lambda _: False
 
 
 @asynccontextmanager
@@ -129,6 +139,7 @@ class Worker:
         self._loop = asyncio.get_running_loop()
         self._running: dict[tuple[str, int], tuple[LeasedJob, asyncio.Task[None]]] = {}
         self._stopped: dict[tuple[str, int], AttemptResult] = {}
+        self._cancelled: set[tuple[str, int]] = set()
         self._results: list[AttemptResult] = []
         self._has_news, self._is_idle, self._has_room = asyncio.Event(), asyncio.Event(), asyncio.Event()
         self._expiry: asyncio.TimerHandle | None = None
@@ -236,7 +247,10 @@ class Worker:
         for id_, attempt in polled.refused:
             LOG.warning("The result of attempt %d of the job %s is refused: its lease had ended.", attempt, id_)
         for held in polled.stop:
-            self._stop(held)
+            if held in self._running and self._kinds[self._running[held][0].queue].runs_to_end(held[0]):
+                self._cancelled.add(held)
+            else:
+                self._stop(held)
         if self._expiry is not None:
             self._expiry.cancel()
         # The queue has renewed the leases after this poll was sent, so they last at least until then.
@@ -289,7 +303,7 @@ class Worker:
                 raise
             report = self._failure(job, error, timeout_s=kind.timeout_s if timeout and timeout.expired() else None)
         del self._running[held]
-        self._results.append(report)
+        self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED) if held in self._cancelled else report)
 
     def _failure(self, job: LeasedJob, error: BaseException, *, timeout_s: float | None) -> AttemptResult:
         if (job.id, job.attempt) in self._stopped:
@@ -297,6 +311,8 @@ class Worker:
         if timeout_s is not None:
             error = TimeoutError(f"The attempt took more than {timeout_s:g} s.").with_traceback(error.__traceback__)
         elif isinstance(error, Rejected) and not isinstance(error, Failed):
+            if isinstance(error, UnstorableResult):
+                LOG.warning("The job %s (%s) is rejected: %s", job.id, job.queue, error)
             refusal, text = self._kinds[job.queue].encode_refusal(error), error_text(error, has_frames=False)
             return AttemptResult(job.id, job.attempt, AttemptOutcome.REJECTED, refusal, text)
         LOG.warning("The job %s (%s) failed at attempt %d: %s", job.id, job.queue, job.attempt, described(error))
@@ -308,6 +324,7 @@ class Worker:
             # It was cancelled before its first step.
             self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED))
         self._stopped.pop(held, None)
+        self._cancelled.discard(held)
         self._has_news.set()
         if not self._running:
             self._is_idle.set()
@@ -316,7 +333,9 @@ class Worker:
 def check_result_size(result: bytes) -> bytes:
     """Return a job's result. Raises Rejected if it is too large to store."""
     if len(result) > JOB_DATA_BYTES_MAX:
-        raise Rejected(f"The job ran, but its result has {len(result)} bytes. The limit is {JOB_DATA_BYTES_MAX}.")
+        raise UnstorableResult(
+            f"The job ran, but its result has {len(result)} bytes. The limit is {JOB_DATA_BYTES_MAX}."
+        )
     return result
 
 

@@ -78,6 +78,10 @@ _LINGER_MAX_S: Final = 30.0
 _End = tuple[What, bytes, str]
 """A step's outcome, its encoded result, and the reason if it did not succeed."""
 
+_REFUSED_AFTER_FAILURE: Final = (
+    "The step %s of the run %s was refused after a failed attempt, so it won't be undone. If that attempt may have "
+    "taken effect, raise another exception."
+)
 _NO_FAILURES: Final = Failures()
 _PAUSING: Final = (What.PAUSED, What.RESUMED, What.CANCELLED)
 _UNDER_WAY: Final = (State.RUNNING, State.PAUSED, State.COMPENSATING)
@@ -463,6 +467,8 @@ class _Run:
             try:
                 value = await self._workers.call(_bound(function, ask, what))
             except Rejected as error:
+                if failure and what.undo is not None and not undoes:
+                    LOG.warning(_REFUSED_AFTER_FAILURE, ask.name, self._id)
                 return What.REFUSED, self._workflow.stored_refusal(error), text_of(error)[:WORDS_CHARS_MAX]
             except BaseException as error:
                 # The supervisor: whatever a step raises, it may have been done. Some libraries raise no Exception.

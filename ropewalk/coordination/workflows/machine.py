@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import Issued, JobEnded, JobState
+from ropewalk.coordination.jobs.messages import Issued, JobEnded, JobState, UnstorableResult
 from ropewalk.coordination.workflows import dispatch, overdue, unclaimed
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
@@ -119,7 +119,8 @@ VERSION: Final = 5
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
 Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
-Since 5, a timeout can wait for answers in transit, and an answer keeps its `types`.
+Since 5, a timeout can wait for answers in transit, an answer keeps its `types`, and a step whose job has run is
+undone even if its result was rejected.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
@@ -656,6 +657,9 @@ def _job_ended(
         if ended.state is JobState.FAILED:
             error = f"Failed {ended.failures} times: {error}"
         elif ended.state is JobState.REJECTED:
+            if entry.version >= 5 and error.startswith(f"{UnstorableResult.__name__}: "):
+                # The step has taken effect, so it must be undone.
+                what, value = What.GAVE_UP, b""
             error = error.partition(": ")[2] or error
         if role != "step":
             what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
