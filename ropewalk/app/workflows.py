@@ -46,7 +46,7 @@ from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import issued_by, send_in_order
 from ropewalk.app.transactions.row_copies import UPGRADES
-from ropewalk.app.transactions.seeds import next_seed
+from ropewalk.app.transactions.seeds import next_seed, time_of
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.coordination.jobs.messages import Issued, JobState
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUN_ID_CHARS_MAX, STEP_CHARS_MAX
@@ -145,6 +145,7 @@ class Workflow(QueuedFunction[P, R]):
         self._check_options("`answer`")
         keyed_id = self.id_for(Options(key=checked_run_id(id)))
         command = self.command_of(self.answer_call(id, name, value), Options(caller=transaction.caller))
+        command = replace(cast(Answer, command), caused_ns=time_of(transaction.seed) or msgspec.UNSET)
         message = _message(self.app_name, replace(command, keyed_id=keyed_id, issued=issued_by(transaction)))
         send_in_order(transaction, id if self.code.is_run_id(id) else keyed_id, message)
 

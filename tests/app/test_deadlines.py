@@ -68,6 +68,11 @@ def subscribe() -> str:
 
 
 @app.command
+def approve_later(run: str, minutes: int) -> None:
+    approve.using(after=timedelta(minutes=minutes)).enqueue(run)
+
+
+@app.command
 def cancel(run: str) -> None:
     app.cancel(run)
 
@@ -137,6 +142,16 @@ async def test_an_acknowledged_answer_counts_after_an_outage_past_its_deadline(w
         assert [await run.result(timeout_s=60) for run in (other, raced, *answered)] == ["yes"] * 8
         assert [await run.result(timeout_s=60) for run in (late, direct)] == [None, None]
         assert await overdue(node) == []
+
+
+async def test_the_answer_of_an_enqueued_command_has_its_due_time(world):
+    async with world.open() as node:
+        runs = [await started(node, approval, "waiting") for _ in range(2)]
+        for run, minutes in zip(runs, (30, 90), strict=True):
+            await approve_later.call(run.id, minutes)
+    world.pass_deadline()
+    async with world.open():
+        assert [await run.result(timeout_s=60) for run in runs] == ["yes", None]
 
 
 async def test_an_overdue_wait_times_out_after_a_restart(world):

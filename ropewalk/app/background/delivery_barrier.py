@@ -13,6 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, cast
 
+from ropewalk.app.background.link_progress import wait_for_linked_calls
 from ropewalk.app.calls.rerouting import active_partitions
 from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
@@ -34,6 +35,8 @@ _PAUSES_S: Final = (0.002, 0.01, 0.05, 0.2)
 
 async def wait_for_answers(node: ServiceHandle, journal: ServiceHandle) -> None:
     """Wait until a journal has all that commands have sent so far. A run's owner may have to relay it."""
+    for app in [each for each in cast(Node, node).colocated.values() if is_app(each.service)]:
+        await wait_for_linked_calls(app)
     await _wait_for_messages(cast(Node, node), [journal], hops=2)
 
 

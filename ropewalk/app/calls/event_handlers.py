@@ -15,6 +15,7 @@ from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.sharding.routing import hinted_rule
 from ropewalk.app.transactions.inbox import InboxEntry
 from ropewalk.app.transactions.queue import moment_of
+from ropewalk.app.transactions.seeds import with_time
 from ropewalk.core.codec import checksum
 from ropewalk.core.signatures import signature_of
 from ropewalk.events.messages import ReceivedEvent
@@ -52,5 +53,5 @@ def message_for(handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping
         with suppress(ValueError):
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
-    seed = checksum(to_json((event.log, event.number, event.time_ns)))
+    seed = with_time(checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
     return InboxEntry(handler.name, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed).encoded()

@@ -40,6 +40,8 @@ from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
+from ropewalk.app.transactions.queue import due_ns_of
+from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import CURRENT, Deferred, Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
@@ -258,6 +260,8 @@ class AppEvaluation:
         scheduler = self._leader.scheduler
         if isinstance(task.call, SeededCall) and not task.call.seed:
             task.call = msgspec.structs.replace(task.call, seed=task.key)
+        if isinstance(task.call, SeededCall) and (self.code.workflows or len(self.code.colocated) > 1):
+            task.call = msgspec.structs.replace(task.call, seed=with_time(task.call.seed, due_ns_of(task.key)))
         try:
             self._runner.run_enqueued(task)
         except MustWait as waiting:

@@ -50,6 +50,7 @@ from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ORDERED
+from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
 
@@ -148,6 +149,9 @@ class _StepRun:
                 # After a restore, a repeated call gives its jobs the same ids.
                 if entry.origin:
                     self._transaction.seed = checksum(b"link ", entry.origin.encode())
+                    if not entry.at and (created := entry.created_at):
+                        due_ns = queue.nanoseconds(created - queue.EPOCH)
+                        self._transaction.seed = with_time(self._transaction.seed, due_ns)
                 elif (cursor := action.cursor) is not None:
                     offset = number + (link.cursor.taken or 0)
                     self._transaction.seed = checksum(b"%d %d " % (cursor.batch, offset), cursor.token.encode())

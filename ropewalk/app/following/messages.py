@@ -6,6 +6,7 @@ Checked by: tests/app/following/
 """
 
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from datetime import datetime
 from typing import Final
 
@@ -37,6 +38,14 @@ class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
     at: datetime | None = None
     priority: int | None = None
     origin: str = ""
+
+    @property
+    def created_at(self) -> datetime | None:
+        """The time of its row in the outbox."""
+        time = self.origin.partition(" ")[2]
+        with suppress(ValueError):
+            return datetime.fromisoformat(f"{time[:8]}T{time[8:14]}.{time[14:]}Z")
+        return None
 
 
 class RowUpsert(msgspec.Struct, frozen=True, omit_defaults=True, tag="upsert"):

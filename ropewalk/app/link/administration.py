@@ -132,6 +132,11 @@ async def move_problems(
         is_lagging = may_lag and not state.is_restored and (state.batch < head.batch or state.token == head.token)
         if (divergence := divergence_of(head, state)) and not is_lagging:
             problems.append(divergence)
+            if frozen := ", ".join(each.table.source for each in sources if each.is_frozen):
+                problems.append(
+                    f"Since {frozen} is frozen, it may have moved already, to newer data than this. Then check "
+                    "--engine, or restore a later backup: moving it again would lose all changes since. Otherwise:"
+                )
     for source in sources:
         name = source.table.source
         if source.problem:

@@ -18,6 +18,7 @@ import logging
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from typing import Final
 
+from ropewalk.app.background.link_progress import begin_progress
 from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkedCall
 from ropewalk.app.link.database import open_database
@@ -70,11 +71,11 @@ class _OutboxRelay:
     def __init__(self, node: Node, tables: Mapping[str, FollowedTable]) -> None:
         self._app, self._tables, self._receiver = node.name, tables, LinkReceiver(node)
         self._now_ns = node.cluster.attention.now_ns
-        self._current_ns = self._now_ns()
+        self._current_ns, self._progress = self._now_ns(), begin_progress(node)
         self._sources: dict[str, SourceTable] = {}
         self._outage: Finding | None = None
         self._logged = self._catalog = ""
-        self._has_copied = False
+        self._owes_batch = False
         self._unfit: Mapping[str, int] | None = None
         self._unfrozen: dict[str, Finding] = {}
 
@@ -112,6 +113,7 @@ class _OutboxRelay:
     async def run(self, outbox: LinkOutbox) -> None:
         await outbox.read()
         await self._receiver.read()
+        self._owes_batch |= bool(self._receiver.moved_sources)
         functions, are_stored = [capture_function(outbox.schema, each) for each in self._tables.values()], False
         while True:
             agrees = await self._agree(outbox)
@@ -204,18 +206,19 @@ class _OutboxRelay:
         clock = asyncio.get_running_loop().time
         ends_s = clock() + duration_s
         while clock() < ends_s and not self._receiver.state.uncopied:
-            age_s = await outbox.oldest_age_s()
+            asked_s, age_s = clock(), await outbox.oldest_age_s()
+            self._progress.current_s = asked_s - (age_s or 0)
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
-            # Even an empty batch exposes a later restore to a time before a copy.
-            if (age_s is not None or self._has_copied) and not outbox.head.is_pending:
+            # Even an empty batch exposes a later restore to a time before a copy or a move.
+            if (age_s is not None or self._owes_batch) and not outbox.head.is_pending:
                 await outbox.claim()
-                self._has_copied = False
+                self._owes_batch = False
             if not outbox.head.is_pending:
                 await asyncio.sleep(_POLL_S)
             elif not await self._deliver(outbox):
                 await asyncio.sleep(_CHECK_S)
                 return
-            self._outage, self._logged = None, ""
+            self._outage, self._logged, self._progress.progressed_s = None, "", clock()
 
     async def _deliver(self, outbox: LinkOutbox) -> bool:
         """Deliver the pending batch. Return False if it must wait for a table."""
@@ -248,4 +251,4 @@ class _OutboxRelay:
         LOG.info("The link of %s is copying %s.", self._app, name)
         await self._receiver.copy(name, pages(), source.column_types, source.enum_labels)
         await outbox.store_fingerprint(name, source.fingerprint)
-        self._has_copied = True
+        self._owes_batch = True

@@ -46,7 +46,7 @@ def changed_columns(table: str, layout: SqlLayout, source: SourceColumns) -> str
 
 def _change(column: str, old: str, kind: ColumnType) -> str:
     if old in ("json", "jsonb") and kind is ColumnType.JSON:
-        return f"In `{column}`, JSON's null is NULL, an untyped 2.50 is 2.5, and a class has only its own members."
+        return f"In `{column}`, JSON's null is NULL, untyped fractions are floats, and a class has only its members."
     shown = "bigint" if kind is ColumnType.INTEGER else kind
     before = "was an array" if old.startswith("_") else f"had the type {old}"
     return f"`{column}` {before}, and now sorts, compares and computes as {shown}."

@@ -12,11 +12,13 @@ A caller's request has none: its key may be used again after a day, and a log po
 An id depends on the function and its arguments, not on the order of the calls. The repeated command may see other
 rows, and must not give one customer's job the key of another's.
 
+A seed may begin with the time of its command's cause, which decides whether its answers were given in time.
+
 Checked by: tests/app/test_restored_work.py
 """
 
 import os
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 
@@ -24,6 +26,9 @@ from ropewalk.app.messages import Call
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.codec import checksum
+
+_TIMED: Final = b"\xfftime\xff"
+_TIME_END: Final = len(_TIMED) + 8
 
 
 class ArgumentForms(Protocol):
@@ -48,6 +53,16 @@ def random_seed() -> bytes:
     return os.urandom(16)
 
 
+def with_time(seed: bytes, time_ns: int) -> bytes:
+    """Return a seed with the time of its cause, unless it has one. The ids that derive from it stay the same."""
+    return seed if seed.startswith(_TIMED) else _TIMED + min(max(time_ns, 0), 2**63 - 1).to_bytes(8) + seed
+
+
+def time_of(seed: bytes) -> int:
+    """Return the time of a seed's cause, or 0."""
+    return int.from_bytes(seed[len(_TIMED) : _TIME_END]) if seed.startswith(_TIMED) else 0
+
+
 def next_seed(transaction: Transaction, app: str, call: Call, arguments: ArgumentForms) -> bytes:
     """Return the seed for a call that a command enqueues in an app, or no bytes if the command has none."""
     if not transaction.seed:
@@ -55,7 +70,8 @@ def next_seed(transaction: Transaction, app: str, call: Call, arguments: Argumen
     json = arguments.repeatable(call.arguments)
     if not arguments.is_canonical(json):
         json = json_layouts.canonical(json, arguments.layout)
-    identity = checksum(msgspec.msgpack.encode((transaction.seed, transaction.place.service, app, call.name, json)))
+    seed = transaction.seed[_TIME_END:] if transaction.seed.startswith(_TIMED) else transaction.seed
+    identity = checksum(msgspec.msgpack.encode((seed, transaction.place.service, app, call.name, json)))
     counts = transaction.seeded_calls = transaction.seeded_calls or {}
     counts[identity] = counts.get(identity, 0) + 1
     return checksum(identity, counts[identity].to_bytes(4))

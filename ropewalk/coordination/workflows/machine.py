@@ -174,7 +174,7 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
     if entry.version < 4:
         return _apply_to_run(state, entry, _as_in_version_3(command))
     if entry.version < 5 and isinstance(command, Answer):
-        command = msgspec.structs.replace(command, types=msgspec.UNSET)
+        command = msgspec.structs.replace(command, types=msgspec.UNSET, caused_ns=msgspec.UNSET)
     match command:
         case Note() | JobEnded():
             # Most commands are of these kinds, and each pattern that fails takes time.
@@ -192,6 +192,9 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
                     return unclaimed.keep(state, command, now_ns)
                 raise Rejected(f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}.")
             given_ns = command.issued.time_ns if isinstance(command.issued, Issued) else 0
+            if isinstance(command.caused_ns, int):
+                given_ns = min(given_ns, command.caused_ns)
+                _check_not_overtaken(state, id_, command.name, given_ns)
             applied = _answer_in_time(state, entry, command.addressed_to(id_), given_ns)
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
@@ -232,6 +235,17 @@ def _confirm(
     key, timer = taken
     applied = _time_over(state, entry, timer, may_defer=False)
     return Applied(1, {**applied.writes, key: None}, applied.effects)
+
+
+def _check_not_overtaken(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> None:
+    """Raise Rejected, for a dead letter, if a wait has timed out while its answer's command was on its way."""
+    run = cast(Run, state[id_])
+    ended = None if run.is_cancelled else _noted(state, id_, run, What.TIMED_OUT, name)
+    if ended is not None and ended.what is What.TIMED_OUT and given_ns < ended.time_ns:
+        raise Rejected(
+            f"The wait {name!r} of the run {id_!r} timed out while this answer's command was delayed. The run has "
+            "gone on without it, so settle it by hand."
+        )
 
 
 def _answer_in_time(

@@ -67,7 +67,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     """Send the value for a run's wait, even before the run reaches it. Only the first answer counts.
 
     An app's command sets `keyed_id`, the run's id if `id` is its key. Such an answer also waits for its run's start.
-    `types` is a stamp of `app.calls.type_stamps`.
+    `types` is a stamp of `app.calls.type_stamps`. `caused_ns` is when an enqueued command should have run.
     """
 
     id: str
@@ -77,6 +77,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     keyed_id: str | msgspec.UnsetType = msgspec.UNSET
     issued: Issued | msgspec.UnsetType = msgspec.UNSET
     types: bytes | msgspec.UnsetType = msgspec.UNSET
+    caused_ns: int | msgspec.UnsetType = msgspec.UNSET
 
     def addressed_to(self, id_: str) -> "Answer":
         """Return the answer for the run that its id or key has named."""

@@ -84,6 +84,14 @@ def test_a_table_in_an_older_folder_does_not_move(team, app, engine, tmp_path):
     assert_move_refused(f"sqlite:{tmp_path}/older", team.url, "restored or replaced")
 
 
+def test_a_folder_from_before_the_move_cannot_move_the_table_again(team, engine, tmp_path):
+    shutil.copytree(tmp_path / "data", tmp_path / "older")
+    before = team(query := "SELECT batch FROM ropewalk_link_rentals.state WHERE claimed IS NULL")
+    with rentals(follows=None).open(engine, link=team.url):
+        until_sync(lambda: team(query) > before, every_s=0.02)
+    assert_move_refused(f"sqlite:{tmp_path}/older", team.url, "may have moved already")
+
+
 def test_no_command_hides_a_due_copy(team, app, engine):
     team(REWRITE)
     moved = rentals(follows=None)
