@@ -7,6 +7,7 @@ from typing import Final
 
 import click
 
+from ropewalk.cli_toolkit.app_option import add_app_option
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Json,
@@ -28,8 +29,7 @@ dead_letters = Group(
     "dead-letters",
     help=(
         "List and retry dead letters: failed messages and timers.\n\n"
-        "A message or timer fails when the service's code raises an exception for it. "
-        "If the node has several apps, end --url with the name of one, as in http://127.0.0.1:8080/shop."
+        "A message or timer fails when the service's code raises an exception for it."
     ),
 )
 
@@ -67,3 +67,6 @@ def retry(
     if pending := result.get("pending"):
         text += f", {pending} may not have run yet. Check `ropewalk dead-letters list` later."
     print_result(result, text, as_json=as_json)
+
+
+add_app_option(*dead_letters.commands.values())

@@ -3,6 +3,7 @@
 Checked by: tests/cli/test_app_option.py
 """
 
+import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -10,7 +11,7 @@ from urllib.parse import quote
 
 import click
 
-from ropewalk.cli_toolkit.client import NotDone, Refusal, json_with, open_command_client
+from ropewalk.cli_toolkit.client import NotDone, Refusal, WrongService, json_with, open_command_client
 
 
 def add_app_option(*commands: click.Command) -> None:
@@ -21,10 +22,26 @@ def add_app_option(*commands: click.Command) -> None:
             command.callback = partial(_run, command.callback)
 
 
+def app_option(app: str | None) -> str:
+    """Return the option for a printed command, after a space, or an empty text."""
+    return f" --app {shlex.quote(app)}" if app else ""
+
+
 def _run(callback: Callable[..., object], /, *, app: str | None, url: str, **given: object) -> object:
-    if app is not None and _service_at(url) != app:
-        url = f"{url.rstrip('/')}/{quote(app, safe='')}"
-    return callback(url=url, **given)
+    own = url if app is None or _service_at(url) == app else f"{url.rstrip('/')}/{quote(app, safe='')}"
+    try:
+        return callback(url=own, **given)
+    except WrongService:
+        if (names := _services_below(url)) and app not in names:
+            raise WrongService(f"Name one of the apps that run here, with --app: {', '.join(names)}.") from None
+        raise
+
+
+def _services_below(url: str) -> list[str]:
+    with open_command_client(url) as client, suppress(click.ClickException):
+        health = client.get("/health", json_with(services=[json_with(service=str)]))
+        return [each["service"] for each in health["services"]]
+    return []
 
 
 def _service_at(url: str) -> object:

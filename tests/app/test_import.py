@@ -183,3 +183,13 @@ def test_a_second_run_applies_only_the_rows_that_the_first_did_not(tmp_path):
         assert imported("register", "cy.csv", "id,name,balance\ncy,Cy,1.50\n") == ([], [1, 0, 0])
         assert imported("register", "cy.csv", "name;id;balance\nCy;cy;1,5\n") == ([], [0, 1, 0])
         assert imported("pay", "other.csv", "id,amount\nben,5\n") == ([], [1, 0, 0])
+
+
+@pytest.mark.parametrize(
+    ("text", "warns"), [("12 inch,5\nb,cup,6\nc,disc 12", True), ("Ada\n1, Elm St\nYork", False)]
+)
+def test_stray_quotes_that_merge_rows_get_a_warning(text, warns):
+    schema, warnings = _described(APP.code)["commands"]["register"], []
+    reader = RowReader(schema, {}, renamed={}, ignored=(), notation=Notation(), warn=warnings.append)
+    [row] = reader.rows(f'id,name,balance\na,"{text}",7\n'.splitlines(keepends=True))
+    assert (row.problem, "lines 2 to 4 as one row" in str(warnings)) == ("", warns)

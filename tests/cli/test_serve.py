@@ -260,7 +260,7 @@ def test_several_services_share_a_port_and_each_is_asked_at_its_own_url(tmp_path
             assert [ropewalk("dead-letters", "list", "--url", each["url"]).returncode for each in started] == [0, 0]
             astray = ropewalk("dead-letters", "list", "--url", node)
             assert astray.returncode == 69
-            assert "Their paths begin with /counters or /rooms" in astray.stderr
+            assert "with --app: counters, rooms" in astray.stderr
             assert served.stop() == 0
 
 

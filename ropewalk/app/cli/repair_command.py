@@ -43,6 +43,7 @@ from ropewalk.app.repairs.messages import (
 )
 from ropewalk.app.repairs.plan import PlanState, RepairPlan, RepairPreview, SendStep
 from ropewalk.app.repairs.undo import find_repair, list_repairs, rows_in_words, undo_steps
+from ropewalk.cli_toolkit.app_option import app_option
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
@@ -168,7 +169,7 @@ def repair(
                 if not yes:
                     _confirm()
                 plan.begin()
-            is_whole = _apply(plan, report)
+            is_whole = _apply(plan, report, app)
             remove()
     raise click.exceptions.Exit(not is_whole)
 
@@ -316,13 +317,22 @@ def _fill(plan: RepairPlan, request: _Request, url: str, app: str | None) -> Non
 def _selected(request: _Request, reader: RowReader, url: str, app: str | None) -> Iterator[Row]:
     # Only a statement needs the mirror, which is slow to import.
     from ropewalk.app.cli.sql_command import updated_copy
+    from ropewalk.app.sql.decimals import EXACT_WAYS, rounding_check
     from ropewalk.app.sql.queries import open_answer
+
+    def check_float(name: str, value: float) -> None:
+        if is_doubtful(value):
+            raise click.ClickException(
+                f"Floating point gives {value!r} for `{name}`, which may be wrong. {EXACT_WAYS} Or use round(x, 2) "
+                "for a small amount, or give the values with --file. Nothing was changed."
+            )
 
     copy = updated_copy(url, app, with_private=request.with_private)
     with open_answer(copy, request.statement or "", with_zones=True) as answer:
         if answer.warning:
-            raise click.ClickException(f"{answer.warning} Nothing was changed.")
-        yield from reader.selected(answer.columns, answer.rows)
+            raise click.ClickException(f"{answer.warning} Nothing was changed. Correct the query, or use --file.")
+        is_doubtful = rounding_check(request.statement or "")
+        yield from reader.selected(answer.columns, answer.rows, check_float)
 
 
 def _confirm() -> None:
@@ -332,7 +342,7 @@ def _confirm() -> None:
     raise click.ClickException("Nothing was changed. To apply it without a question, use --yes.")
 
 
-def _apply(plan: RepairPlan, report: "_Report") -> bool:
+def _apply(plan: RepairPlan, report: "_Report", app: str | None) -> bool:
     """Run a plan to its end, and return True if no row was skipped."""
     state = plan.state
     try:
@@ -345,7 +355,9 @@ def _apply(plan: RepairPlan, report: "_Report") -> bool:
     words = f"{'Deleted' if state.deletes else 'Changed'} {rows_in_words(record.deleted or record.changed)}."
     words += f" Skipped {skipped:,}." * bool(skipped)
     if record.rows_in_effect:
-        words += f"\nTo undo it until {moment(record.expires_ns)}: ropewalk repair --undo {record.id}"
+        words += (
+            f"\nTo undo it until {moment(record.expires_ns)}: ropewalk repair{app_option(app)} --undo {record.id}"
+        )
     print_result(record.summary | {"skipped": skipped}, words, as_json=report.as_json)
     return not skipped
 

@@ -164,6 +164,11 @@ class Column:
             )
         return self._converted(text, notation)
 
+    @property
+    def is_exact(self) -> bool:
+        """True for decimals and integers."""
+        return self._kind in ("decimal", "integer")
+
     def from_sql(self, value: Any) -> Any:
         """Return a value that SQLite has selected as JSON data. The app refuses one that fits no type."""
         if type(value) is str and self._is_any:

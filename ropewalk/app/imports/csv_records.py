@@ -15,6 +15,8 @@ from ropewalk.core.limits import COMMAND_BYTES_MAX
 NEEDS_QUOTES: Final = re.compile(r'[,"\r\n]|\A\Z|\A\\\.\Z')
 """The texts that PostgreSQL puts in quotes."""
 
+_LINE_END: Final = re.compile(r"\r\n?|\n")
+
 
 class CsvRecord(NamedTuple):
     """A record by its first line, or why it can't be read. `quoted` has the places of the cells in quotes."""
@@ -63,6 +65,16 @@ def read_records(lines: Iterable[str], delimiter: str, *, before: int, keeps_spa
             source.count(" ") > sum(cell.count(" ") for cell in cells)
         )
         yield CsvRecord(line, cells, quoted, source[-1:] in "\r\n", is_padded)
+
+
+def merged_through(record: CsvRecord, delimiter: str, width: int) -> int:
+    """Return a record's last line if most of its lines look like rows of `width` cells, and else 0."""
+    broken = {at for at in record.quoted if _LINE_END.search(record.cells[at])}
+    if not broken or width == 1:
+        return 0
+    lines = _LINE_END.split(delimiter.join(cell if at in broken else "" for at, cell in enumerate(record.cells)))
+    rows = sum(line.count(delimiter) == width - 1 for line in lines)
+    return record.line + len(lines) - 1 if rows > max(1, sum(map(bool, lines)) / 2) else 0
 
 
 def export_header(names: Sequence[str]) -> str:

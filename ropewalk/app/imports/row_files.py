@@ -27,7 +27,7 @@ from ropewalk.app.imports.cells import (
     in_zone,
     naive_moment,
 )
-from ropewalk.app.imports.csv_records import CsvRecord, export_header, read_records
+from ropewalk.app.imports.csv_records import CsvRecord, export_header, merged_through, read_records
 from ropewalk.app.imports.csv_survey import survey
 from ropewalk.app.rows.forms import without_tags
 from ropewalk.core.limits import COMMAND_BYTES_MAX
@@ -38,6 +38,7 @@ from ropewalk.errors import Rejected, abridged
 _HEADER_WITHIN: Final = 50
 """The most lines of titles and comments above the header of a CSV file."""
 
+_MERGES_SHOWN: Final = 10
 _DELIMITERS: Final = ",;\t|"
 _SPREADSHEETS: Final = ("PK\x03\x04", "ÐÏ\x11à")
 _TOTAL: Final = re.compile(r"(?i)(?:grand |sub-?)?(?:totals?|totale|totaal|sum|summe|gesamt):?")
@@ -145,8 +146,16 @@ class RowReader:
             self._admit_extras(header := list(map(unmarked, header)))
         return self._csv_rows(lines, header, self._names(header, line=-before), notation, before=-before)
 
-    def selected(self, header: Sequence[str], rows: Iterable[Sequence[Any]]) -> Iterator[Row]:
-        """Yield the rows of a statement, numbered from 1. Raises Rejected if its columns don't fit."""
+    def selected(
+        self,
+        header: Sequence[str],
+        rows: Iterable[Sequence[Any]],
+        check_float: Callable[[str, float], None] = lambda *_: None,
+    ) -> Iterator[Row]:
+        """Yield the rows of a statement, numbered from 1. Raises Rejected if its columns don't fit.
+
+        `check_float` gets each double that is to become a decimal or an integer, after its field's name.
+        """
         names = list(map(self._parameter, header))
         for cell, name in zip(header, names, strict=True):
             if name is None or (name and names.count(name) > 1):
@@ -155,7 +164,11 @@ class RowReader:
         if missing := [name for name in self._key if name not in names]:
             raise Rejected(f"Select `{missing[0]}` too, which is a part of the key.")
         columns = [(at, name, self._columns[name].from_sql) for at, name in enumerate(names) if name]
+        exact = [(at, name) for at, name, _ in columns if self._columns[name].is_exact]
         for line, values in enumerate(rows, 1):
+            for at, name in exact:
+                if type(values[at]) is float and abs(values[at]) != inf:
+                    check_float(name, values[at])
             try:
                 if inf in values or -inf in values:
                     raise ValueError("it is infinite")
@@ -237,9 +250,16 @@ class RowReader:
         )
         [dialect] = {each.dialect for each in notations.values()}
         is_exported = dialect == "export" or self._is_unmarked_export(header)
-        is_ragged = False
+        is_ragged, merges = False, 0
         for record in records(is_verbatim=dialect != "spreadsheet"):
             problem, is_short = record.problem, len(record.cells) <= max(columns)
+            if dialect != "export" and (last := merged_through(record, given.delimiter, len(header))):
+                merges += 1
+                if merges <= _MERGES_SHOWN:
+                    self._warn(
+                        f"Reading lines {record.line} to {last} as one row, but they look like several. If a quote "
+                        'there is part of a value, put its cell in quotes, and write it twice ("").'
+                    )
             if dialect == "spreadsheet" and not problem:
                 cells = list(map(str.strip, record.cells))
                 if not any(cells) or (before > 1 and cells == ["```"]):
@@ -264,6 +284,8 @@ class RowReader:
                     yield self._row(record.line, members, is_exported, is_verbatim_csv=dialect != "spreadsheet")
             except ValueError as error:
                 yield Row(record.line, problem=str(error))
+        if merges > _MERGES_SHOWN:
+            self._warn(f"In all, {merges:,} rows look like several.")
 
     def _csv_members(
         self, record: CsvRecord, header: list[str], names: list[str | None], notations: Mapping[int, Notation]

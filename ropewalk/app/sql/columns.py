@@ -14,7 +14,7 @@ from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.decimals import ExactArithmetic
 from ropewalk.app.sql.layout import STATUS, VALUES, WIDE_TYPES, ColumnType, SqlLayout
 from ropewalk.app.sql.stand_ins import StandIns
-from ropewalk.app.sql.tokens import SqlToken, Tokens, aliases, call_of, flattened, operand_at, parse
+from ropewalk.app.sql.tokens import SqlToken, Tokens, aliases, calculations, call_of, flattened, operand_at, parse
 from ropewalk.app.sql.values import ValueNotes
 
 _SELECTING: Final = {
@@ -113,6 +113,16 @@ class StatementColumns:
                 function, arguments = call_of(expression)
                 parts = arguments[_SELECTING.get(function, slice(0))]
         return {each for each in columns if each.kind}.union(*(self.sources(part, expanded) for part in parts))
+
+    def rounded(self) -> list[str]:
+        """Return the names of the columns whose long numbers may reach SQLite's arithmetic."""
+        pending, names = list(calculations(self.tokens)), set[str]()
+        while pending:
+            for token in flattened(pending.pop()):
+                if token.is_name and token.value not in names:
+                    names.add(token.value)
+                    pending += [*self._aliases.get(token.value, ()), *self._view_aliases.get(token.value, ())]
+        return sorted({each.name for each in self.read if each.is_long and each.name.lower() in names})
 
     def of_result(self, names: list[str]) -> list[set[MirrorColumn]]:
         """Return the `sources` of each column of the result. An expression without an alias is its own name."""

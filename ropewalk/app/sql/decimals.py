@@ -10,10 +10,17 @@ import sqlite3
 from collections.abc import Callable
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
+from math import inf
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
-from ropewalk.app.sql.stand_ins import DIGITS, StandIns
+from ropewalk.app.sql.stand_ins import DIGITS, StandIns, is_short
+from ropewalk.app.sql.tokens import SqlToken, calculations, flattened, parse
+
+EXACT_WAYS: Final = "decimal_add(x, '0.01'), decimal_sub(), decimal_mul() and numbers in quotes are exact."
+
+_GUARD_DIGITS: Final = 3
+"""The last of a double's 15 digits. If a calculated value needs them, it is rounded or noisy, as `100.1 - 100` is."""
 
 _EXACT: Final = Context(prec=100_000)
 
@@ -22,6 +29,29 @@ _NOISE: Final = 3e-16
 
 _VECTOR_MIN: Final = 5_000
 """Values from which NumPy is worth its import."""
+
+
+def rounding_check(statement: str) -> Callable[[float], bool]:
+    """Return a function that is True for a statement's results that floating point may have made wrong."""
+    tokens = parse(statement)
+    literals = [Decimal(each.value) for each in flattened(tokens) if _is_double(each)]
+    calculates = any(calculations(tokens)) or not all(map(is_short, literals))
+    # A larger result has no room for the last place of a literal.
+    size_max = 10.0 ** (DIGITS - max([_GUARD_DIGITS, *(-int(each.as_tuple().exponent) for each in literals)]))
+
+    def is_doubtful(value: float) -> bool:
+        shown = float(f"{value:.{DIGITS}g}")
+        return abs(value) >= size_max or shown not in (float(f"{value:.{DIGITS - _GUARD_DIGITS}g}"), round(value, 2))
+
+    return is_doubtful if calculates else lambda _: False
+
+
+def _is_double(token: SqlToken) -> bool:
+    return (
+        token.kind == "number"
+        and 0 < float(token.value) < inf
+        and not (token.value.isdigit() and float(token.value) < 2**63)
+    )
 
 
 def compare(left: str, right: str) -> int:

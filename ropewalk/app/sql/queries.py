@@ -16,7 +16,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, Final, NamedTuple
 
 from ropewalk.app.sql.columns import MirrorColumn, StatementColumns
-from ropewalk.app.sql.decimals import ExactArithmetic
+from ropewalk.app.sql.decimals import EXACT_WAYS, ExactArithmetic
 from ropewalk.app.sql.layout import ColumnType
 from ropewalk.app.sql.originals import copy_with, number_reader, short_decimals, time_reader
 from ropewalk.app.sql.rewriting import RewrittenStatement, compare_moments
@@ -183,6 +183,9 @@ class _Query(ExitStack):
         yield _quoting_warning(mirror, self._statement)
         if self._is_unsafe and self._has_sum:
             yield "With this window frame or FILTER, sum() adds in floating point. Round it."
+        if names := ", ".join(columns.rounded()):
+            yield f"This calculates in floating point, which rounds the numbers of over 15 digits in {names}."
+            yield EXACT_WAYS
         for each in columns.read:
             if each.kind is ColumnType.LONG_DECIMAL:
                 yield f"Release 0.4.0 stored {each.name} as text. Run `ropewalk mirror` to make it a number."

@@ -25,6 +25,10 @@ _BOUNDARIES: Final = COMPARISONS | {
 }
 """The words that end an operand of a comparison."""
 
+_FLOAT_FUNCTIONS: Final = frozenset(
+    ["avg", "total", "round", "floor", "ceil", "ceiling", "trunc", "mod", "pow", "power", "sqrt", "printf", "format"]
+)
+
 
 @dataclass
 class SqlToken:
@@ -116,6 +120,16 @@ def call_of(tokens: Tokens) -> tuple[str, list[Tokens]]:
         case [name, SqlToken("group") as group, *rest] if name.is_name and all(t.kind != "symbol" for t in rest):
             return name.value, items([each for each in group.inner if each.word != "distinct"])
     return "", []
+
+
+def calculations(tokens: Tokens) -> Iterator[Tokens]:
+    """Yield the operands of SQLite's own arithmetic, at all levels."""
+    for level in levels(tokens):
+        for at, token in enumerate(level):
+            if token.word in ("+", "-", "*", "/", "%") and at and _is_term(level[at - 1]):
+                yield [*operand_before(level, at), *operand_at(level, at + 1)]
+            elif call_of(level[at : at + 2])[0] in _FLOAT_FUNCTIONS:
+                yield level[at + 1].inner
 
 
 def aliases(tokens: Tokens) -> dict[str, list[Tokens]]:

@@ -101,3 +101,18 @@ def test_a_row_that_changes_right_after_the_query_is_skipped(served, monkeypatch
     intercept(monkeypatch, PreviewRows, lambda send: served.bill.call_sync([Invoice(3, total=Decimal(7))]) or send())
     assert "row 4: row_changed: The row with the key [3] was" in served.cli(*DOUBLE, "--yes", code=1)
     assert served.totals() == {7, 25}
+
+
+def test_a_value_that_floating_point_makes_wrong_is_refused(served):
+    def repair(value, code=0):
+        statement = f"select id, {value} as total from Invoice"
+        return served.cli(*DOUBLE[:3], statement, *DOUBLE[4:], "--yes", "--app", "store", code=code)
+
+    for value in "total - 12.49", "total / 3", "total + 1e-18", "total + 1e17", "12345678901234567.89":
+        assert "decimal_add" in repair(value, code=1)
+    repair("total * 1.1 + 0.01")
+    assert served.totals() == {Decimal("13.76")}
+    repair("'12345678901234567.89'")
+    assert "decimal_add" in repair("total + 0.01", code=1)
+    assert "ropewalk repair --app store --undo" in repair("decimal_add(total, '0.01')")
+    assert served.totals() == {Decimal("12345678901234567.90")}

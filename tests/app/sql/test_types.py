@@ -48,7 +48,7 @@ def mirror(tmp_path_factory):
 
 def rows_of(mirror, statement, **options):
     with open_answer(mirror, statement, **options) as answer:
-        assert not answer.warning
+        assert bool(answer.warning) == ("price / 4" in statement)
         return list(answer.rows)
 
 
@@ -143,3 +143,9 @@ def test_spread_stand_ins_keep_the_order_and_digits_of_their_decimals(values):
     stand_ins.spread(values)
     doubles = sorted(map(stand_ins.double_of, values))
     assert [Decimal(str(stand_ins.exact(each))) for each in doubles] == sorted(values)
+
+
+@pytest.mark.parametrize("value", ["price + 0.01", "1 - -abs(price)", "round(price, 2)", "whole * 2"])
+def test_arithmetic_on_long_decimals_warns(mirror, value):
+    with open_answer(mirror, f"SELECT {value} FROM (SELECT price, sum(price) whole FROM Sample)") as answer:
+        assert "15 digits in price. decimal_add" in answer.warning
