@@ -1,12 +1,13 @@
-"""The jobs and webhooks that restored data will run, perhaps for the second time, and how a restore stops them.
+"""The jobs, workflows and webhooks that restored data will run, perhaps again, and how a restore stops them.
 
-Both have logs of their own with Ropewalk's machines, and an app's log keeps results. So this needs no code.
+All have logs of their own with Ropewalk's machines, and an app's log keeps results. So this needs no code.
 
 Checked by: tests/cli/test_archive.py, tests/app/resharding/test_copies.py
 """
 
 import os
 import shlex
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import cast
 
@@ -19,10 +20,12 @@ from ropewalk.app.following.messages import is_linked
 from ropewalk.app.state import AppState
 from ropewalk.app.store.schema import RESTORE_ID
 from ropewalk.app.workflows import journal_log
+from ropewalk.cli_toolkit.app_option import app_option
 from ropewalk.coordination.jobs.messages import ListQueues, PauseQueue, QueueView
 from ropewalk.coordination.jobs.service import queue_service
-from ropewalk.coordination.workflows.messages import HoldTimeouts
+from ropewalk.coordination.workflows.messages import HoldTimeouts, Listed, ListRuns
 from ropewalk.coordination.workflows.service import journal_service
+from ropewalk.coordination.workflows.state import State as RunState
 from ropewalk.core.chain import START
 from ropewalk.core.codec import Kind, Record, decode_value, encode_message, encode_record
 from ropewalk.core.machine import NO_ID, Request
@@ -51,6 +54,14 @@ class PendingJobs(msgspec.Struct, frozen=True):
     delayed: int
 
 
+class PendingRuns(msgspec.Struct, frozen=True):
+    """A workflow with the number of its unfinished runs in each state. One that waits has no job."""
+
+    service: str
+    workflow: str
+    states: dict[str, int]
+
+
 class PendingWebhooks(msgspec.Struct, frozen=True):
     """An endpoint that was enabled, with the events that it has yet to go through and its waiting retries."""
 
@@ -68,13 +79,19 @@ class PendingWork(msgspec.Struct):
     webhooks: list[PendingWebhooks] = []
     unknown: list[str] = []
     held_timers: list[str] = []
+    workflows: list[PendingRuns] = []
 
     def lines(self) -> Iterator[str]:
         """Yield the report for people."""
         yield from self.unknown
         for app in self.held_timers:
             yield f"The timers, received events and expiry of {app} are held. To resume them, run with its --url:"
-            yield "    ropewalk job resume-timers"
+            yield f"    ropewalk job resume-timers{app_option(app)}"
+        if self.workflows:
+            yield "These runs were unfinished. When they continue, they repeat any steps taken after that time:"
+        for runs in self.workflows:
+            counts = ", ".join(f"{count:,} {state}" for state, count in runs.states.items())
+            yield f"  {runs.service}, runs of {runs.workflow}: {counts}"
         if not self.jobs and not self.webhooks:
             return
         yield (
@@ -86,16 +103,16 @@ class PendingWork(msgspec.Struct):
             counts = f"{each.running:,} running, {each.waiting:,} waiting, {each.delayed:,} delayed"
             yield f"  {each.service}, jobs of {each.queue}: {counts}"
             if self.paused:
-                yield f"    ropewalk job resume {shlex.quote(each.queue)}"
+                yield f"    ropewalk job resume {shlex.quote(each.queue)}{app_option(each.service)}"
         for hook in self.webhooks:
             counts = f"about {hook.events:,} events, {hook.retries:,} retries"
             yield f"  {hook.service}, webhooks to {hook.endpoint}: {counts}"
             if self.paused:
-                yield f"    ropewalk webhooks enable {shlex.quote(hook.endpoint)}"
+                yield f"    ropewalk webhooks enable {shlex.quote(hook.endpoint)}{app_option(hook.service)}"
 
 
 async def pending_work(engine: Engine, head: Head, *, pauses: bool) -> PendingWork:
-    """List the active queues and endpoints in a just-restored engine. With `pauses`, pause and disable them."""
+    """List the work in a just-restored engine. With `pauses`, pause its queues and disable its endpoints."""
     work, names = PendingWork(pauses), sorted({at.service for at in head.partitions.values()})
     for name in names:
         try:
@@ -119,6 +136,10 @@ async def pending_work(engine: Engine, head: Head, *, pauses: bool) -> PendingWo
             if pauses:
                 raise
             work.unknown.append(f"The jobs and webhooks of {name} can't be listed: {error}")
+        try:
+            work.workflows += await _runs(name, engine, head)
+        except RopewalkError as error:
+            work.unknown.append(f"The workflow runs of {name} can't be listed: {error}")
     return work
 
 
@@ -181,6 +202,23 @@ async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> li
     return jobs
 
 
+async def _runs(owner: str, engine: Engine, head: Head) -> list[PendingRuns]:
+    """Count the unfinished runs of all partitions."""
+    counts: dict[str, Counter[str]] = {}
+    if (first := head.partitions.get(journal_log(owner))) is None:
+        return []
+    service = journal_service(owner, {}, partitions=first.partitions)
+    for number in range(first.partitions):
+        machine = (await _recovered(service, await engine.open(service.name, number), number)).machine
+        for state in RunState.RUNNING, RunState.COMPENSATING, RunState.PAUSED, RunState.STUCK:
+            after = ""
+            while page := decode_value(machine.read(encode_message(ListRuns(state, after))), list[Listed]):
+                for run in page:
+                    counts.setdefault(run.workflow, Counter())[state.value] += 1
+                after = page[-1].id
+    return [PendingRuns(owner, name, dict(counts[name])) for name in sorted(counts)]
+
+
 async def _undelivered(service: Service, engine: Engine, number: int) -> list[Delivery]:
     sender, receiver = log_name(service.name, 0), log_name(service.name, number)
     outbox = (await _recovered(service, await engine.open(service.name, 0))).mailbox
@@ -194,9 +232,9 @@ def _webhooks(service: str, state: State, head: Head) -> PendingWebhooks:
     return PendingWebhooks(service, state.endpoint.endpoint, events, len(state.progress.waiting))
 
 
-async def _recovered(service: Service, storage: Storage) -> Partition:
-    machine = service.machine(storage.shelf, service.places[0])
-    await recover(partition := Partition(machine, shape=shape_of(machine)), storage, service.places[0])
+async def _recovered(service: Service, storage: Storage, number: int = 0) -> Partition:
+    machine = service.machine(storage.shelf, service.places[number])
+    await recover(partition := Partition(machine, shape=shape_of(machine)), storage, service.places[number])
     return partition
 
 
