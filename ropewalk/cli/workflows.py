@@ -3,6 +3,7 @@
 Checked by: tests/coordination/workflows/test_cli.py
 """
 
+import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
@@ -12,7 +13,7 @@ import click
 import msgspec
 
 from ropewalk.cli.serve import found_service
-from ropewalk.cli_toolkit.app_option import add_app_option
+from ropewalk.cli_toolkit.app_option import add_app_option, app_option
 from ropewalk.cli_toolkit.client import (
     URL,
     CommandClient,
@@ -62,8 +63,9 @@ def show(client: CommandClient, *, id_: str, as_json: bool) -> None:
         print_json(view)
         return
     _WORKFLOWS.print_rows([view["summary"]], as_json=False)
+    option = app_option(click.get_current_context().params.get("app"))
     for name in view["waits_for"]:
-        say(f"Waits for an answer to {name!r}: ropewalk workflow answer {id_} {name} VALUE")
+        say(f"Waits for an answer to {name!r}: ropewalk workflow answer{option} {shlex.join([id_, name])} VALUE")
     say()
     if view.get("earlier"):
         say(f"The oldest {view['earlier']} entries are left out.")

@@ -67,7 +67,11 @@ def test_a_new_field_with_a_default_needs_nothing(old):
 @pytest.mark.parametrize(
     ("fields", "changes", "message"),
     [
-        ({"id": int, "full_name": str, "cents": int}, {}, "stored field `name` of Customer is gone"),
+        (
+            {"id": int, "full_name": str, "cents": int},
+            {},
+            "stored field `name` of Customer is gone. If this code is older",
+        ),
         ({**FIRST, "points": int}, {}, "doesn't fit the new code.*points"),
         ({**FIRST, "name": int}, {}, "doesn't fit the new code.*name"),
         (FIRST, {"key": "name"}, r"key of Customer is stored as \(id\)"),

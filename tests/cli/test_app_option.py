@@ -8,7 +8,7 @@ from ropewalk.cli.main import main
 from ropewalk.storage.read_levels import AtLeast
 from tests.cli.running import running
 
-first, second = App("first"), App("second")
+first, second = App("first"), App("second", webhooks=True)
 
 
 @second.command
@@ -42,6 +42,9 @@ def test_commands_reach_the_named_app(tmp_path):
                 done = cli(url, "second", *words.split())
                 assert done.exit_code == 0, (url, words, done.output)
                 assert cli(url, "third", *words.split()).exit_code
+        for group in "dead-letters", "webhooks", "job":
+            assert cli(node, "second", group, "list").exit_code == 0
+            assert "with --app: first, second." in CliRunner().invoke(main, [group, "list", "--url", node]).output
         with second.connect(f"{node}/second"):
             number, token = order.call_with_token_sync(8)
             assert (number, bool(token), is_open.using(level=AtLeast(token)).call_sync()) == (8, True, True)

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from ropewalk import App, Refuse
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
@@ -24,3 +25,19 @@ def test_an_operator_sees_what_raised_and_tries_it_again() -> None:
         lines = ropewalk("aside", "list", "--url", server.url, "--json").stdout.splitlines()
         assert [(each["number"], each["attempts"]) for each in map(json.loads, lines)] == [(1, 2)]
         assert "Add --partition" in ropewalk("dead-letters", "retry", "1", "--url", server.url).stderr
+
+
+def test_the_log_calls_a_refused_enqueued_command_by_that_name(caplog: pytest.LogCaptureFixture) -> None:
+    app = App("shop")
+
+    @app.command
+    def decline() -> None:
+        raise Refuse("declined", "No.")
+
+    @app.command
+    def order() -> None:
+        decline.enqueue()
+
+    with app.open("memory:"):
+        order.call_sync()
+        until_sync(lambda: "an enqueued command at position" in caplog.text)

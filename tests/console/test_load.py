@@ -99,7 +99,8 @@ def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, span
 )
 def test_a_split_is_advised_only_where_it_helps(load, verdict, arguments):
     given = advice(**load)
-    assert (given.verdict, shlex.split(given.command)[4:]) == (verdict, arguments)
+    assert (given.verdict, shlex.split(given.command.partition(" --url http://a")[2])) == (verdict, arguments)
+    assert given.command.startswith("ropewalk split --app ") == (verdict in ("split", "split_key"))
 
 
 def test_the_advice_for_a_cluster_uses_the_costs_of_nodes(monkeypatch):

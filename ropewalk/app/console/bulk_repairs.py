@@ -157,8 +157,9 @@ async def do_undo(desk: Desk, asked: Asked, sent: Fields, who: str) -> str:
 async def _undo_act(desk: Desk, asked: Asked, who: str) -> tuple[Act, Fields]:
     node, id_ = _app(desk, asked.path[0]), asked.path[1]
     record = await run_suspendable(partial(find_repair, sender(node, asked, who), id_))
+    command = f"ropewalk repair --app {node.name} --undo {id_}"
     if record.rows_in_effect > CONSOLE_REPAIR_ROWS_MAX:
-        detail = f"This repair has more than {CONSOLE_REPAIR_ROWS_MAX:,} rows. Use `ropewalk repair --undo {id_}`."
+        detail = f"This repair has more than {CONSOLE_REPAIR_ROWS_MAX:,} rows. Use `{command}`."
         raise Refuse("too_large", detail, 413)
 
     def undo(doing: Doing) -> str:
@@ -168,7 +169,7 @@ async def _undo_act(desk: Desk, asked: Asked, who: str) -> tuple[Act, Fields]:
                 codes.update(each.code for each in reply.skipped)
                 [after] = reply.records
         # A validator's message may quote a row, and viewers read the list of actions.
-        left = f"Rows were skipped ({', '.join(sorted(codes)) or 'unreadable'}): see `ropewalk repair --undo {id_}`."
+        left = f"Rows were skipped ({', '.join(sorted(codes)) or 'unreadable'}): see `{command}`."
         if after.rows_in_effect and after.restored == record.restored:
             raise Rejected(left)
         return f"Restored {rows_in_words(after.restored)}. {left if after.rows_in_effect else ''}".rstrip()

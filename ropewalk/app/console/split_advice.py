@@ -150,7 +150,7 @@ def _advice(
     if not spare or count >= PARTITIONS_MAX:
         reason = "No other process can take a new partition. First add a node, or serve with more `--workers`."
         return SplitAdvice("no_spare_process", f"{no} {reason}")
-    split = f"ropewalk split --url {url}"
+    split = f"ropewalk split --app {app} --url {url}"
     if top is not None and top.has_key:
         key = top.key if top.key is not None and top.key.isprintable() else "KEY"
         reason = f"One key has {top.share:.0%} of its calls. Give it a partition of its own."

@@ -45,6 +45,8 @@ from ropewalk.app.transactions.inbox import ENTRIES, INBOX
 from ropewalk.app.transactions.queue import ENQUEUED
 from ropewalk.core.partitioning import PartitionId
 
+_MAY_BE_OLDER: Final = "If this code is older than the data, start the newer code."
+
 _SAMPLE_ROWS: Final = 32
 """Rows of each table that every start looks at."""
 
@@ -81,8 +83,9 @@ def problems(
             found += [f"{definition.line}: {reason}"] if reason else []
         elif name not in code.dropped:
             found.append(
-                f"The stored table {name} has rows, but the app doesn't define it. If its class was renamed, use "
-                f"app.table(…, name={name!r}). To delete the rows, use App(…, dropped=[{name!r}])."
+                f"The stored table {name} has rows, but the app doesn't define it. {_MAY_BE_OLDER} "
+                f"If the table's class was renamed, use app.table(…, name={name!r}). "
+                f"To delete the rows, use App(…, dropped=[{name!r}])."
             )
     if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
         found += queue_problems(code, store, stored)
@@ -224,8 +227,8 @@ def _unexplained(before: TableSchema, definition: TableDefinition) -> Iterator[t
             yield (
                 path,
                 (
-                    f"The stored field `{path}` of {name} is gone. Say what became of it: renamed={{{path!r}: …}}, "
-                    f"dropped=[{path!r}] or upgrade=function, in app.table(…)."
+                    f"The stored field `{path}` of {name} is gone. {_MAY_BE_OLDER} Otherwise say what became of the "
+                    f"field: renamed={{{path!r}: …}}, dropped=[{path!r}] or upgrade=function, in app.table(…)."
                 ),
             )
     for path, members in _moved(before.enums, definition).items():

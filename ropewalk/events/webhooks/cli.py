@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 import click
 from rich.text import Text
 
+from ropewalk.cli_toolkit.app_option import add_app_option
 from ropewalk.cli_toolkit.client import CommandClient, Json, json_with, print_json, print_result, with_client
 from ropewalk.cli_toolkit.groups import Group
 from ropewalk.cli_toolkit.tables import print_rows
@@ -217,3 +218,6 @@ def _print_secret(settings: Json, *, as_json: bool) -> None:
     console = open_console()
     console.print(Text.assemble((settings["endpoint"], "bold"), f" is sent events at {settings['url']}"))
     console.print(f"secret {settings['secret']}")
+
+
+add_app_option(*webhooks.commands.values())

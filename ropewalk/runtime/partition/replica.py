@@ -379,5 +379,7 @@ class Replica:
                 then = "Its caller got an internal error. Nothing was changed."
             else:
                 then = "It is now a dead letter. Fix the service's code, then run `ropewalk dead-letters retry`."
-            where = f"{self.identity.log_name}: a {failure.step.name.lower()} at position {position}"
+            is_enqueued = failure.step is Step.TIMER and self.partition.evaluating is not None
+            what = "an enqueued command" if is_enqueued else f"a {failure.step.name.lower()}"
+            where = f"{self.identity.log_name}: {what} at position {position}"
             LOG.error("%s raised %s (%s). %s", where, failure.error, failure.line, then)
