@@ -7,7 +7,8 @@ Checked by: tests/app/sql/test_queries.py
 """
 
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from dataclasses import replace
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from math import inf
@@ -15,7 +16,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from ropewalk.app.sql.stand_ins import DIGITS, StandIns, is_short
-from ropewalk.app.sql.tokens import SqlToken, calculations, flattened, parse
+from ropewalk.app.sql.tokens import SqlToken, Tokens, calculations, call_of, flattened, parse
 
 EXACT_WAYS: Final = "decimal_add(x, '0.01'), decimal_sub(), decimal_mul() and numbers in quotes are exact."
 
@@ -33,17 +34,40 @@ _VECTOR_MIN: Final = 5_000
 
 def rounding_check(statement: str) -> Callable[[float], bool]:
     """Return a function that is True for a statement's results that floating point may have made wrong."""
-    tokens = parse(statement)
+    tokens = [*_without_conditions(parse(statement))]
     literals = [Decimal(each.value) for each in flattened(tokens) if _is_double(each)]
     calculates = any(calculations(tokens)) or not all(map(is_short, literals))
     # A larger result has no room for the last place of a literal.
-    size_max = 10.0 ** (DIGITS - max([_GUARD_DIGITS, *(-int(each.as_tuple().exponent) for each in literals)]))
+    size_max = 10.0 ** (DIGITS - max([_GUARD_DIGITS, *_literal_places(tokens)]))
 
     def is_doubtful(value: float) -> bool:
         shown = float(f"{value:.{DIGITS}g}")
         return abs(value) >= size_max or shown not in (float(f"{value:.{DIGITS - _GUARD_DIGITS}g}"), round(value, 2))
 
     return is_doubtful if calculates else lambda _: False
+
+
+def _without_conditions(tokens: Tokens) -> Iterator[SqlToken]:
+    """Yield the tokens outside WHERE clauses, which choose rows but give no values."""
+    is_condition = False
+    for token in tokens:
+        is_condition = token.word == "where" or (is_condition and token.word not in ("select", "values"))
+        if not is_condition:
+            yield replace(token, inner=[*_without_conditions(token.inner)])
+
+
+def _literal_places(tokens: Tokens) -> Iterator[int]:
+    """Yield the decimal places of each literal, but no more than a round() around it keeps."""
+    for at, token in enumerate(tokens):
+        if _is_double(token):
+            yield -int(Decimal(token.value).as_tuple().exponent)
+        match call_of(tokens[max(0, at - 1) : at + 1]):
+            case "round", [_]:
+                pass
+            case "round", [operand, [SqlToken("number", kept)]] if kept.isdigit():
+                yield from (min(each, int(kept)) for each in _literal_places(operand))
+            case _:
+                yield from _literal_places(token.inner)
 
 
 def _is_double(token: SqlToken) -> bool:

@@ -116,3 +116,15 @@ def test_a_value_that_floating_point_makes_wrong_is_refused(served):
     assert "decimal_add" in repair("total + 0.01", code=1)
     assert "ropewalk repair --app store --undo" in repair("decimal_add(total, '0.01')")
     assert served.totals() == {Decimal("12345678901234567.90")}
+
+
+def test_long_literals_that_are_rounded_or_only_choose_rows_are_accepted(served):
+    def repair(value, condition="true", code=0):
+        statement = f"select id, {value} as total from Invoice where {condition}"
+        served.cli(*DOUBLE[:3], statement, *DOUBLE[4:], "--yes", code=code)
+        return served.totals()
+
+    assert repair("round(total + 1e-18, 18)", code=1) == {Decimal("12.5")}
+    assert repair("round(total * 10.8333333333333, 2)") == {Decimal("135.42")}
+    assert repair("total * 2", "total > 52.5200066123456") == {Decimal("270.84")}
+    assert repair("0.1234567890123", "id + 1 > 0") == {Decimal("0.1234567890123")}
