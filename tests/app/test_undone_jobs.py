@@ -1,5 +1,6 @@
 """A step that has taken effect is undone, and only after that effect."""
 
+import asyncio
 import threading
 
 import pytest
@@ -67,6 +68,23 @@ async def test_a_cancelled_run_waits_for_a_thread_before_it_undoes_the_step(monk
         with pytest.raises(Refuse, match="cancelled"):
             await run.result(timeout_s=60)
     assert effects == ["charge", "refund"]
+
+
+@pytest.mark.slow
+@pytest.mark.anyio
+async def test_a_cancelled_run_stops_an_async_job_behind_a_plain_function():
+    async def hang():
+        has_begun.set()
+        await asyncio.Event().wait()
+
+    has_begun = asyncio.Event()
+    app, order, cancel, _ = payments(hang)
+    async with app.open("memory:"):
+        run = await order.start()
+        await has_begun.wait()
+        await cancel.call(run.id)
+        with pytest.raises(Refuse, match="cancelled"):
+            await run.result(timeout_s=60)
 
 
 def test_a_refusal_after_a_failed_attempt_is_logged(caplog):

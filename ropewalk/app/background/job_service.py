@@ -159,16 +159,7 @@ def kinds_of(code: Registry, names: Collection[str] | None = None) -> list[JobKi
 
 def _job_kinds(code: Registry) -> list[JobKind]:
     """Return a kind for each job and each command with a schedule, and one for internal commands as steps."""
-    kinds = [
-        JobKind(
-            job.settings,
-            _with_backend(code, partial(_handle_job, job)),
-            job.timeout_s,
-            encode_refusal=encode_refusal,
-            runs_to_end=partial(_is_step_in_thread, job),
-        )
-        for job in code.jobs.values()
-    ]
+    kinds = [_job_kind(code, job) for job in code.jobs.values()]
     handler = partial(_handle_command, code)
     kinds += [
         JobKind(QueueSettings(name), handler, needs_node=True)
@@ -180,20 +171,37 @@ def _job_kinds(code: Registry) -> list[JobKind]:
     return kinds
 
 
-def _is_step_in_thread(job: Job[Any, Any], id_: str) -> bool:
-    """Return True if a run must wait for a cancelled job's thread, or else might undo the step before its effect."""
-    return not (job.is_async or is_job_id(id_))
+def _job_kind(code: Registry, job: Job[Any, Any]) -> JobKind:
+    """Return a job's kind. A run waits for a cancelled step's thread, or else might undo it before its effect."""
+    threads: list[str] = []
+    return JobKind(
+        job.settings,
+        _with_backend(code, partial(_handle_job, job, threads)),
+        job.timeout_s,
+        encode_refusal=encode_refusal,
+        runs_to_end=lambda id_: id_ in threads and not is_job_id(id_),
+    )
 
 
-async def run_job(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | None = None) -> bytes:
-    """Run one attempt in the current task, and return its result as JSON."""
+async def run_job(
+    job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | None = None, threads: list[str] | None = None
+) -> bytes:
+    """Run one attempt in the current task, and return its result as JSON. `threads` has its id while in a thread."""
     STEP.set(Step(leased.id, cast(ServiceHandle, node), leased.id))
     work = partial(job.function, **job.arguments_of_run(leased.arguments))
     hooks = cast(Registry, job.code).job_hooks
     if job.is_async:
         result = await hooks.run_in_task(partial(_awaited, work))
     else:
-        in_thread = partial(_in_thread, job.name, partial(hooks.run_in_thread, work))
+        ids = [] if threads is None else threads
+
+        async def in_thread() -> object:
+            ids.append(leased.id)
+            try:
+                return await _in_thread(job.name, partial(hooks.run_in_thread, work))
+            finally:
+                ids.remove(leased.id)
+
         result = returned = await hooks.run_in_task(in_thread, with_plain=False)
         # A decorator may have hidden that the function is async.
         if inspect.isawaitable(returned):
@@ -232,8 +240,8 @@ def _with_backend(code: Registry, handler: Handler) -> Handler:
     return handle
 
 
-async def _handle_job(job: Job[Any, Any], context: WorkerContext, leased: LeasedJob) -> bytes:
-    return await run_job(job, leased, None if isinstance(context.at, str | Sequence) else context.at)
+async def _handle_job(job: Job[Any, Any], threads: list[str], context: WorkerContext, leased: LeasedJob) -> bytes:
+    return await run_job(job, leased, None if isinstance(context.at, str | Sequence) else context.at, threads)
 
 
 async def _handle_command(code: Registry, context: WorkerContext, leased: LeasedJob) -> bytes:
