@@ -149,9 +149,6 @@ class _StepRun:
                 # After a restore, a repeated call gives its jobs the same ids.
                 if entry.origin:
                     self._transaction.seed = checksum(b"link ", entry.origin.encode())
-                    if not entry.at and (created := entry.created_at):
-                        due_ns = queue.nanoseconds(created - queue.EPOCH)
-                        self._transaction.seed = with_time(self._transaction.seed, due_ns)
                 elif (cursor := action.cursor) is not None:
                     offset = number + (link.cursor.taken or 0)
                     self._transaction.seed = checksum(b"%d %d " % (cursor.batch, offset), cursor.token.encode())
@@ -276,11 +273,14 @@ def _enqueue(code: Registry, transaction: Transaction, entry: LinkedCall, row_ke
     if entry.priority is not None:
         raise Refuse("invalid_argument", f"{entry.name} is a command, which is enqueued without a priority.", 422)
     home = function.partition_key(values) or function.routing_rule.key_of(json)
+    seed = transaction.seed
+    if created := entry.created_at:
+        seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))
     queue.enqueue(
         transaction,
         Call(entry.name, arguments.with_types(arguments.stamped(json)), home),
         key=entry.key,
         when=entry.at,
         row_key=b"" if entry.at else row_key,
-        seed=transaction.seed,
+        seed=seed,
     )

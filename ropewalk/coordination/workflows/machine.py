@@ -241,7 +241,7 @@ def _check_not_overtaken(state: Mapping[str, Value], id_: str, name: str, given_
     """Raise Rejected, for a dead letter, if a wait has timed out while its answer's command was on its way."""
     run = cast(Run, state[id_])
     ended = None if run.is_cancelled else _noted(state, id_, run, What.TIMED_OUT, name)
-    if ended is not None and ended.what is What.TIMED_OUT and given_ns < ended.time_ns:
+    if ended and ended.what is What.TIMED_OUT and given_ns < (int.from_bytes(ended.digest) or ended.time_ns):
         raise Rejected(
             f"The wait {name!r} of the run {id_!r} timed out while this answer's command was delayed. The run has "
             "gone on without it, so settle it by hand."
@@ -414,14 +414,16 @@ def _changed(
             return _operate(state, command, now_ns, settings or entry.settings)
         case Lead():
             return _lead(state)
-        case TimeOver(id_, began_ns, step, what):
+        case TimeOver(id_, began_ns, step, what, deadline_ns):
             run = _run(state, id_)
             if run is None or run.began_ns != began_ns or run.ended_ns is not None:
                 return Applied(None)
             if _noted(state, id_, run, what, step) is not None:
                 return Applied(None)
             changes = {"waits": run.waits - 1} if what is What.TIMED_OUT else {}
-            return _added(id_, run, what, now_ns, step=step, changes=changes)
+            keeps_deadline = entry.version >= 5 and what is What.TIMED_OUT and deadline_ns
+            digest = deadline_ns.to_bytes(8) if keeps_deadline else b""
+            return _added(id_, run, what, now_ns, step=step, digest=digest, changes=changes)
         case Forget(id_, ended_ns):
             run = _run(state, id_)
             if run is None or run.ended_ns != ended_ns:

@@ -207,6 +207,8 @@ class ConfirmTimer(msgspec.Struct, frozen=True, tag="workflow_confirm_timer", gc
     id: str
     began_ns: int
     step: str
+    due_ns: int = 0
+    """The deadline for a timeout's entry, which tells overtaken answers from late ones."""
 
 
 class ListOverdue(msgspec.Struct, frozen=True, tag="workflow_list_overdue", gc=False):

@@ -36,7 +36,7 @@ def take(state: Mapping[str, Value], command: ConfirmTimer) -> tuple[str, TimeOv
     stored = state.get(key := _key(command.id, command.step))
     if not isinstance(stored, Overdue) or stored.began_ns != command.began_ns:
         return None
-    return key, TimeOver(stored.id, stored.began_ns, stored.step, stored.what, stored.due_ns)
+    return key, TimeOver(stored.id, stored.began_ns, stored.step, stored.what, command.due_ns)
 
 
 def is_late(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> bool:

@@ -199,7 +199,7 @@ class Replay:
                 # After a retry, steps have all their tries again.
                 self.failures.clear()
             case What.ANSWERED | What.TIMED_OUT:
-                self.answer_types[entry.step] = entry.digest
+                self.answer_types[entry.step] = entry.digest if entry.what is What.ANSWERED else b""
                 waiting = self.asked.get(entry.step)
                 if waiting is not None and waiting.begun and isinstance(waiting.what, Wait):
                     self._resolve(waiting, entry)

@@ -224,7 +224,7 @@ async def _confirm_timers(partition: PartitionHandle, barrier: Callable[[], Awai
                     await watch.event(deadline_s=_OVERDUE_POLL_S)
                     continue
             await barrier()
-            commands = [ConfirmTimer(each.id, each.began_ns, each.step) for each in timers]
+            commands = [ConfirmTimer(each.id, each.began_ns, each.step, each.due_ns) for each in timers]
             await _submit_in_order(partition, [Request(NO_ID, encode_value(each)) for each in commands])
         await asyncio.sleep(_CONFIRM_PAUSE_S)
 

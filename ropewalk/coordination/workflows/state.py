@@ -60,9 +60,9 @@ class What(StrEnum):
 class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """An entry in a workflow run's journal. `number` is its position, starting at 1.
 
-    `value` is an encoded input, result or answer. `digest` is a hash of a step's arguments, or an answer's `types`.
-    `why` is the reason for a step's refusal or an operator's action. `who` is an operator, or the id of a step's job
-    or child. `before` is the key of the previous entry.
+    `value` is an encoded input, result or answer. `digest` is a hash of a step's arguments, an answer's `types`,
+    or a timeout's deadline. `why` is the reason for a step's refusal or an operator's action. `who` is an operator,
+    or the id of a step's job or child. `before` is the key of the previous entry.
     """
 
     number: int

@@ -1,6 +1,7 @@
 """The answers of calls that have waited in PostgreSQL past a deadline."""
 
 import time
+from datetime import UTC, datetime, timedelta
 
 import msgspec
 import pytest
@@ -35,7 +36,7 @@ def shop(team):
     return team
 
 
-async def outage(team, partitions):
+async def outage(team, partitions, at=None):
     """Stop the app while runs wait. The first is paid too late, and the others in time. Return how to reopen it."""
     engine = MemoryEngine()
     async with app.open(engine, link=team.url, partitions=partitions) as node:
@@ -47,7 +48,7 @@ async def outage(team, partitions):
         await until(all_wait)
         await until(lambda: any(link.cursor.token for link in local_links(node)))
     for run in runs[::-1]:
-        pay.enqueue_in(team.connection, run.id)
+        pay.using(at=at).enqueue_in(team.connection, run.id)
     team("UPDATE ropewalk_link_checkouts.outbox SET created_at = now() + interval '90 minutes' WHERE id = 6")
     return runs, lambda link: app.open(engine, link=link, clock_ns=lambda: time.time_ns() + 7_200 * 10**9)
 
@@ -61,14 +62,16 @@ async def test_a_call_from_before_the_deadline_answers_after_an_outage(shop, par
 
 
 @pytest.mark.anyio
-async def test_the_answers_of_a_stalled_link_become_dead_letters(shop, monkeypatch):
+@pytest.mark.parametrize("is_delayed", [False, True])
+async def test_the_timely_answers_of_a_stalled_link_become_dead_letters(shop, monkeypatch, is_delayed):
     monkeypatch.setattr(link_progress, "_STALLED_S", 0)
-    runs, reopen = await outage(shop, 1)
+    runs, reopen = await outage(shop, 1, datetime.now(UTC) + timedelta(minutes=30) if is_delayed else None)
     async with reopen(None):
         assert [await run.result(timeout_s=60) for run in runs] == [None] * 6
     async with reopen(shop.url) as node:
         [journal] = node.companions["checkouts-workflows"].replicas
-        await until(lambda: len(journal.dead_letters()) == 6)
+        await until(lambda: journal.partition.mailbox.counts().accepted.get("checkouts/0") == 6)
+        assert len(journal.dead_letters()) == 5
         assert "timed out while this answer's command was delayed" in journal.dead_letters()[0].error
 
 

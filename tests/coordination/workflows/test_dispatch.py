@@ -217,6 +217,12 @@ def test_overdue_waits_take_only_earlier_answers_and_time_out_in_order() -> None
     assert confirm_all(runs) == [("a", What.ANSWERED), ("c", What.TIMED_OUT), ("b", What.TIMED_OUT)]
 
 
+def test_a_timeout_stores_its_confirmed_deadline() -> None:
+    stored = b"\xa6due_ns\xce\x77\x35\x94\x00"
+    assert encode_value(command := m.ConfirmTimer("r", S, "c", 2 * S)).endswith(stored)
+    assert b"\xa6digest\xc4\x08\0\0\0\0" + stored[-4:] in encode_value(overdue_waits().apply([command], []).events)
+
+
 def test_a_hold_covers_the_waits_that_were_overdue() -> None:
     runs = overdue_waits()
     runs.say(m.HoldTimeouts(is_held=True))
