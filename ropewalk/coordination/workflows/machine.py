@@ -68,6 +68,7 @@ from ropewalk.coordination.workflows.messages import (
     Query,
     Reason,
     Refused,
+    ReportOvertaken,
     Start,
     StartChild,
     StartWithOptions,
@@ -194,7 +195,8 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             given_ns = command.issued.time_ns if isinstance(command.issued, Issued) else 0
             if isinstance(command.caused_ns, int):
                 given_ns = min(given_ns, command.caused_ns)
-                _check_not_overtaken(state, id_, command.name, given_ns)
+                if _is_overtaken(state, id_, command.name, given_ns):
+                    return overdue.overtaken(id_, command, now_ns)
             applied = _answer_in_time(state, entry, command.addressed_to(id_), given_ns)
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
@@ -210,6 +212,8 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             return Applied(int(TIMEOUT_HOLD in state), {TIMEOUT_HOLD: TimeoutHold() if is_held else None})
         case TimeOver():
             return _time_over(state, entry, command, may_defer=dispatch.settings_in(entry.settings).defers_timeouts)
+        case ReportOvertaken():
+            return overdue.report(state, command)
         case ConfirmTimer():
             return _confirm(state, entry, command)
     return _apply_to_run(state, entry, command)
@@ -237,15 +241,13 @@ def _confirm(
     return Applied(1, {**applied.writes, key: None}, applied.effects)
 
 
-def _check_not_overtaken(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> None:
-    """Raise Rejected, for a dead letter, if a wait has timed out while its answer's command was on its way."""
+def _is_overtaken(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> bool:
+    """Return True if a wait has timed out while its answer's command was on its way."""
     run = cast(Run, state[id_])
     ended = None if run.is_cancelled else _noted(state, id_, run, What.TIMED_OUT, name)
-    if ended and ended.what is What.TIMED_OUT and given_ns < (int.from_bytes(ended.digest) or ended.time_ns):
-        raise Rejected(
-            f"The wait {name!r} of the run {id_!r} timed out while this answer's command was delayed. The run has "
-            "gone on without it, so settle it by hand."
-        )
+    if ended is None or ended.what is not What.TIMED_OUT:
+        return False
+    return given_ns < (int.from_bytes(ended.digest) or ended.time_ns)
 
 
 def _answer_in_time(

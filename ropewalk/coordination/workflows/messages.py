@@ -211,6 +211,14 @@ class ConfirmTimer(msgspec.Struct, frozen=True, tag="workflow_confirm_timer", gc
     """The deadline for a timeout's entry, which tells overtaken answers from late ones."""
 
 
+class ReportOvertaken(msgspec.Struct, frozen=True, tag="workflow_report_overtaken", gc=False):
+    """Timer that fails, to make a dead letter of an answer that a timeout has overtaken: see `overdue.overtaken`."""
+
+    id: str
+    answer: Answer
+    is_reported: bool = False
+
+
 class ListOverdue(msgspec.Struct, frozen=True, tag="workflow_list_overdue", gc=False):
     """List some of a partition's overdue timers."""
 
@@ -359,7 +367,7 @@ Reason = Literal[
 ]  # fmt: skip
 
 Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer
-Timer = TimeOver | Forget | Wake | ExpireUnclaimed
+Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken
 Message = JobEnded | StartChild | ChildEnded
 Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue
 Reply = Summary | Refused | int

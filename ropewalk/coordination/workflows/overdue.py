@@ -12,11 +12,13 @@ Checked by: tests/app/test_deadlines.py, tests/coordination/workflows/test_dispa
 from collections.abc import Mapping
 from typing import Final, cast
 
-from ropewalk.coordination.workflows.messages import ConfirmTimer, TimeOver
-from ropewalk.coordination.workflows.state import OVERDUE_KEYS, Entry, Overdue, Run, Value, What, entry_key
-from ropewalk.core.effects import Publish
+from ropewalk.coordination.workflows.messages import Answer, ConfirmTimer, ReportOvertaken, TimeOver
+from ropewalk.coordination.workflows.state import OVERDUE_KEYS, Entry, Overdue, Run, Unclaimed, Value, What, entry_key
+from ropewalk.core.codec import checksum, encode_value
+from ropewalk.core.effects import At, Publish
 from ropewalk.core.keyed import Applied
 from ropewalk.core.state import keys_after
+from ropewalk.errors import Rejected
 
 SUBJECT: Final = "/overdue"
 """The subject of the events that announce overdue timers. No run has this id."""
@@ -51,6 +53,30 @@ def is_late(state: Mapping[str, Value], id_: str, name: str, given_ns: int) -> b
         and entry_key(id_, "answer", name) not in state
         and given_ns >= stored.due_ns
     )
+
+
+def overtaken(id_: str, answer: Answer, now_ns: int) -> Applied[Value]:
+    """Make a dead letter of an answer that can never apply, in such a way that a retry removes it.
+
+    A command that fails can't write. So one timer fails while a marker exists, and the next deletes that.
+    """
+    first = ReportOvertaken(id_, answer)
+    timers = [At(now_ns, first), At(now_ns, ReportOvertaken(id_, answer, is_reported=True))]
+    return Applied(None, {_marker(first): Unclaimed(())}, timers)
+
+
+def report(state: Mapping[str, Value], timer: ReportOvertaken) -> Applied[Value]:
+    """Fire a timer of `overtaken`."""
+    if timer.is_reported or _marker(timer) not in state:
+        return Applied(None, {_marker(timer): None})
+    raise Rejected(
+        f"The wait {timer.answer.name!r} of the run {timer.id!r} timed out while this answer's command was delayed. "
+        "The run has gone on without it, so settle it by hand. A retry only removes this dead letter."
+    )
+
+
+def _marker(timer: ReportOvertaken) -> str:
+    return entry_key(timer.id, "overtaken", checksum(encode_value(timer.answer)).hex())
 
 
 def listed(state: Mapping[str, Value], *, limit: int = _LISTED_MAX) -> list[Overdue]:

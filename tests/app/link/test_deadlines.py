@@ -10,7 +10,7 @@ from ropewalk import App, Flow
 from ropewalk.app.background import link_progress
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.transactions.seeds import time_of
-from ropewalk.coordination.workflows.messages import Answer, GetRun, View
+from ropewalk.coordination.workflows.messages import Answer, GetRun, ReportOvertaken, View
 from ropewalk.http.companions import ask_as
 from ropewalk.storage.memory import MemoryEngine
 from tests.waiting import until
@@ -73,9 +73,13 @@ async def test_the_timely_answers_of_a_stalled_link_become_dead_letters(shop, mo
         await until(lambda: journal.partition.mailbox.counts().accepted.get("checkouts/0") == 6)
         assert len(journal.dead_letters()) == 5
         assert "timed out while this answer's command was delayed" in journal.dead_letters()[0].error
+        await journal.retry_dead_letters([each.number for each in journal.dead_letters()])
+        assert journal.dead_letters() == []
 
 
 def test_the_stored_times_of_a_seed_and_an_answer_are_read():
     assert (time_of(b"\xfftime\xff\0\0\0\0\0\0\0\7seed"), time_of(b"seed" * 4)) == (7, 0)
     stored = b"\x84\xa4type\xafworkflow_answer\xa2id\xa1r\xa4name\xa1a\xa9caused_ns\x07"
     assert msgspec.msgpack.decode(stored, type=Answer).caused_ns == 7
+    timer = b"\x84\xa4type\xb9workflow_report_overtaken\xa2id\xa1r\xabis_reported\xc3\xa6answer" + stored
+    assert msgspec.msgpack.decode(timer, type=ReportOvertaken).is_reported
