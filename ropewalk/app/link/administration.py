@@ -102,7 +102,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             f"AND concat('{schema}.', proname) <> ALL (%(followed)s) ORDER BY 1)",
             followed=[capture_function(schema, source.table) for source in sources],
         )
-    problems += [source.problem for source in sources if source.problem]
+    problems += [source.risk for source in sources if source.risk]
     if head.is_recreated:
         problems.append("The database was restored, so calls may be lost or repeated. Run `ropewalk link --resume`.")
     elif expects_node:
@@ -139,8 +139,8 @@ async def move_problems(
                 )
     for source in sources:
         name = source.table.source
-        if source.problem:
-            problems.append(source.problem)
+        if source.risk:
+            problems.append(source.risk)
         elif _is_copy_due(head, source) or (state is not None and name in state.uncopied):
             problems.append(f"A copy of {name} is due.")
         elif name in changed:

@@ -90,8 +90,8 @@ class _OutboxRelay:
             STALLED_S,
         )
         for name, source in self._sources.items():
-            if source.problem:
-                yield Finding.from_text("link", f"{self._app}/{name}", source.problem)
+            if source.risk:
+                yield Finding.from_text("link", f"{self._app}/{name}", source.risk)
         yield from self._unfrozen.values()
 
     def note_failure(self, error: RopewalkError) -> None:
@@ -160,8 +160,8 @@ class _OutboxRelay:
         for name, table in self._tables.items():
             source, before = await inspect_source(outbox.database, outbox.schema, table), self._sources.get(name)
             self._sources[name] = source
-            if source.problem and (before is None or before.problem != source.problem):
-                LOG.warning("The link of %s: %s", self._app, source.problem)
+            if source.risk and (before is None or before.risk != source.risk):
+                LOG.warning("The link of %s: %s", self._app, source.risk)
             if source.problem and outbox.head.fingerprints.get(name):
                 await outbox.store_fingerprint(name, "")
         if self._waits_for(self._receiver.state.uncopied):

@@ -60,6 +60,7 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
     (SELECT count(*) FILTER (WHERE tgrelid = root.oid) = 2 AND bool_and(tgenabled IN ('A', 'O')) FROM triggers)
         AND obj_description(to_regproc(%(function)s), 'pg_proc')::jsonb @> %(captured)s AS is_captured,
     {IS_FROZEN.format(relation="root.oid")} AS is_frozen,
+    EXISTS (SELECT FROM triggers WHERE tgenabled = 'O') AS misses_replica_writes,
     (SELECT json_object_agg(attname, typname) FROM bases WHERE typbasetype = 0) AS column_types,
     (SELECT json_object_agg(attname, ARRAY(
         SELECT enumlabel FROM pg_enum WHERE enumtypid IN (bases.oid, typelem) ORDER BY oid))
@@ -110,6 +111,7 @@ class SourceTable(msgspec.Struct, frozen=True):
     unique_index: list[str] | None = None
     is_captured: bool | None = None
     is_frozen: bool = False
+    misses_replica_writes: bool = False
     column_types: dict[str, str] | None = None
     enum_labels: dict[str, list[str]] | None = None
     fingerprint: str = ""
@@ -139,6 +141,16 @@ class SourceTable(msgspec.Struct, frozen=True):
         if self.defect or self.is_captured:
             return self.defect
         return f"The triggers on {self.table.source} are missing, disabled or outdated. Run `ropewalk link`."
+
+    @property
+    def risk(self) -> str:
+        """The `problem`, or else why some changes may not arrive. The link goes on, but the table can't move."""
+        if self.problem or not self.misses_replica_writes:
+            return self.problem
+        return (
+            f"The triggers on {self.table.source} were enabled again without ALWAYS, so they miss writes under "
+            "session_replication_role = replica. Run `ropewalk link`, which also has the table copied again."
+        )
 
     async def pages(self, database: LinkedDatabase) -> AsyncIterator[list[bytes]]:
         """Yield all rows as JSON. Each page is a transaction of its own, so a copy holds up no vacuum or DDL."""

@@ -13,6 +13,8 @@ from ropewalk.app.following.messages import FollowedTable, LinkState, StoredLink
 from ropewalk.app.following.rows import needs_copy
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
+from ropewalk.app.rows.definitions import TableDefinition
+from ropewalk.app.store.keys import field_names
 from ropewalk.core.attention import Finding
 from ropewalk.errors import NotAccepted, Rejected, sentence
 
@@ -73,8 +75,10 @@ async def _obstacle(machine: AppMachine, tables: Sequence[FollowedTable], url: s
 async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Registry) -> None:
     from ropewalk.app.link.administration import freeze, read_left_behind
 
+    parts = await read_left_behind(url, app, tables, code)
+    for each in tables:
+        _check_new_fields(app, code.tables[each.name], parts.get(each.source, ()))
     try:
-        parts = await read_left_behind(url, app, tables, code)
         frozen = await freeze(url, app, tables)
     except (NotAccepted, Rejected) as error:
         raise Rejected(
@@ -93,6 +97,15 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Reg
             name,
             "; ".join(each),
             app,
+        )
+
+
+def _check_new_fields(app: str, table: TableDefinition, left_behind: Sequence[str]) -> None:
+    """Raise Rejected if a moving table gains a field whose column's values it has never copied."""
+    if names := ", ".join(each for each in field_names(table.row_type) or () if f"the column {each}" in left_behind):
+        raise Rejected(
+            f"{app} can't take over {table.name}: it has not followed the column {names}, so that field would not "
+            "get its values. Nothing was changed. Deploy the field with `follows=` first, or add it after the move."
         )
 
 

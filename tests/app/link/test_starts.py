@@ -69,6 +69,24 @@ def test_a_table_moves_only_when_it_is_current(team, app, engine, change):
     team.link(moved)
 
 
+def test_triggers_that_miss_a_replica_session_are_a_problem_until_the_table_is_copied(team, app, engine, caplog):
+    team(LOAD)
+    catch_up(team, app, engine)
+    assert "without ALWAYS" in caplog.text
+    assert "without ALWAYS" in str(status(team, app).problems)
+    assert_move_refused(engine, team.url, "without ALWAYS")
+    team.link(app)
+    assert_move_refused(engine, team.url, "is due")
+
+
+def test_a_move_does_not_replace_an_unfollowed_column_with_a_default(team, engine):
+    wider = msgspec.defstruct("Customer", [("id", int), ("name", str), ("secret", str, "")])
+    moved = rentals(follows=None, row=wider)
+    with pytest.raises(Rejected, match="has not followed the column secret"), moved.open(engine, link=team.url):
+        pass
+    team(UPDATE)
+
+
 def test_a_move_that_cannot_be_checked_needs_accept_stale(team, engine, caplog):
     assert_move_refused(engine, None, "Start with --link")
     assert_move_refused(engine, f"{team.url}_missing", "can't confirm")
