@@ -7,11 +7,15 @@ Checked by: tests/core/test_dead_letters.py
 
 from collections.abc import Sequence
 from itertools import takewhile
+from typing import Final
 
 import msgspec
 
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Failure, Received, Step
+
+SETTLE_BY_HAND: Final = "Settle it by hand, then remove this dead letter with a retry by its number."
+"""The sentence in the error of a dead letter that can never apply. A retry of all leaves those."""
 
 
 class DeadLetter(msgspec.Struct, frozen=True):

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from ropewalk.core.dead_letters import DeadLetter
+from ropewalk.core.dead_letters import SETTLE_BY_HAND, DeadLetter
 from ropewalk.core.limits import ASIDE_LISTED_MAX
 from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import not_found
@@ -113,6 +113,10 @@ async def retry_aside(node: Node, asked: RetryAside) -> Retried:
     waiting = []
     for own, handle, partition in selected:
         letters = await _dead_letters(own, handle)
+        if not asked.numbers:
+            manual = sum(SETTLE_BY_HAND in each.error for each in letters)
+            tried, left = tried + manual, left + manual
+            letters = [each for each in letters if SETTLE_BY_HAND not in each.error]
         if letters := [each for each in letters if not asked.numbers or each.number in asked.numbers]:
             waiting.append((own, handle, partition, letters))
     # If all have stopped, the first one refuses and tells why.

@@ -22,6 +22,7 @@ from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.execution.repairs import built_in
 from ropewalk.app.execution.scheduler import QueueScheduler, QueueTask
+from ropewalk.app.following.messages import LINK_STEP
 from ropewalk.app.limits import (
     CRASHES_MAX,
     HISTORY_REMOVAL_BYTES,
@@ -99,7 +100,7 @@ def run_in(transaction: Transaction, name: str, timeout_s: float, work: Callable
     finally:
         CURRENT.reset(token)
         transaction.has_ended = True
-        if SLOW_COMMAND_S < watch.took_s < watch.limit_s:
+        if SLOW_COMMAND_S < watch.took_s < watch.limit_s and name != LINK_STEP:
             LOG.warning(
                 "%s (%s) ran for %.2f s, and all other calls waited. Use an index or pages, and do no I/O in it.",
                 name,

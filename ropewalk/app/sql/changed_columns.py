@@ -39,7 +39,6 @@ def changed_columns(table: str, layout: SqlLayout, source: SourceColumns) -> str
         _change(column, old, kind)
         for column, kind in layout.columns.items()
         if (old := source.types.get(column)) and old not in _EQUIVALENTS.get(kind, ())
-        if not (column in layout.key and kind is ColumnType.INTEGER)
     ]
     return f"Check the reports that read {table} instead of its old table. {' '.join(changes)}" if changes else ""
 

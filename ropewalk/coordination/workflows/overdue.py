@@ -15,6 +15,7 @@ from typing import Final, cast
 from ropewalk.coordination.workflows.messages import Answer, ConfirmTimer, ReportOvertaken, TimeOver
 from ropewalk.coordination.workflows.state import OVERDUE_KEYS, Entry, Overdue, Run, Unclaimed, Value, What, entry_key
 from ropewalk.core.codec import checksum, encode_value
+from ropewalk.core.dead_letters import SETTLE_BY_HAND
 from ropewalk.core.effects import At, Publish
 from ropewalk.core.keyed import Applied
 from ropewalk.core.state import keys_after
@@ -71,7 +72,7 @@ def report(state: Mapping[str, Value], timer: ReportOvertaken) -> Applied[Value]
         return Applied(None, {_marker(timer): None})
     raise Rejected(
         f"The wait {timer.answer.name!r} of the run {timer.id!r} timed out while this answer's command was delayed. "
-        "The run has gone on without it, so settle it by hand. A retry only removes this dead letter."
+        f"The run has gone on without it. {SETTLE_BY_HAND}"
     )
 
 

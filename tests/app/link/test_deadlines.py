@@ -12,6 +12,7 @@ from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.transactions.seeds import time_of
 from ropewalk.coordination.workflows.messages import Answer, GetRun, ReportOvertaken, View
 from ropewalk.http.companions import ask_as
+from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.memory import MemoryEngine
 from tests.waiting import until
 
@@ -73,7 +74,8 @@ async def test_the_timely_answers_of_a_stalled_link_become_dead_letters(shop, mo
         await until(lambda: journal.partition.mailbox.counts().accepted.get("checkouts/0") == 6)
         assert len(journal.dead_letters()) == 5
         assert "timed out while this answer's command was delayed" in journal.dead_letters()[0].error
-        await journal.retry_dead_letters([each.number for each in journal.dead_letters()])
+        assert ((await retry_aside(node, RetryAside())).left, len(journal.dead_letters())) == (5, 5)
+        await retry_aside(node, RetryAside("checkouts-workflows", 0, [1, 2, 3, 4, 5]))
         assert journal.dead_letters() == []
 
 
