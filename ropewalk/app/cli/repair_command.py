@@ -349,7 +349,7 @@ def _apply(plan: RepairPlan, report: "_Report", app: str | None) -> bool:
         _run(plan.apply(), f"Repair {state.id}", plan.size, state.position)
         record = plan.finish()
     except (KeyboardInterrupt, NotDone):
-        warn(f"Stopped after {state.position:,} rows. Run the same command again, or use --undo {state.id}.")
+        warn(f"Stopped after at least {state.position:,} rows. Run the same command again, or use --undo {state.id}.")
         raise
     skipped = report.skipped(plan.skipped())
     words = f"{'Deleted' if state.deletes else 'Changed'} {rows_in_words(record.deleted or record.changed)}."

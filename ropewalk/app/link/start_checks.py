@@ -91,11 +91,11 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Reg
         ) from error
     if frozen:
         LOG.warning("%s takes over %s. From now on, PostgreSQL refuses writes there.", app, ", ".join(frozen))
-    for name, each in parts.items():
+    for name, left in parts.items():
         LOG.warning(
             "The move of %s leaves behind %s. In %s, only its own indexes, validators and commands enforce rules.",
             name,
-            "; ".join(each),
+            "; ".join(left),
             app,
         )
 

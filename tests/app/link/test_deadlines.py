@@ -72,7 +72,7 @@ async def test_the_timely_answers_of_a_stalled_link_become_dead_letters(shop, mo
     async with reopen(shop.url) as node:
         [journal] = node.companions["checkouts-workflows"].replicas
         await until(lambda: journal.partition.mailbox.counts().accepted.get("checkouts/0") == 6)
-        assert len(journal.dead_letters()) == 5
+        await until(lambda: len(journal.dead_letters()) == 5)
         assert "timed out while this answer's command was delayed" in journal.dead_letters()[0].error
         assert ((await retry_aside(node, RetryAside())).left, len(journal.dead_letters())) == (5, 5)
         await retry_aside(node, RetryAside("checkouts-workflows", 0, [1, 2, 3, 4, 5]))
