@@ -24,7 +24,7 @@ import msgspec
 from ropewalk.app.background.cancellation import cancel_key, cancel_runs
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
-from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_senders
+from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_apps, partitions_of_senders
 from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
@@ -897,10 +897,14 @@ class App:
         check_in_transit(machines, senders)
         for machine, partition in zip(machines, partitions, strict=True):
             machine.last_event_at_start = partition.feed.last
-        if self.code.sources:
-            from ropewalk.app.background.event_deploys import check_unread_events
+        if any(each.sources for each in (self.code, *self.code.colocated.values())):
+            from ropewalk.app.background.event_deploys import apps_sharing_rows, check_event_rows, check_unread_events
 
             check_unread_events(machines, [*partitions, *senders])
+            if names := apps_sharing_rows(machines):
+                apps = [each for each in self._other_apps if each.name in names]
+                others = senders or await partitions_of_apps(self.name, apps, running, engine)
+                check_event_rows(self.name, [*partitions, *others])
         # Also for an app without jobs, which may have had some. Others don't import the queue.
         if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
             from ropewalk.app.background.job_deploys import check_start

@@ -175,7 +175,8 @@ class AppTest:
 
             self._group.events += 1
             received = ReceivedEvent(source, self._group.events, self._now_ns, event.kind, event.subject, event.data)
-            test._received.append(Envelope(message_for(test._code.handlers[source, event.kind], received, {})))
+            handler = test._code.handlers[source, event.kind]
+            test._received.append(Envelope(message_for(handler, received, {}, self._group.codes.get(source))))
         return bool(subscribers)
 
     @property

@@ -175,7 +175,7 @@ class Workflow(QueuedFunction[P, R]):
             raise self._invalid(f"The answer is invalid: {reason_of(error)}.") from error
         if not is_json_data(value):
             TYPED_ANSWERS.append((id_, name))
-        return AnswerCall(self.name, to_json(answer), types=stamp_of_answer(value))
+        return AnswerCall(self.name, to_json(answer), types=stamp_of_answer(value, self.code))
 
     def command_of(self, call: Call, options: Options) -> Start | Answer:
         """Return the journal's command for a start or an answer. Raises Refuse if it can't be stored."""

@@ -12,8 +12,8 @@ from ropewalk.core.limits import EVENTS_BYTES_KEPT
 from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.app.test_deploys import AB, BA
-from tests.app.test_type_stamps import GROWN, STATE, SWAPPED
+from tests.app.test_deploys import AB, BA, times_100
+from tests.app.test_type_stamps import FEE, GROWN, RENAMED_FEE, STATE, SWAPPED
 from tests.runtime.partition.test_leader import seconds_pass
 
 pytestmark = pytest.mark.slow
@@ -111,5 +111,36 @@ def test_a_backlog_on_disk_is_refused_unless_the_handler_has_another_name():
             await run_both(second, engine)
         await run_both(renamed, engine)
         assert renamed.seen == [SWAPPED.PAID]
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("source_first", [True, False])
+@pytest.mark.parametrize(
+    ("x", "row", "changes", "is_refused"),
+    [
+        (5, RENAMED_FEE, {"renamed": {"x": "y"}}, False),
+        (5, FEE, {"upgrade": times_100}, True),
+        (0, FEE, {"upgrade": times_100}, False),
+    ],
+)
+def test_a_migration_reaches_the_rows_in_unread_events_or_waits(source_first, x, row, changes, is_refused):
+    first, second, engine = connected(FEE, FEE(1, x)), connected(row, row(2, 7)), MemoryEngine()
+    first.shop.table(FEE)
+    second.shop.table(row, **changes)
+
+    async def main():
+        await run_both(first, engine, partitions=2)
+        async with first.shop.open(engine):
+            await first.sell.call()
+        if is_refused:
+            with pytest.raises(Rejected, match="migration of Fee can't reach"):
+                await run_both(second, engine, source_first=source_first)
+            await run_both(first, engine)
+        await run_both(second, engine, source_first=source_first)
+        async with second.shop.open(engine):
+            await second.sell.call()
+        await run_both(second, engine, source_first=source_first)
+        assert first.seen + second.seen == [row(1, x), row(2, 7)]
 
     run_virtual(main())

@@ -2,31 +2,34 @@
 
 import asyncio
 from contextlib import nullcontext, suppress
+from dataclasses import make_dataclass
 from datetime import timedelta
 from enum import Enum, Flag
 from pprint import pformat
 from types import SimpleNamespace
+from typing import Annotated
 from urllib.parse import quote
 
 import msgspec
 import pytest
-from pydantic import create_model
+from pydantic import PlainSerializer, create_model
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app.background import job_deploys
-from ropewalk.app.calls.type_stamps import check_answer, split_result
+from ropewalk.app.calls.type_stamps import check_answer, split_result, table_stamps
 from ropewalk.app.deploys import deploy_checks
-from ropewalk.errors import Failed
+from ropewalk.errors import Failed, Rejected
 from ropewalk.host.system import free_ports
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
-from tests.app.test_deploys import AB, BA, taking, version
+from tests.app.test_deploys import AB, BA, taking, times_100, version
 from tests.runtime.partition.test_leader import seconds_pass
 
 STATE, SWAPPED, GROWN = (Enum("State", each) for each in ("NEW PAID SENT", "PAID NEW SENT", "NEW PAID SENT LOST"))
 RIGHTS, MORE_RIGHTS = (Flag("Rights", each) for each in ("READ WRITE", "ADMIN READ WRITE"))
 ORDER, SWAPPED_ORDER = (create_model("Order", state=(each, ...)) for each in (STATE, SWAPPED))
+FEE, RENAMED_FEE = (make_dataclass("Fee", [("id", int), (each, int, 0)]) for each in "xy")
 
 CHANGES = pytest.mark.parametrize(
     ("old", "value", "new", "message"),
@@ -109,8 +112,10 @@ def test_a_run_is_stuck_only_if_it_would_misread_a_result(kind, old, value, new,
         assert repr(second.seen) == repr([] if message else [value])
 
 
-def answering(hint, value=None):
+def answering(hint, value=None, row=None, **changes):
     app, seen = App("shop"), []
+    if row:
+        app.table(row, **changes)
 
     @app.workflow
     async def main(flow: Flow) -> None:
@@ -141,6 +146,64 @@ def test_a_run_is_stuck_only_if_it_would_misread_an_answer(sender, old, value, n
             test.restart(second.app)
             test.advance(minutes=2)
         assert pformat(second.seen) == pformat([] if message else [value])
+
+
+def answer_after(first, *deploys):
+    with first.app.test() as test:
+        first.main.using(key="k").start_sync()
+        first.decide.call_sync()
+        for each in deploys:
+            test.advance(seconds=1)
+            test.restart(each.app)
+        test.advance(minutes=2)
+    return deploys[-1].seen
+
+
+@pytest.mark.parametrize("row", [FEE, create_model("Fee", id=(int, ...), x=(int, 0), note=(str, ""))])
+@pytest.mark.parametrize(("before", "x"), [(None, 500), (times_100, 5)])
+def test_the_rows_in_an_answer_are_upgraded_once(row, before, x):
+    first = answering(list[row | None], [row(id=1, x=5), None], row, upgrade=before)
+    assert answer_after(first, answering(first.hint, None, row, upgrade=times_100)) == [[row(id=1, x=x), None]]
+
+
+def test_an_upgrade_may_renumber_the_enum_in_an_answer():
+    def swap(row):
+        return {**row, "x": 3 - row["x"]}
+
+    old, new = (make_dataclass("Fee", [("id", int), ("x", each)]) for each in (STATE, SWAPPED))
+    first, second = answering(old, old(1, STATE.PAID), old), answering(new, None, new, upgrade=swap)
+    assert answer_after(first, second) == [new(1, SWAPPED.PAID)]
+
+
+@pytest.mark.parametrize(("value", "error"), [(FEE(1, 5), Rejected), ({"id": 1, "x": 5}, Failed)])
+def test_an_answer_is_renamed_and_needs_its_rename(value, error):
+    def deploys():
+        return answering(FEE, value, FEE), answering(RENAMED_FEE, None, RENAMED_FEE, renamed={"x": "y"})
+
+    assert answer_after(*deploys()) == [RENAMED_FEE(1, 5)]
+    with pytest.raises(error, match="field `x`"):
+        answer_after(*deploys(), answering(RENAMED_FEE, None, RENAMED_FEE))
+
+
+def test_an_upgrade_stays_while_an_answer_needs_it():
+    def plus_1(row):
+        return {**row, "x": row["x"] + 1}
+
+    with pytest.raises(Rejected, match="still needs upgrade=times_100"):
+        answer_after(*(answering(FEE, FEE(1, 5), FEE, upgrade=each) for each in (None, times_100, plus_1)))
+
+
+def test_an_upgrade_waits_for_an_answer_with_a_serializer():
+    row = create_model("Fee", id=(int, ...), x=(Annotated[int, PlainSerializer(lambda x: f"{x}")], 0))
+    with pytest.raises(Rejected, match="times_100 can't reach"):
+        answer_after(*(answering(row, row(id=1, x=5), row, upgrade=each) for each in (None, times_100)))
+
+
+@pytest.mark.parametrize(("row", "changes"), [(FEE, {"upgrade": times_100}), (RENAMED_FEE, {"renamed": {"x": "y"}})])
+def test_a_migrated_row_in_a_union_makes_its_run_stuck(row, changes):
+    assert answer_after(answering(FEE | str, "no", FEE), answering(row | str, None, row, **changes)) == ["no"]
+    with pytest.raises(Failed, match="union"):
+        answer_after(answering(FEE | str, FEE(1, 5), FEE), answering(row | str, None, row, **changes))
 
 
 def test_new_code_may_answer_an_older_wait_with_its_own_numbers():
@@ -290,5 +353,7 @@ def test_the_stored_samples_are_read():
             taking(hint, "job", None).function.arguments_in(arguments % sample)
     with pytest.raises(Refuse, match="PAID in `State` would be read as NEW"):
         check_answer(b'{"enums":[["State",[["NEW","1"],["PAID","2"]]]]}', [SWAPPED(2)])
+    stamp = table_stamps(b'{"tables":{"Fee":{"applied":["cents"],"outdated_rules":"a","is_stored_form":false}}}')
+    assert msgspec.structs.astuple(stamp["Fee"]) == (["cents"], "a", False)
     result = b"2\t\r\n\r\t\r\r\t\r "
     assert (split_result(result), msgspec.json.decode(result)) == ((b"2 ", b"{}"), 2)

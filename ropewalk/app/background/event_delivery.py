@@ -48,7 +48,9 @@ class _AppSubscription(Subscription):
 
     def route(self, event: ReceivedEvent, trace: Mapping[str, str]) -> tuple[int, bytes] | None:
         handler = self.code.handlers.get((self.name, event.kind))
-        return None if handler is None else (0, message_for(handler, event, trace))
+        return (
+            None if handler is None else (0, message_for(handler, event, trace, self.code.colocated.get(self.name)))
+        )
 
     async def processed(self) -> None:
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.app.calls.type_stamps import stamped_paths
+from ropewalk.app.calls.type_stamps import stamped_paths, table_stamps
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
@@ -204,10 +204,13 @@ def _changed_tables(code: Registry, partitions: Sequence[Partition]) -> dict[str
 
 def _journal_problems(code: Registry, changed: Mapping[str, TableSchema], journal: Machine) -> Iterator[str]:
     for run in _unended_runs(journal, changed, code):
-        values, query = [], GetJournal(run.id)
+        values, answers, query = [], [], GetJournal(run.id)
         while run.workflow not in code.dropped:
             page = _ask(journal, query, JournalPage)
             values += [plain(each.value) for each in page.entries if each.what is What.DONE]
+            answers += [
+                (table_stamps(each.digest), each.value) for each in page.entries if each.what is What.ANSWERED
+            ]
             if not page.next:
                 break
             query = msgspec.structs.replace(query, before=page.next)
@@ -216,7 +219,11 @@ def _journal_problems(code: Registry, changed: Mapping[str, TableSchema], journa
             for row in rows_in(values, table, name):
                 if problem := result_problem(row, table, own):
                     yield f"{own.line}: {holds}, {problem}"
-            if lost := former_name_in(values, table, name, {*table.former_names} - {*own.renamed, *own.fields}):
+            for stamps, _ in answers:
+                if name in stamps and (problem := stamps[name].problem(table, own.upgrade_name)):
+                    yield f"{own.line}: {holds}, {problem}"
+            recorded = values + [plain(value) for stamps, value in answers if name in stamps]
+            if lost := former_name_in(recorded, table, name, {*table.former_names} - {*own.renamed, *own.fields}):
                 yield f"{own.line}: {holds} with the field `{lost}`. Keep its `renamed=` until such runs have ended."
 
 

@@ -24,7 +24,7 @@ import msgspec
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
-from ropewalk.app.calls.type_stamps import check_answer
+from ropewalk.app.calls.type_stamps import check_answer, migrated_answer
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import KEY_REUSED, value_in
@@ -113,19 +113,33 @@ class _AppFlow(Flow):
             codec = _answer_codec(type_)
         except TypeError as error:
             raise AppUsageError(f"The type of the answer to {name} can't be stored: {error}.") from error
+        rows = _answer_rows(codec, cast("tuple[Registry, None]", JOB_BACKEND.get())[0])
+        run, unreadable = cast(replay.Replay, self._asks), f"The answer to {name} can't be read any more."
 
         def read(answer: object) -> Any:
+            json, upgraded = b"", list[type]()
+            if rows is not None:
+                try:
+                    json, upgraded = migrated_answer(run.answer_types[name], to_json(answer), rows)
+                except ValueError as error:
+                    raise run.misread(
+                        f"{unreadable} {error}. Deploy code that reads it, or abandon the run."
+                    ) from None
+            if upgraded:
+                run.compares_arguments = False
             try:
-                value = answer if type_ is Any else codec.load(to_json(answer))
+                value = answer if type_ is Any else codec.load(json or to_json(answer))
             except INVALID as error:
                 raise Refuse(
                     "invalid_answer", f"The answer to {name} is invalid: {reason_of(error)}.", 422
                 ) from error
-            run = cast(replay.Replay, self._asks)
+            if rows is not None and (lost := rows.lost_field(json, value)):
+                advice = "Declare its `renamed=`, and wait for the row's class without a union."
+                raise run.misread(f"{unreadable} It has a row with the former field `{lost}`. {advice}")
             try:
-                check_answer(run.answer_types[name], value)
+                check_answer(run.answer_types[name], value, upgraded)
             except Refuse as refusal:
-                raise run.misread(f"The answer to {name} can't be read any more. {refusal.detail}") from None
+                raise run.misread(f"{unreadable} {refusal.detail}") from None
             if (self.id, name) in TYPED_ANSWERS.copy() and _has_untyped_parts(codec) and is_json_data(value):
                 warn_once(
                     f"`flow.wait` ({user_line()}) returns its answer as JSON data, such as text for a Decimal. Pass "
@@ -272,6 +286,14 @@ def _result_codec(function: Callable[..., Any], code: Registry) -> ResultCodec:
 @lru_cache(4_096)
 def _answer_codec(type_: Any) -> Codec:
     return Codec(type_)
+
+
+@lru_cache(4_096)
+def _answer_rows(codec: Codec, code: Registry) -> RowCopies | None:
+    with suppress(NameError):
+        if codec.classes and (rows := RowCopies(codec.type, code)).tables:
+            return rows
+    return None
 
 
 @lru_cache(4_096)

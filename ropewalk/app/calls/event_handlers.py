@@ -5,16 +5,19 @@ Checked by: tests/app/test_connected.py
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any, Final
 
 import msgspec
 
+from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.sharding.routing import hinted_rule
 from ropewalk.app.transactions.inbox import InboxEntry
 from ropewalk.app.transactions.queue import moment_of
+from ropewalk.app.transactions.row_copies import AppTables, RowCopies
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.core.codec import checksum
 from ropewalk.core.signatures import signature_of
@@ -41,7 +44,15 @@ def check_handler(function: Callable[..., Any]) -> None:
         raise AppUsageError(f"{mistake} `kind`, `time` and `trace`.", where=line_of(function))
 
 
-def message_for(handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping[str, str]) -> bytes:
+@lru_cache(256)
+def source_rows(handler: Command[Any, Any], source: AppTables) -> RowCopies:
+    """Return the places at which a handler's arguments have rows of its source's tables."""
+    return Arguments(handler.name, handler.signature, handler.codecs, source).rows
+
+
+def message_for(
+    handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping[str, str], source: AppTables | None = None
+) -> bytes:
     """Return the inbox message that runs a handler. Arguments that don't fit make a dead letter only then."""
     parameters = handler.signature.parameters
     positional = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
@@ -53,5 +64,7 @@ def message_for(handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping
         with suppress(ValueError):
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
+    if source is not None:
+        arguments = source_rows(handler, source).renamed(arguments)
     seed = with_time(checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
     return InboxEntry(handler.name, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed).encoded()

@@ -7,6 +7,7 @@ Release 0.4.0 must ignore a stamp. In arguments it is therefore the entry `$type
 bare number, so its stamp follows it as whitespace, two bits a character.
 
 The sender of an answer declares no type. So its stamp describes the classes in its value, with their names as paths.
+It also has the upgrades of the tables whose rows are in the value.
 
 Checked by: tests/app/test_type_stamps.py
 """
@@ -26,7 +27,7 @@ from ropewalk.app.rows.codecs import INVALID, Codec, to_json
 from ropewalk.app.rows.fingerprints import field_order, parameter_types
 from ropewalk.app.rows.forms import contents
 from ropewalk.app.store.schema import ParameterTypes
-from ropewalk.app.transactions.row_copies import UPGRADES
+from ropewalk.app.transactions.row_copies import UPGRADES, AppTables, RowCopies, SentStamp, sent_stamps
 
 _TYPES: Final = "$types"
 
@@ -44,6 +45,8 @@ class _StoredTypes(msgspec.Struct, frozen=True, omit_defaults=True):
 
     enums: list[tuple[str, list[tuple[str, str]]]] = []
     positions: list[tuple[str, list[tuple[str, list[str]]]]] = []
+    tables: dict[str, SentStamp] = {}
+    """Only for answers."""
 
 
 class TypeStamp:
@@ -97,32 +100,52 @@ def split_result(json: bytes) -> tuple[bytes, bytes]:
     return value + MARK * json.endswith(MARK), stamp
 
 
-def stamp_of_answer(value: object) -> bytes:
+def stamp_of_answer(value: object, code: AppTables) -> bytes:
     """Return the stamp of an answer, or no bytes if it needs none."""
-    stored = _stored(_types_of(_parts(value)))
-    return msgspec.json.encode(stored) if stored.enums or stored.positions else b""
+    parts = _parts(value)
+    stored = msgspec.structs.replace(_stored(_types_of(parts)), tables=sent_stamps(parts, code))
+    return msgspec.json.encode(stored) if stored.enums or stored.positions or stored.tables else b""
 
 
-def check_answer(stamp: bytes, value: object) -> None:
+def table_stamps(stamp: bytes) -> dict[str, SentStamp]:
+    """Return the tables in an answer's stamp, which may be empty."""
+    return msgspec.json.decode(stamp, type=_StoredTypes).tables if stamp else {}
+
+
+def migrated_answer(stamp: bytes, json: bytes, rows: RowCopies) -> tuple[bytes, list[type]]:
+    """Return an answer after its rows' renames and upgrades, and the upgraded classes. Raises ValueError."""
+    stamps = table_stamps(stamp)
+    missed = sorted(rows.missed_upgrades(to_json({UPGRADES: stamps}))) if stamps else []
+    for name in missed:
+        if not stamps[name].is_stored_form:
+            raise ValueError(f"No upgrade reaches its rows of {name}, whose JSON differs from their stored form")
+    return rows.resent(json, missed), [rows.tables[name].row_type for name in missed]
+
+
+def check_answer(stamp: bytes, value: object, upgraded: Collection[type] = ()) -> None:
     """Raise Refuse if an answer, as its workflow has read it, meant something else under its stamp."""
-    if stamp and (misreadings := Misreadings(_decoded(stamp), _types_of(parts := _parts(value)), ())):
-        for each in parts:
+    if stamp and (misreadings := Misreadings(_decoded(stamp), _types_of(parts := _parts(value, upgraded)), upgraded)):
+        for each in filter(_is_numbered, parts):
             misreadings.check({type(each).__qualname__: each})
 
 
-def _parts(value: object) -> list[object]:
-    """Return the enum members and arrays in a value. It may have cycles, through fields that are not encoded."""
+def _parts(value: object, skipped: Collection[type] = ()) -> list[object]:
+    """Return a value and all values in it. It may have cycles, through fields that are not encoded."""
     parts, pending = dict[int, object](), [value]
     while pending:
-        if id(each := pending.pop()) not in parts:
+        if id(each := pending.pop()) not in parts and type(each) not in skipped:
             parts[id(each)] = each
             pending += contents(each) or ()
-    return [each for each in parts.values() if isinstance(each, Enum) or field_order(type(each))]
+    return [*parts.values()]
+
+
+def _is_numbered(value: object) -> bool:
+    return isinstance(value, Enum) or bool(field_order(type(value)))
 
 
 def _types_of(values: Collection[object]) -> ParameterTypes:
     """Describe the classes of enum members and arrays, except those that share a name."""
-    types, classes = ParameterTypes(), {type(each) for each in values}
+    types, classes = ParameterTypes(), {type(each) for each in values if _is_numbered(each)}
     names = Counter(each.__qualname__ for each in classes)
     for cls in (each for each in classes if names[each.__qualname__] == 1):
         if issubclass(cls, Enum):

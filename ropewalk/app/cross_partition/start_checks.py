@@ -38,6 +38,13 @@ async def partitions_of_senders(
     """Return the partitions of the other apps on a node, if their outboxes may have calls that no longer fit."""
     if not others or not any(deploy_checks.changed_functions(each.schema, each.code) for each in machines):
         return []
+    return await partitions_of_apps(machines[0].name, others, running, engine)
+
+
+async def partitions_of_apps(
+    name: str, others: Sequence[Service], running: Sequence[Partition], engine: Engine
+) -> list[Partition]:
+    """Return the partitions of other apps for the start check of the app `name`."""
     senders: list[Partition] = []
     for service in others:
         senders += (started := [each for each in running if each.machine.name == service.name])
@@ -47,7 +54,7 @@ async def partitions_of_senders(
                 senders += await _private_copies(service, engine)
             except RopewalkError as error:
                 # If this lasts, the app's own recovery reports it.
-                LOG.warning("%s can't check the calls that wait in %s: %s", machines[0].name, service.name, error)
+                LOG.warning("%s can't check the calls that wait in %s: %s", name, service.name, error)
     return senders
 
 

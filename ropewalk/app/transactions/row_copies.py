@@ -4,10 +4,12 @@ A rename is safe to repeat, so it applies to all JSON. An upgrade is not: the me
 the rows have had. Stored arguments have one for all their rows, and in a step's result each row has its own. A deploy
 is refused while work waits whose rows have none.
 
-Checked by: tests/app/test_deploys.py
+Answers and events are *sent* JSON, which has no room for that member. An answer has its `SentStamp`s beside it.
+
+Checked by: tests/app/test_deploys.py, test_type_stamps.py, test_event_deploys.py
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any, Final, Protocol
@@ -18,6 +20,8 @@ from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.layouts import layout_of, rewritten
+from ropewalk.app.rows.origins import all_rows
+from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.schema import Schema, SchemaVersion, TableSchema
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.json_layouts import LayoutNode
@@ -38,6 +42,8 @@ class AppTables(Protocol):
     accepted_schema: Schema | None
     stored_schemas: dict[str, Schema]
 
+    def __hash__(self) -> int: ...
+
     def runs_with(self, name: str) -> bool:
         """Return True if the named app is on the same nodes."""
         ...
@@ -55,6 +61,18 @@ class AppTables(Protocol):
 class _Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     applied: list[str] = []
     outdated_rules: str = ""
+
+
+class SentStamp(_Stamp, frozen=True):
+    """The upgrades of a table's rows in an answer. Another can follow only if they were sent in their stored form."""
+
+    is_stored_form: bool = True
+
+    def problem(self, table: TableSchema, own: str) -> str:
+        """Do as `result_problem` does, for code with the upgrade `own`."""
+        if (due := _due(self.applied, [*table.upgrades, own])) and due != [own]:
+            return f"which still needs upgrade={due[0]}. Keep it until such runs have ended."
+        return f"which {own} can't reach. Let such runs end first." if due and not self.is_stored_form else ""
 
 
 class _Stamped(msgspec.Struct, frozen=True):
@@ -109,7 +127,7 @@ class RowCopies:
         """Return the known stamps of a transaction's rows, or else of the rows that this code makes."""
         if transaction is not None:
             return {name: _stamp_of(transaction.table(each).schema) for name, each in self.tables.items()}
-        return {name: stamp for name in self.tables if (stamp := self._own_stamp(name))}
+        return {name: stamp for name in self.tables if (stamp := _own_stamp(self._code, name))}
 
     def may_stamp(self, transaction: Transaction | None = None) -> bool:
         """Return True if a stamp is known, and no leader or worker of release 0.3.0 may have to read it."""
@@ -144,21 +162,13 @@ class RowCopies:
 
         return rewritten(stored, self._layout, stamp) + MARK
 
-    def _own_stamp(self, name: str) -> _Stamp | None:
-        """Return the stamp of the rows that this code makes. Without a replica, only a declared upgrade gives it."""
-        schema, own = self._code.accepted_schema, self.tables[name].upgrade_name
-        stamp = _stamp_of(schema.tables[name]) if schema and name in schema.tables else _Stamp()
-        if own and own not in stamp.applied:
-            return _Stamp([*stamp.applied, own])
-        return None if schema is None else stamp
-
     def missed_upgrades(self, json: bytes) -> set[str]:
         """Return the tables whose upgrade a stamped object lacks. Raises ValueError if this code can't read it."""
         missed = set()
         for name, stamp in msgspec.json.decode(json, type=_Stamped).tables.items():
             if name not in self.tables:
                 continue
-            own, known = self.tables[name].upgrade_name, self._own_stamp(name)
+            own, known = self.tables[name].upgrade_name, _own_stamp(self._code, name)
             if self._code.accepted_schema is not None and known is not None:
                 is_newer = bool(stamp.applied) and stamp.applied[-1] not in known.applied
                 if not is_newer and (due := _due(stamp.applied, known.applied)) not in ([], [own]):
@@ -193,6 +203,48 @@ class RowCopies:
 
         return rewritten(self.renamed(stamped), self._layout, upgrade) + MARK, bool(upgraded)
 
+    def resent(self, json: bytes, missed: Collection[str]) -> bytes:
+        """Return sent JSON as this code would send it, after these tables' upgrades. Raises ValueError."""
+
+        def upgrade(data: Any, node: LayoutNode) -> Any:
+            if data is None or (table := self._places.get(id(node))) is None or table.name not in missed:
+                return data
+            return msgspec.Raw(to_json(table.codec.load(bytes(_upgraded_row(data, table)))))
+
+        if unreachable := self._in_unions.intersection(missed):
+            raise ValueError(f"No upgrade reaches the rows of {min(unreachable)} in a union")
+        try:
+            return rewritten(self.renamed(json), self._layout, upgrade) if missed else self.renamed(json)
+        except (LookupError, AttributeError, *INVALID) as error:
+            raise ValueError(f"Its rows can't be upgraded: {described(error)}") from error
+
+    def lost_field(self, json: bytes, value: object) -> str:
+        """Return a field's former name that a row has in JSON, and for which its `value` has got a default."""
+        schema, lost = self._code.accepted_schema, list[str]()
+        former = {
+            name: {*each.renamed, *(schema.tables[name].former_names if schema and name in schema.tables else ())}
+            - {*each.fields, *each.dropped}
+            for name, each in self.tables.items()
+        }
+        if not any(former.values()):
+            return ""
+        rows = list(all_rows(value))
+        present = [each for each in self.tables.values() if any(type(row) is each.row_type for row in rows)]
+
+        def note(data: Any, node: LayoutNode) -> Any:
+            if type(data) is dict and id(node) in self._with_rows:
+                given = {node.aliases.get(name) or name for name in data}
+                for table in [self._places[id(node)]] if id(node) in self._places else present:
+                    if table.fields.keys() & node.fields.keys() - given:
+                        lost.extend(given & former[table.name])
+            return data
+
+        rewritten(json, self._layout, note)
+        # It may be the field of another class in a union.
+        return min(
+            (name for name in lost if not any(name in (field_names(type(row)) or ()) for row in rows)), default=""
+        )
+
     def problem(self, arguments: bytes, stored: Schema) -> str:
         """Return why a deploy would misread the rows in waiting arguments, or an empty text."""
         stamps = msgspec.json.decode(arguments, type=_Stamped).tables
@@ -211,6 +263,33 @@ class RowCopies:
             if lost := former_name_in(msgspec.json.decode(self.renamed(arguments)), table, name, former):
                 return f"Their rows of {name} have the field `{lost}`. Keep its `renamed=` until they have run."
         return ""
+
+
+def sent_stamps(parts: Collection[object], code: AppTables) -> dict[str, SentStamp]:
+    """Return the known stamps of the tables that have rows among the parts of an answer."""
+    stamps, classes = {}, {type(each) for each in parts}
+    for name, table in code.tables.items():
+        if table.row_type in classes and (stamp := _own_stamp(code, name)):
+            is_stored_form = all(_is_sent_as_stored(each, table) for each in parts if type(each) is table.row_type)
+            stamps[name] = SentStamp(stamp.applied, stamp.outdated_rules, is_stored_form)
+    return stamps
+
+
+def _is_sent_as_stored(row: object, table: TableDefinition) -> bool:
+    with suppress(AttributeError, *INVALID):
+        stored = msgspec.json.decode(table.codec.dump_stored(row), type=dict[str, Any])
+        stored.pop("$unset", None)
+        return bool(stored == msgspec.json.decode(to_json(row)))
+    return False
+
+
+def _own_stamp(code: AppTables, name: str) -> _Stamp | None:
+    """Return the stamp of the rows that this code makes. Without a replica, only a declared upgrade gives it."""
+    schema, own = code.accepted_schema, code.tables[name].upgrade_name
+    stamp = _stamp_of(schema.tables[name]) if schema and name in schema.tables else _Stamp()
+    if own and own not in stamp.applied:
+        return _Stamp([*stamp.applied, own])
+    return None if schema is None else stamp
 
 
 def _stamp_of(table: TableSchema) -> _Stamp:
