@@ -348,10 +348,13 @@ async def what_was_durable_is_there_after_every_restart(open_engine: OpenEngine)
     for life in range(4):
         engine = open_engine()
         storage = await engine.open("conformance", 0)
-        assert await payloads(storage.log) == [bytes([earlier]) for earlier in range(life)]
+        earlier, found = [bytes([each]) for each in range(life)], await payloads(storage.log)
+        # A lagging replica of a shared log may answer a process that has not appended yet.
+        assert found == (earlier[: len(found)] if isinstance(storage.log, SharedLog) else earlier), found
         assert [bytes(storage.shelf.get(name)) for name in storage.shelf.names()] == [b"blob"] * life
         assert list(await storage.snapshots.positions()) == list(range(1, life + 1))
-        await storage.log.append(bytes([life]))
+        assert await storage.log.append(bytes([life])) == life + 1
+        assert await payloads(storage.log) == [*earlier, bytes([life])]
         storage.shelf.put(f"blob-{life}", b"blob")
         await storage.shelf.sync(f"blob-{life}")
         await storage.snapshots.write(Position(life + 1), [b"state"])
@@ -383,8 +386,8 @@ async def a_trim_is_remembered_after_a_restart(open_engine: OpenEngine) -> None:
     await engine.close()
     engine = open_engine()
     storage = await engine.open("conformance", 0)
-    assert await storage.log.last() == 6
-    assert await storage.log.append(b"next") == 7
+    assert await storage.log.last() in (range(7) if isinstance(storage.log, SharedLog) else [6])
+    assert await storage.log.append(b"next") == await storage.log.last() == 7
     await engine.close()
 
 
@@ -400,7 +403,8 @@ async def partitions_and_services_do_not_see_each_other(open_engine: OpenEngine)
     engine = open_engine()
     for service, partition in places:
         storage = await engine.open(service, partition)
-        assert await payloads(storage.log) == [f"{service}{partition}".encode()]
+        await storage.log.append(b"next")
+        assert await payloads(storage.log) == [f"{service}{partition}".encode(), b"next"]
         assert bytes(storage.shelf.get("blob")) == f"{service}{partition}".encode()
     await engine.close()
 
