@@ -144,3 +144,27 @@ def test_a_migration_reaches_the_rows_in_unread_events_or_waits(source_first, x,
         assert first.seen + second.seen == [row(1, x), row(2, 7)]
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize("is_row", [True, False])
+def test_an_upgrade_waits_for_an_event_that_would_fit_only_after_it(is_row):
+    def to_cents(row):
+        return {"id": row["id"], "cents": row["x"] * 100}
+
+    row, engine = make_dataclass("Fee", [("id", int), ("cents", int)]), MemoryEngine()
+    first, second = connected(FEE, FEE(1, 5) if is_row else {}), connected(row)
+    first.shop.table(FEE)
+    second.shop.table(row, upgrade=to_cents)
+
+    async def main():
+        await run_both(first, engine)
+        async with first.shop.open(engine):
+            await first.sell.call()
+        if is_row:
+            with pytest.raises(Rejected, match="migration of Fee can't reach"):
+                await run_both(second, engine)
+            await run_both(first, engine)
+        await run_both(second, engine)
+        assert first.seen + second.seen == [FEE(1, 5)] * is_row
+
+    run_virtual(main())

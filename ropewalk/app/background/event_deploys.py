@@ -10,6 +10,7 @@ Checked by: tests/app/test_event_deploys.py
 """
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from typing import Any, cast
 
 import msgspec
@@ -118,7 +119,10 @@ def _misses_migration(
     try:
         values = handler.arguments_in(arguments)
     except Refuse:
-        # It becomes a dead letter.
+        with suppress(Refuse, ValueError):
+            handler.arguments_in(rows.resent(arguments, upgraded))
+            return True
+        # No upgrade makes it fit, so it becomes a dead letter.
         return False
     classes = {type(each) for each in all_rows(values)}
     try:
