@@ -66,7 +66,7 @@ def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
 
 
 async def writable_tables(database: LinkedDatabase, sources: Collection[str]) -> list[str]:
-    """Return those of the moved tables that still exist, and are not frozen."""
+    """Return the names of the moved tables that still accept writes in PostgreSQL."""
     return [name for [name] in await database.run(_WRITABLE, sources=[*sources])] if sources else []
 
 
