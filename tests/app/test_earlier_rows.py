@@ -43,6 +43,7 @@ def run(releases, tmp_path, monkeypatch):
         return list(map(json.loads, output.splitlines()))
 
     monkeypatch.chdir(tmp_path)
+    monkeypatch.delenv("PYTHONDONTWRITEBYTECODE", raising=False)
     return run
 
 
