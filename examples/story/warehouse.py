@@ -108,7 +108,7 @@ def mark_delivered(order: str) -> None:
     parcel = parcels[order]
     parcel.is_delivered = True
     app.publish("delivered", order)
-    if all(each.is_delivered for each in parcels_by_van.find(parcel.van)):
+    if parcel.van == LATE[0] and all(each.is_delivered for each in parcels_by_van.find(parcel.van)):
         drive.answer(vans[parcel.van].tour, "empty", True)
 
 

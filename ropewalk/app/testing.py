@@ -608,7 +608,12 @@ class AppTest:
         log.append(encode_record(record)[0])
         stored = decode_record(Position(len(log)), log[-1], machine_version_max=version)
         partition.admit(stored)
+        incidents = getattr(partition.machine, "incident_count", None)
         replies = partition.apply(stored)
+        if (counted := getattr(partition.machine, "incident_count", None)) != incidents:
+            from ropewalk.coordination.workflows.service import warn_of_incidents
+
+            warn_of_incidents(counted, self._log_names[number], self._now_ns)
         for failure in partition.failures if number >= self._queue_at else ():
             if failure.step is Step.TIMER:
                 LOG.warning("%s has a new dead letter: %s", self._log_names[number], failure.error)

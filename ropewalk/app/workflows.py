@@ -138,7 +138,7 @@ class Workflow(QueuedFunction[P, R]):
     def answer(self, id: str, name: str, value: object) -> None:
         """Answer a run's `flow.wait(name)`, if and when the calling command counts.
 
-        `id` is the run's id or key. Nothing happens if the wait has an answer already, or the run has ended.
+        `id` is the run's id or key. `ropewalk workflow incidents` lists an answer that its run never reads.
         If no such run starts within an hour, the answer becomes a dead letter.
         """
         transaction = self._transaction_for("answer", "answer workflows")

@@ -32,7 +32,7 @@ from ropewalk.cli_toolkit.options import signed
 from ropewalk.cli_toolkit.run_commands import Runs, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
-from ropewalk.coordination.workflows.messages import JournalPage, View
+from ropewalk.coordination.workflows.messages import JournalPage, ListedIncident, View
 from ropewalk.coordination.workflows.replay import missing, replayed, workflow_of
 from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.coordination.workflows.state import Entry, State
@@ -43,6 +43,7 @@ _RUN_TITLES: Final = {"id": "id", "workflow": "workflow", "state": "state", "sin
 _JOURNAL_TITLES: Final = {
     "time": "time", "step": "step", "what": "what", "value": "value", "why": "why", "who": "who",
 }  # fmt: skip
+_INCIDENT_TITLES: Final = {name: name for name in ("id", "time", "kind", "step", "value", "why", "who")}
 _MISFIT_TITLES: Final = {"id": "id", "workflow": "workflow", "misfit": "what doesn't fit"}
 _WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal")
 
@@ -69,8 +70,25 @@ def show(client: CommandClient, *, id_: str, as_json: bool) -> None:
     say()
     if view.get("earlier"):
         say(f"The oldest {view['earlier']} entries are left out.")
-    rows = [{**each, "time": moment(each["time_ns"]), "value": text_of(each["value"])} for each in view["journal"]]
-    print_table(_JOURNAL_TITLES, rows)
+    print_table(_JOURNAL_TITLES, [*map(_shown, view["journal"])])
+    if view.get("incidents"):
+        say("\nIncidents:")
+        print_table(_INCIDENT_TITLES, [*map(_shown, view["incidents"])])
+
+
+@workflow.command()
+@with_client
+def incidents(client: CommandClient, *, as_json: bool) -> None:
+    """List dropped answers, and refusals after failed attempts.
+
+    Each may stand for a payment that no run has dealt with. They are kept for a week.
+    """
+    rows = list(client.items("/workflow-incidents", json_of(ListedIncident)))
+    print_rows(_INCIDENT_TITLES, rows, as_json=as_json, shown=_shown)
+
+
+def _shown(row: Json) -> Json:
+    return {**row, "time": moment(row["time_ns"]), "value": text_of(row["value"])}
 
 
 @workflow.command()

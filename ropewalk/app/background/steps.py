@@ -197,9 +197,8 @@ class _FunctionStep:
         def others() -> Iterator[bytes]:
             return map(_fingerprint, _earlier_spellings(whole, function.arguments.layout, function.arguments.rows))
 
-        return Call(
-            function.name, _fingerprint(whole), target, partial(_decoded, function.results, self._run), others
-        )
+        decode, is_command = partial(_decoded, function.results, self._run), isinstance(function, Command)
+        return Call(function.name, _fingerprint(whole), target, decode, others, is_deduplicated=is_command)
 
 
 class _PlainStep:

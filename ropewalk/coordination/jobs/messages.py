@@ -297,6 +297,10 @@ class UnstorableResult(Rejected):
     """A job has run, but its result can't be stored. The class's name begins the job's error, and so is stored."""
 
 
+AFTER_EARLIER_ATTEMPT: Final = "\nAn earlier attempt may have taken effect."
+"""The stored end of the error of a step that is rejected after its first attempt. `failures` omits some lost ones."""
+
+
 class JobEnded(msgspec.Struct, frozen=True, tag="job_ended", gc=False):
     """The message to a job's `reply_to`, with its result as JSON, or its last error and how many attempts failed."""
 

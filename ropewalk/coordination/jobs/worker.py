@@ -33,6 +33,7 @@ from ropewalk.coordination.jobs.limits import (
     WORKER_LISTED_S,
 )
 from ropewalk.coordination.jobs.messages import (
+    AFTER_EARLIER_ATTEMPT,
     AttemptOutcome,
     AttemptResult,
     LeasedJob,
@@ -41,6 +42,7 @@ from ropewalk.coordination.jobs.messages import (
     QueueSettings,
     UnstorableResult,
 )
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, described
 from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
@@ -314,6 +316,8 @@ class Worker:
             if isinstance(error, UnstorableResult):
                 LOG.warning("The job %s (%s) is rejected: %s", job.id, job.queue, error)
             refusal, text = self._kinds[job.queue].encode_refusal(error), error_text(error, has_frames=False)
+            if job.attempt > 1 and job.id.startswith(WORKFLOW_QUEUES):
+                text = text[: ERROR_CHARS_MAX - len(AFTER_EARLIER_ATTEMPT)] + AFTER_EARLIER_ATTEMPT
             return AttemptResult(job.id, job.attempt, AttemptOutcome.REJECTED, refusal, text)
         LOG.warning("The job %s (%s) failed at attempt %d: %s", job.id, job.queue, job.attempt, described(error))
         return AttemptResult(job.id, job.attempt, AttemptOutcome.FAILED, error=error_text(error))

@@ -51,7 +51,7 @@ from ropewalk.coordination.workflows.replay import (
     reader_of,
     text_of,
 )
-from ropewalk.coordination.workflows.state import JSON, Entry, State, What
+from ropewalk.coordination.workflows.state import HAS_UNDO, JSON, Entry, State, What
 from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cancelling
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.errors import Rejected, described
@@ -78,10 +78,6 @@ _LINGER_MAX_S: Final = 30.0
 _End = tuple[What, bytes, str]
 """A step's outcome, its encoded result, and the reason if it did not succeed."""
 
-_REFUSED_AFTER_FAILURE: Final = (
-    "The step %s of the run %s was refused after a failed attempt, so it won't be undone. If that attempt may have "
-    "taken effect, raise another exception."
-)
 _NO_FAILURES: Final = Failures()
 _PAUSING: Final = (What.PAUSED, What.RESUMED, What.CANCELLED)
 _UNDER_WAY: Final = (State.RUNNING, State.PAUSED, State.COMPENSATING)
@@ -334,6 +330,8 @@ class _Run:
         serial: int = 0,
         job: Enqueue | None = None,
         child: str = "",
+        is_doubtful: bool = False,
+        open_waits: tuple[str, ...] = (),
     ) -> None:
         """Write a journal entry, feed it to the workflow function, and then call `then`."""
 
@@ -356,6 +354,7 @@ class _Run:
             note = Note(
                 self._id, self._activation.number, what, step, value, digest, why, wait_ns=wait_ns,
                 began_ns=self._activation.began_ns, attempt=self._attempt, serial=serial, job=job, child=child,
+                is_doubtful=is_doubtful, open_waits=open_waits,
             )  # fmt: skip
             self._journal.add(note, noted)
 
@@ -382,7 +381,15 @@ class _Run:
             self._leave()
         else:
             ended, value, why = end
-            self._note(ended, ask.name, then=self._leave, value=value, digest=ask.digest, why=why)
+            self._note(
+                ended,
+                ask.name,
+                then=self._leave,
+                value=value,
+                digest=ask.digest,
+                why=why,
+                is_doubtful=ask.is_doubtful,
+            )
 
     def _delegate_of(self, ask: StepRequest, function: Function | Call[Any]) -> Enqueue | Child | None:
         """Return the job or the child run that does a step, or None if it is called here."""
@@ -404,7 +411,7 @@ class _Run:
         if not self._may_try():
             note(What.REFUSED, why=self._why_not_begun())
         elif isinstance(target, Enqueue):
-            note(What.ENQUEUED, job=target)
+            note(What.ENQUEUED, job=target, value=HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b"")
         else:
             try:
                 note(What.CHILD_STARTED, value=encoded_result(target.input), child=target.workflow)
@@ -467,8 +474,8 @@ class _Run:
             try:
                 value = await self._workers.call(_bound(function, ask, what))
             except Rejected as error:
-                if failure and what.undo is not None and not undoes:
-                    LOG.warning(_REFUSED_AFTER_FAILURE, ask.name, self._id)
+                # A step that is not new may have been interrupted by a crash.
+                ask.is_doubtful = _may_leave_effect(what) and (tried > 1 or not is_new)
                 return What.REFUSED, self._workflow.stored_refusal(error), text_of(error)[:WORDS_CHARS_MAX]
             except BaseException as error:
                 # The supervisor: whatever a step raises, it may have been done. Some libraries raise no Exception.
@@ -518,7 +525,7 @@ class _Run:
             await self._undo(replay.refusal)
         else:
             await self._until(self._is_idle)
-            await self._noted(What.COMPLETED, value=replay.result or b"")
+            await self._noted(What.COMPLETED, value=replay.result or b"", open_waits=replay.open_waits())
         while self._under_way:
             self._changed.clear()
             await self._changed.wait()
@@ -544,7 +551,7 @@ class _Run:
             if failure is not None:
                 await self._be_stuck(f"{ask.name} can't be undone: {failure}")
                 return
-        await self._noted(What.COMPENSATED, value=self._replay.stored_refusal)
+        await self._noted(What.COMPENSATED, value=self._replay.stored_refusal, open_waits=self._replay.open_waits())
 
     async def _undo_by_job(self, ask: StepRequest, job: Enqueue) -> str | None:
         """Have a job undo a step. Return its error, or None if it succeeded."""
@@ -572,6 +579,11 @@ class _Run:
             self._changed.clear()
             await self._changed.wait()
         self._awaited = None
+
+
+def _may_leave_effect(what: Do) -> bool:
+    """Return True if a failed attempt may need the step's undo, although a later one is refused."""
+    return what.undo is not None and not (isinstance(what.function, Call) and what.function.is_deduplicated)
 
 
 def _pause_s(what: Do, failures: int) -> float:

@@ -14,6 +14,7 @@ from typing import Final, Literal
 import msgspec
 
 from ropewalk.coordination.run_client import RunClient
+from ropewalk.coordination.workflows.incidents import PAGE_MAX
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.machine import UNKNOWN
 from ropewalk.coordination.workflows.messages import (
@@ -23,6 +24,8 @@ from ropewalk.coordination.workflows.messages import (
     GetSummary,
     JournalPage,
     Listed,
+    ListedIncident,
+    ListIncidents,
     ListNewest,
     ListRuns,
     Operate,
@@ -105,6 +108,12 @@ async def workflows(
         raise invalid("order", order, '"id" or "newest"')
     query = ListRuns(state, after, min(limit, RUNS_PAGE_MAX))
     return await list_by_id(_RUNS.companion(node), query, Listed, limit=limit)
+
+
+async def list_incidents(node: ServiceHandle, *, after: str = "", limit: int = PAGE_MAX) -> list[ListedIncident]:
+    """List up to `PAGE_MAX` dropped answers and doubtful refusals. `after` is the last one's `cursor`."""
+    rows = await list_all(_RUNS.companion(node), ListIncidents(after, limit), ListedIncident)
+    return sorted(rows, key=attrgetter("cursor"))[: min(limit, PAGE_MAX)]
 
 
 async def answer(

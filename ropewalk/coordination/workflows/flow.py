@@ -55,7 +55,8 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
     """A step that is not a plain function: a job, a child run, or a function that returns its result as JSON.
 
     `arguments` are only hashed, to notice changed code. `decode` turns the JSON of the result into the step's value.
-    `spellings` yields equal arguments, which earlier code may have hashed.
+    `spellings` yields equal arguments, which earlier code may have hashed. If it `is_deduplicated`, as a command is,
+    its refusal proves that no attempt has taken effect.
     """
 
     name: str
@@ -63,6 +64,7 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
     target: Enqueue | Child | Callable[[], Awaitable[bytes]]
     decode: Callable[[bytes], R_co]
     spellings: Callable[[], Iterable[bytes]] = tuple
+    is_deduplicated: bool = False
 
 
 class StepTarget(Protocol[R_co]):

@@ -35,6 +35,15 @@ EARLY_MAX: Final = 100
 ANSWER_KEPT_S: Final = 3_600
 """How long a command's answer waits for its run to start: an hour. Then it becomes a dead letter."""
 
+INCIDENTS_MAX: Final = 100
+"""Maximum number of incidents, such as dropped answers, that are kept for one run id. More are only counted."""
+
+INCIDENTS_KEPT_S: Final = 7 * 86_400
+"""How long an incident is kept: a week, so that it outlasts a long weekend."""
+
+INCIDENTS_REPORTED_S: Final = 3_600
+"""How long `/health` reports incidents after the last one: an hour, which is enough for an alert."""
+
 DATA_BYTES_MAX: Final = 65_536
 """Maximum size of an input, step result or answer. Store larger data elsewhere, and pass a reference."""
 

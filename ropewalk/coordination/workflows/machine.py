@@ -22,8 +22,8 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import Issued, JobEnded, JobState, UnstorableResult
-from ropewalk.coordination.workflows import dispatch, overdue, unclaimed
+from ropewalk.coordination.jobs.messages import AFTER_EARLIER_ATTEMPT, Issued, JobEnded, JobState, UnstorableResult
+from ropewalk.coordination.workflows import dispatch, incidents, overdue, unclaimed
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
     ACTIVATION_TRIES,
@@ -49,6 +49,7 @@ from ropewalk.coordination.workflows.messages import (
     ConfirmTimer,
     ExpireUnclaimed,
     Forget,
+    ForgetIncident,
     GetJournal,
     GetJournals,
     GetRun,
@@ -58,6 +59,7 @@ from ropewalk.coordination.workflows.messages import (
     JournalPage,
     Lead,
     Listed,
+    ListIncidents,
     ListNewest,
     ListOverdue,
     ListRuns,
@@ -79,6 +81,8 @@ from ropewalk.coordination.workflows.messages import (
     Wake,
 )
 from ropewalk.coordination.workflows.state import (
+    HAS_UNDO,
+    INCIDENT_COUNT,
     JSON,
     PARTITION,
     TIME_MAX_NS,
@@ -116,12 +120,12 @@ Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
-VERSION: Final = 5
+VERSION: Final = 6
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
 Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
 Since 5, a timeout can wait for answers in transit, an answer keeps its `types`, and a step whose job has run is
-undone even if its result was rejected.
+undone even if its result was rejected. Since 6, it keeps `incidents`.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
@@ -181,17 +185,20 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             # Most commands are of these kinds, and each pattern that fails takes time.
             pass
         case Start() | StartChild():
-            return _start_and_claim(state, entry, command)
+            applied = _start_and_claim(state, entry, command)
+            return overdue.with_markers(applied, now_ns) if entry.version >= 6 else applied
         case Answer(keyed_id=unclaimed.OUTDATED):
-            raise Rejected(
+            why = (
                 f"The answer {command.name!r} is older than the run {command.id!r}, and may be for an earlier run "
                 "with that id. If it is for this one, answer again."
             )
+            return _fail_unclaimed(state, entry, command, why)
         case Answer(keyed_id=str(keyed_id)):
             if (id_ := unclaimed.addressee(state, command.id, keyed_id)) is None:
                 if entry.sender:
                     return unclaimed.keep(state, command, now_ns)
-                raise Rejected(f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}.")
+                why = f"No run with the id or key {command.id!r} has claimed the answer {command.name!r}."
+                return _fail_unclaimed(state, entry, command, why)
             given_ns = command.issued.time_ns if isinstance(command.issued, Issued) else 0
             if isinstance(command.caused_ns, int):
                 given_ns = min(given_ns, command.caused_ns)
@@ -200,14 +207,21 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             applied = _answer_in_time(state, entry, command.addressed_to(id_), given_ns)
             if isinstance(applied.reply, Refused) and applied.reply.reason not in _LATE:
                 raise Rejected(applied.reply.detail)
+            if entry.version >= 6:
+                applied = incidents.with_refused_answer(state, applied, command.addressed_to(id_), now_ns)
             return unclaimed.keep_for_successor(state, id_, command, applied, now_ns)
         case Answer() if not entry.sender:
             return _answer_in_time(state, entry, command, TIME_MAX_NS)
+        case Answer() if entry.version >= 6 and not entry.tag and _run(state, command.id):
+            return incidents.with_refused_answer(state, _apply_to_run(state, entry, command), command, now_ns)
+        case ForgetIncident(key):
+            return Applied(None, {key: None})
         case Operate(issued=Issued()):
             applied = _apply_to_run(state, entry, command)
             return applied if applied.writes else unclaimed.keep(state, command, now_ns)
         case ExpireUnclaimed():
-            return unclaimed.expire(state, command, now_ns)
+            applied = unclaimed.expire(state, command, now_ns)
+            return overdue.with_markers(applied, now_ns) if entry.version >= 6 else applied
         case HoldTimeouts(is_held):
             return Applied(int(TIMEOUT_HOLD in state), {TIMEOUT_HOLD: TimeoutHold() if is_held else None})
         case TimeOver():
@@ -217,6 +231,15 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
         case ConfirmTimer():
             return _confirm(state, entry, command)
     return _apply_to_run(state, entry, command)
+
+
+def _fail_unclaimed(
+    state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], answer: Answer, why: str
+) -> Applied[Value]:
+    """Make a dead letter of an answer that has no run, or an incident if this is that dead letter's retry."""
+    if entry.version < 6 or overdue.is_marked(state, answer):
+        raise Rejected(why)
+    return incidents.with_answer(state, _refused("unknown", why), answer, why, entry.time_ns)
 
 
 def _time_over(
@@ -289,7 +312,10 @@ def _start_and_claim(
     writes |= applied.writes
     effects = [*applied.effects, *(At(entry.time_ns, each) for each in outdated)]
     for command in commands:
-        changed = _apply_to_run(cast(Any, ChainMap(writes, cast(Any, state))), entry, command)
+        after: Mapping[str, Any] = ChainMap(writes, cast(Any, state))
+        changed = _apply_to_run(after, entry, command)
+        if entry.version >= 6:
+            changed = incidents.with_refused_answer(after, changed, command, entry.time_ns)
         writes |= changed.writes
         effects += changed.effects
     return Applied(applied.reply, writes, effects)
@@ -321,10 +347,16 @@ def _apply_to_run(
         run = _run(state, command.id)
         if run and run.is_cancelled and (next_ := _for_successor(command, dispatch.queued(run), entry.time_ns)):
             noted: Applied[Value] = Applied(summary_of(command.id, run), {command.id: next_})
+            if entry.version >= 6 and not next_.successor:
+                for each in map(_SUCCESSOR.decode, dispatch.queued(run).successor[1:]):
+                    why = "The run was cancelled before it began."
+                    noted = incidents.with_answer(state, noted, each, why, entry.time_ns)
             return _dispatched(state, command.id, noted, entry, settings)
     match command:
         case Note():
             id_, applied = command.id, _note(state, command, entry.time_ns, settings)
+            if command.is_doubtful and entry.version >= 6:
+                return incidents.with_refused_step(state, applied, id_, command.step, entry.time_ns)
             if command.what not in _CHANGING_STATE:
                 # Only an active run takes notes, so nothing follows from these.
                 return applied
@@ -339,6 +371,9 @@ def _apply_to_run(
     if isinstance(command, Start) and entry.sender and not entry.tag and isinstance(applied.reply, Refused):
         # Nobody gets the reply, so the message becomes a dead letter.
         raise Rejected(applied.reply.detail)
+    if entry.version >= 6 and isinstance(command, (Note, Operate)):
+        open_waits = command.open_waits if isinstance(command, Note) else ()
+        applied = incidents.with_unread_answers(state, applied, id_, open_waits, entry.time_ns)
     return _dispatched(state, id_, applied, entry, settings)
 
 
@@ -381,6 +416,8 @@ def _dispatched(
         if isinstance(new := changed.writes.get(id_), QueuedRun):
             marked = {**changed.writes, id_: msgspec.structs.replace(new, is_successor=True)}
             changed = Applied(changed.reply, marked, changed.effects)
+        if entry.version >= 6:
+            changed = incidents.with_refused_answer(after, changed, command, entry.time_ns)
         changed = dispatch.dispatched(after, id_, changed, settings, entry.time_ns)
         writes |= changed.writes
         effects += changed.effects
@@ -465,16 +502,21 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         if isinstance(timer, ExpireUnclaimed):
             return bool(unclaimed.expire(self._state, timer, 0).effects)
         if not isinstance(timer, TimeOver | Wake):
-            return not isinstance(timer, Forget)
+            return not isinstance(timer, Forget | ForgetIncident)
         run = _run(self._state, timer.id)
         if run is None or run.began_ns != timer.began_ns or run.ended_ns is not None:
             return False
         return isinstance(timer, Wake) or _noted(self._state, timer.id, run, timer.what, timer.step) is None
 
+    @property
+    def incident_count(self) -> Value | None:
+        """The partition's `IncidentCount`, if it has ever had an incident."""
+        return self._state.get(INCIDENT_COUNT)
+
     def findings(self, now_ns: int) -> Iterator[Finding]:
-        """Yield findings for stuck, paused and overdue runs. Ids and errors may be private, and are left out."""
-        del now_ns
+        """Yield findings for incidents, and stuck, paused and overdue runs. They omit private ids and errors."""
         log = self._place.log_name
+        yield from incidents.findings(self.incident_count, log, now_ns)
         if waiting := overdue.listed(self._state, limit=1):
             yield Finding(
                 "workflow",
@@ -529,6 +571,8 @@ def answer(state: Mapping[str, Value], query: Query) -> object:
             states, limit = State if chosen is None else [chosen], max(0, min(limit, RUNS_PAGE_MAX))
             ids = _listed(state, list(states), after, limit, is_by_time=isinstance(query, ListNewest))
             return [_in_list(state, id_, run) for id_ in ids if (run := _run(state, id_)) is not None]
+        case ListIncidents(after, limit):
+            return incidents.listed(state, after=after, limit=limit)
         case ListOverdue():
             return overdue.listed(state)
         case ListUnended():
@@ -682,7 +726,12 @@ def _job_ended(
         if role != "step":
             what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
         why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
-        return id_, _step_ended(state, id_, run.began_ns, Entry(0, what, name[0], now_ns, value, why=why))
+        applied = _step_ended(state, id_, run.began_ns, Entry(0, what, name[0], now_ns, value, why=why))
+        if entry.version >= 6 and what is What.REFUSED:
+            begun = _noted(state, id_, run, What.ENQUEUED, name[0])
+            if begun and begun.value == HAS_UNDO and (ended.failures or ended.error.endswith(AFTER_EARLIER_ATTEMPT)):
+                applied = incidents.with_refused_step(state, applied, id_, name[0], now_ns)
+        return id_, applied
     if not run.is_active or role != str(run.activation):
         return id_, Applied(None)
     after, effects = dispatch.parked(id_, run, ended, now_ns)
@@ -1010,6 +1059,7 @@ def _view(state: Mapping[str, Value], id_: str, run: Run) -> View:
         shown[::-1],
         run.entries - len(shown),
         run.parent.id if isinstance(run, QueuedRun) and run.parent else "",
+        incidents.listed(state, id_=id_),
     )
 
 

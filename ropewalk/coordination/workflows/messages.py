@@ -12,7 +12,7 @@ import msgspec
 from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
-from ropewalk.coordination.workflows.state import TIME_MAX_NS, Entry, State, What, newest_cursor
+from ropewalk.coordination.workflows.state import TIME_MAX_NS, Entry, IncidentKind, State, What, newest_cursor
 from ropewalk.core.refusals import Refused as Refused
 
 ENTRY: Final = "workflow_entry"
@@ -115,6 +115,9 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     nothing, but fences earlier attempts. `wait_ns` is the length of a sleep or wait. `serial` tells apart the entries
     that a step can have several of. `job` is a step's job, and `child` the workflow of its child run, whose input is
     `value`. In release 0.2.0, `kept_s` was how long an ended run is retained.
+
+    A refusal `is_doubtful` if an earlier attempt may need the step's undo. A run's end names its `open_waits`, whose
+    results the function has not received.
     """
 
     id: str
@@ -131,6 +134,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     serial: int = 0
     job: Enqueue | None = None
     child: str = ""
+    is_doubtful: bool = False
+    open_waits: tuple[str, ...] = ()
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -228,6 +233,19 @@ class Forget(msgspec.Struct, frozen=True, tag="workflow_forget", gc=False):
 
     id: str
     ended_ns: int
+
+
+class ForgetIncident(msgspec.Struct, frozen=True, tag="workflow_forget_incident", gc=False):
+    """Timer that deletes the incident whose state key is `id`."""
+
+    id: str
+
+
+class ListIncidents(msgspec.Struct, frozen=True, tag="workflow_list_incidents", gc=False):
+    """List one partition's incidents. `after` is the `cursor` of the previous page's last one."""
+
+    after: str
+    limit: int
 
 
 class ExpireUnclaimed(msgspec.Struct, frozen=True, tag="workflow_expire_unclaimed", gc=False):
@@ -333,11 +351,24 @@ class Happened(msgspec.Struct, frozen=True, gc=False):
     who: str = ""
 
 
+class ListedIncident(msgspec.Struct, frozen=True, gc=False):
+    """An answer that the run `id` has not read, or a step of it that was refused after a failed attempt."""
+
+    id: str
+    kind: IncidentKind
+    step: str
+    value: object
+    why: str
+    who: str
+    time_ns: int
+    cursor: str
+
+
 class View(msgspec.Struct, frozen=True, gc=False):
     """A run with its input and its journal, oldest entry first.
 
     `earlier` counts the older entries that are omitted. `waits_for` names the unanswered waits. `parent` is the id of
-    the run that this one is a child of.
+    the run that this one is a child of. `incidents` has the first ones of its id.
     """
 
     summary: Summary
@@ -346,6 +377,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
     journal: Sequence[Happened]
     earlier: int = 0
     parent: str = ""
+    incidents: Sequence[ListedIncident] = []
 
 
 class JournalPage(msgspec.Struct, frozen=True, gc=False):
@@ -367,8 +399,10 @@ Reason = Literal[
 ]  # fmt: skip
 
 Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer
-Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken
+Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident
 Message = JobEnded | StartChild | ChildEnded
-Query = GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue
+Query = (
+    GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents
+)
 Reply = Summary | Refused | int
 """The reply to a workflow command. `Note` gets an entry number, and `Lead` a term number."""

@@ -76,6 +76,21 @@ def report(state: Mapping[str, Value], timer: ReportOvertaken) -> Applied[Value]
     )
 
 
+def with_markers(applied: Applied[Value], now_ns: int) -> Applied[Value]:
+    """Mark the unclaimed answers among a change's timers until these have fired, as `overtaken` does."""
+    answers = [each.command for each in applied.effects if isinstance(each, At) and isinstance(each.command, Answer)]
+    if not answers:
+        return applied
+    timers = [ReportOvertaken(each.id, each, is_reported=True) for each in answers]
+    writes = {**applied.writes, **dict.fromkeys(map(_marker, timers), Unclaimed(()))}
+    return Applied(applied.reply, writes, [*applied.effects, *(At(now_ns, each) for each in timers)])
+
+
+def is_marked(state: Mapping[str, Value], answer: Answer) -> bool:
+    """Return True for an unclaimed answer's timer, and False for the retry of its dead letter."""
+    return _marker(ReportOvertaken(answer.id, answer)) in state
+
+
 def _marker(timer: ReportOvertaken) -> str:
     return entry_key(timer.id, "overtaken", checksum(encode_value(timer.answer)).hex())
 

@@ -24,7 +24,13 @@ import msgspec
 
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
-from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, STEP_CHARS_MAX, STEPS_MAX, WORDS_CHARS_MAX
+from ropewalk.coordination.workflows.limits import (
+    DATA_BYTES_MAX,
+    INCIDENTS_MAX,
+    STEP_CHARS_MAX,
+    STEPS_MAX,
+    WORDS_CHARS_MAX,
+)
 from ropewalk.coordination.workflows.state import JSON, Entry, What, as_json
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.signatures import signature_of
@@ -107,9 +113,21 @@ class StepRequest:
 
     `args` is a copy, so every attempt and the undo get the original arguments. `begun` is the number of the step's
     first entry, or 0. `ended` is how it ended, or None. `is_delegated` says that its job or child was sent.
+    For `is_doubtful`, see `Note`.
     """
 
-    __slots__ = ("args", "begun", "digest", "ended", "future", "is_delegated", "is_undone", "name", "what")
+    __slots__ = (
+        "args",
+        "begun",
+        "digest",
+        "ended",
+        "future",
+        "is_delegated",
+        "is_doubtful",
+        "is_undone",
+        "name",
+        "what",
+    )
 
     def __init__(
         self, name: str, what: Do | Wait, args: tuple[Any, ...], digest: bytes, future: "asyncio.Future[Any]"
@@ -123,6 +141,7 @@ class StepRequest:
         self.ended: What | None = None
         self.is_undone = False
         self.is_delegated = False
+        self.is_doubtful = False
 
 
 class Replay:
@@ -155,6 +174,7 @@ class Replay:
         self._id = id_
         self._workflow = workflow
         self._early: dict[str, Entry] = {}
+        self._open_waits: set[str] = set()
         self._is_closed = False
         self._turns = WorkflowEventLoop()
         self._main: asyncio.Task[Any] | None = None
@@ -272,10 +292,18 @@ class Replay:
         self.asked[name] = ask
         self.new.append(ask)
         self._waits_for += 1
+        if isinstance(what, Wait) and not what.is_sleep:
+            self._open_waits.add(name)
         try:
-            return await ask.future
+            result = await ask.future
         finally:
             self._waits_for -= 1
+        self._open_waits.discard(name)
+        return result
+
+    def open_waits(self) -> tuple[str, ...]:
+        """Return the waits that the function has left without their result. Those that have one come first."""
+        return tuple(sorted(self._open_waits, key=lambda name: (name not in self.answer_types, name))[:INCIDENTS_MAX])
 
     def _checked(self, name: str, what: Do | Wait) -> tuple[tuple[Any, ...], bytes]:
         """Return a copy of a step's arguments, and their digest.

@@ -28,6 +28,7 @@ from ropewalk.coordination.workflows.client import (
     cancel,
     displayed,
     journal_page,
+    list_incidents,
     pause,
     resume,
     retry,
@@ -35,11 +36,12 @@ from ropewalk.coordination.workflows.client import (
     workflow,
     workflows,
 )
+from ropewalk.coordination.workflows.incidents import PAGE_MAX
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
-from ropewalk.coordination.workflows.messages import JournalPage, Listed, Summary, View
+from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, Summary, View
 from ropewalk.coordination.workflows.replay import Workflow
 from ropewalk.coordination.workflows.state import State
-from ropewalk.core.pagination import Page, Paged, page_of, page_type
+from ropewalk.core.pagination import Page, Paged, next_after, page_of, page_type
 from ropewalk.http.endpoints import CallOptions, operation_of, operations_of
 from ropewalk.http.router import check_limit
 from ropewalk.runtime.handles import ServiceHandle
@@ -92,6 +94,12 @@ async def _list(node: ServiceHandle, asked: Choice, _: CallOptions) -> Page[List
     return page_of(items, asked, cursor="id" if asked.order == "id" else "cursor")
 
 
+async def _incidents(node: ServiceHandle, asked: Paged, _: CallOptions) -> Page[ListedIncident]:
+    check_limit(asked.limit, most=RUNS_PAGE_MAX)
+    items = await list_incidents(node, after=asked.after or "", limit=asked.limit)
+    return Page(items, next_after(items, min(asked.limit, PAGE_MAX), cursor="cursor"))
+
+
 async def _show(node: ServiceHandle, asked: ById, _: CallOptions) -> View:
     return displayed(await workflow(node, asked.id))
 
@@ -116,6 +124,12 @@ _ROUTER: Final = admin_router(_MEANINGS)
 START: Final = _ROUTER.endpoint("/workflows", "Start a run of a workflow", handler=_start, method="POST")
 LIST: Final = _ROUTER.endpoint(
     "/workflows", "List runs by id, or newest first", answer=page_type(Listed, "RunPage"), handler=_list
+)
+INCIDENTS: Final = _ROUTER.endpoint(
+    "/workflow-incidents",
+    "List dropped answers, and steps that were refused after a failed attempt",
+    answer=page_type(ListedIncident, "IncidentPage"),
+    handler=_incidents,
 )
 SHOW: Final = _ROUTER.endpoint("/workflows/{id}", "Show a run with its journal", handler=_show)
 JOURNAL: Final = _ROUTER.endpoint(
@@ -148,6 +162,6 @@ def workflow_operations(known: Mapping[str, Workflow]) -> list[Operation]:
         return await _start(node, given, terms)
 
     checked = msgspec.structs.replace(START, give=start_checked)
-    others = operations_of([LIST, SHOW, JOURNAL, ANSWER, PAUSE, RESUME, CANCEL, RETRY, ABANDON])
+    others = operations_of([LIST, INCIDENTS, SHOW, JOURNAL, ANSWER, PAUSE, RESUME, CANCEL, RETRY, ABANDON])
     inputs = {name: each.input for name, each in known.items()}
     return [operation_of(checked, body=documented(NewRun, inputs, field="workflow", prefix="NewRun_")), *others]

@@ -10,6 +10,7 @@ Checked by: tests/coordination/workflows/
 """
 
 import asyncio
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -23,7 +24,7 @@ from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
 from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.service import with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext, running_jobs
-from ropewalk.coordination.workflows import overdue
+from ropewalk.coordination.workflows import incidents, overdue
 from ropewalk.coordination.workflows.activation import Workflows, activate
 from ropewalk.coordination.workflows.client import SUFFIX
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings, queue_settings
@@ -36,6 +37,7 @@ from ropewalk.coordination.workflows.messages import (
     Command,
     ConfirmTimer,
     Forget,
+    ForgetIncident,
     ListOverdue,
     Message,
     Query,
@@ -46,7 +48,7 @@ from ropewalk.coordination.workflows.messages import (
 from ropewalk.coordination.workflows.replay import Workflow, workflow_of
 from ropewalk.coordination.workflows.routes import workflow_operations
 from ropewalk.coordination.workflows.schedules import START_KIND
-from ropewalk.coordination.workflows.state import PARTITION, Overdue, Value, home_of
+from ropewalk.coordination.workflows.state import INCIDENT_COUNT, PARTITION, IncidentCount, Overdue, Value, home_of
 from ropewalk.core.callers import Permission
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Request
@@ -59,9 +61,11 @@ from ropewalk.http.endpoints import operations_of
 from ropewalk.runtime.extensions import ExtensionKey, extend
 from ropewalk.runtime.features import refuse_apps
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.retained_data import INVENTORY, expiring_values
+from ropewalk.runtime.retained_data import INVENTORY, RetainedData, expiring_values
 from ropewalk.runtime.service import Companion, Service
 from ropewalk.storage.read_levels import ANY_STALENESS
+
+LOG = logging.getLogger("ropewalk")
 
 WORKFLOWS: Final = ExtensionKey[Sequence[Function | Workflow]]("workflows", default=())
 """The workflow functions of a service."""
@@ -75,6 +79,9 @@ _CONFIRM_PAUSE_S: Final = 0.05
 """The pause after a round of timeouts. Each round reads all partitions, so the next ones gather meanwhile."""
 
 _OVERDUE_POLL_S: Final = 30.0
+
+_INCIDENTS_PAUSE_S: Final = 10.0
+"""The shortest time between two warnings about a partition's incidents."""
 
 _KEPT_MAX_S: Final = 10 * 366 * 86_400
 
@@ -160,10 +167,15 @@ def journal_service(
         partitions=partitions,
         vet=partial(_vet, workflows),
     )
-    service = extend(service, INVENTORY.to(expiring_values("finished workflow runs", timer=Forget, value=Value)))
+    service = extend(service, INVENTORY.to(_inventory))
     # Its deadlines are timers. The times in its values are history.
     options = {"kind": WorkflowMachine, "rewound": lambda value, _: value}
     return msgspec.structs.replace(service, machine=partial(service.machine, **options))
+
+
+async def _inventory(machine: WorkflowMachine) -> list[RetainedData]:
+    runs = await expiring_values("finished workflow runs", timer=Forget, value=Value)(machine)
+    return [*runs, *await expiring_values("workflow incidents", timer=ForgetIncident, value=Value)(machine)]
 
 
 def workflow_kinds(
@@ -211,6 +223,28 @@ async def _lead(barrier: DeliveryBarrier, node: ServiceHandle, own: ServiceHandl
     async with open_tasks() as tasks:
         for each in own.partitions:
             tasks.create_task(_confirm_timers(each, partial(barrier, node, own)))
+            tasks.create_task(_log_incidents(each, own.service.name, own.cluster.attention.now_ns))
+
+
+async def _log_incidents(partition: PartitionHandle, name: str, now_ns: Callable[[], int]) -> None:
+    """Warn whenever a partition has new incidents, until cancelled."""
+    logged = None
+    while True:
+        with suppress(NotAccepted, OutcomeUnknown):
+            async with partition.subscribe(incidents.SUBJECT) as watch:
+                read = await partition.read(encode_value(INCIDENT_COUNT), level=ANY_STALENESS)
+                if (counted := decode_value(read.answer, IncidentCount | None)) == logged:
+                    await watch.event(deadline_s=_OVERDUE_POLL_S)
+                    continue
+            warn_of_incidents(logged := counted, name, now_ns())
+            await asyncio.sleep(_INCIDENTS_PAUSE_S)
+        await asyncio.sleep(_CONFIRM_PAUSE_S)
+
+
+def warn_of_incidents(counted: Value | None, name: str, now_ns: int) -> None:
+    """Log the finding for a partition's `IncidentCount`."""
+    for finding in incidents.findings(counted, name, now_ns):
+        LOG.warning("%s", finding.text)
 
 
 async def _confirm_timers(partition: PartitionHandle, barrier: Callable[[], Awaitable[None]]) -> None:
@@ -269,4 +303,6 @@ def _vet(workflows: Mapping[str, Workflow], command: Command) -> None:
 
 
 def _id(message: msgspec.Struct) -> str:
+    if isinstance(message, ForgetIncident):
+        return home_of(message.id) or ""
     return str(getattr(message, "id", ""))

@@ -10,7 +10,7 @@ Checked by: tests/coordination/workflows/test_machine.py
 from collections.abc import Iterator, Mapping
 from enum import StrEnum
 from functools import cache
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -197,8 +197,36 @@ class Overdue(msgspec.Struct, frozen=True, tag="overdue", gc=False):
     number: int
 
 
-Value = Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold | Overdue
+IncidentKind = Literal["dropped_answer", "refused_step"]
 
+
+class Incident(msgspec.Struct, frozen=True, tag="incident", gc=False):
+    """A dropped answer with its encoded `value`, or a doubtful refusal. `id` and `began_ns` are its run's."""
+
+    id: str
+    kind: IncidentKind
+    step: str
+    why: str
+    time_ns: int
+    value: bytes = b""
+    who: str = ""
+    began_ns: int = 0
+
+
+class IncidentCount(msgspec.Struct, frozen=True, tag="incident_count", gc=False):
+    """The number of a partition's incidents since it last had no recent one, and the last one's time and kind."""
+
+    count: int
+    last_ns: int
+    kind: IncidentKind
+
+
+Value = (
+    Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold | Overdue | Incident
+    | IncidentCount
+)  # fmt: skip
+
+INCIDENT_COUNT: Final = "\nincidents"
 TIMEOUT_HOLD: Final = "\nhold"
 
 PARTITION: Final = ""
@@ -207,8 +235,12 @@ PARTITION: Final = ""
 JSON: Final = b"\xc1"
 """The prefix of an entry's value that is JSON, as a job's result is. No MessagePack value begins with it."""
 
+HAS_UNDO: Final = JSON + b'{"has_undo":true}'
+"""The value of an ENQUEUED entry whose step has an undo, and may take effect in an attempt that fails."""
+
 _SEPARATOR: Final = "\n"
 _INDEX: Final = "\t"
+INCIDENT_KEYS: Final = f"{_INDEX}n"
 OVERDUE_KEYS: Final = f"{_INDEX}o"
 TIME_MAX_NS: Final = 2**63 - 1
 _ENTRIES: Final = msgspec.msgpack.Decoder(list[Entry])

@@ -6,6 +6,7 @@
     answer to a cancelled run   a start that it has overtaken    dropped after `ANSWER_KEPT_S`
     cancellation                a start that it has overtaken    dropped after `CANCELLATION_KEPT_S`
 
+A dead letter that is retried, and still has no run, becomes an incident.
 A cancellation spares a later start, since commands often cancel a key and then enqueue it again.
 
 Pure:       no I/O, clock or randomness.

@@ -57,6 +57,19 @@ def test_a_run_is_shown_answered_and_listed(url: str) -> None:
     assert "o1" in say(url, "list", "--state", "completed")
 
 
+def test_unread_answers_are_listed_with_their_values_beyond_one_page(url: str) -> None:
+    begin(url, "unread")
+    with httpx.Client(base_url=url) as client:
+        for name in *map(str, range(40)), "approve":
+            client.post("/workflows/unread/answer", json={"name": name, "value": f"${name}"}).raise_for_status()
+        until(url, "unread", "completed")
+        assert "Recent incidents" in client.get("/health").raise_for_status().text
+    rows = map(json.loads, say(url, "incidents", "--json").splitlines())
+    assert [each["value"] for each in rows] == [f"${number}" for number in range(40)]
+    assert "without reading" in say(url, "show", "unread")
+    assert "$39" in say(url, "incidents")
+
+
 def test_an_operator_pauses_resumes_and_cancels_a_run(url: str) -> None:
     begin(url, "o2")
     assert "paused" in say(url, "pause", "o2", "--who", "ada", "--why", "stocktaking")

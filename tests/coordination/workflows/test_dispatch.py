@@ -14,8 +14,8 @@ from ropewalk.coordination.jobs import messages as jobs
 from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded, JobState
 from ropewalk.coordination.workflows import messages as m
 from ropewalk.coordination.workflows.limits import UNENDED_MAX
-from ropewalk.coordination.workflows.service import journal_service
-from ropewalk.coordination.workflows.state import Overdue, State, What
+from ropewalk.coordination.workflows.service import _id, journal_service
+from ropewalk.coordination.workflows.state import HAS_UNDO, INCIDENT_KEYS, Overdue, State, What, home_of
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Event, Message, Outcome, Received, Request
@@ -242,6 +242,35 @@ def sample_with_overdue_waits() -> bytes:
     return encode_value((log, middle, parts, runs.machine.digest()))
 
 
+def test_a_split_sends_an_incident_and_its_timer_to_the_partition_of_their_run() -> None:
+    runs = overdue_waits()
+    runs.version = 6
+    answer_at_3_s(runs)
+    keys = [INCIDENT_KEYS + each.cursor for each in runs.view("r").incidents]
+    assert [(home_of(key), _id(m.ForgetIncident(key))) for key in keys] == [("r", "r")] * 2
+
+
+def sample_with_incidents() -> bytes:
+    runs = overdue_waits()
+    runs.version = 6
+    answer_at_3_s(runs)
+    middle, parts = len(runs.log), runs.machine.save().parts
+    runs.now_ns += 86_400 * S
+    job = runs.start("s")
+    runs.note(job, What.REFUSED, "charge", is_doubtful=True)
+    runs.note(job, What.ENQUEUED, "mail", job=Enqueue("-", "mail", b"{}"), value=HAS_UNDO)
+    ended = JobEnded(runs.jobs.pop().id, JobState.REJECTED, error=f"Rejected: no{jobs.AFTER_EARLIER_ATTEMPT}")
+    runs.apply([], [Received("shop-jobs/0", encode_value(ended))])
+    runs.note(job, What.WAITING, "paid")
+    runs.say(m.Answer("s", "paid", 5))
+    runs.note(job, What.COMPLETED, open_waits=("paid",))
+    assert [each.step for each in runs.view("s").incidents] == ["charge", "mail", "paid"]
+    runs.now_ns += 6 * 86_400 * S
+    runs.apply([], [])
+    log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
+    return encode_value((log, middle, parts, runs.machine.digest()))
+
+
 def sample() -> bytes:
     runs = upgraded()
     runs.say(m.Adopt())
@@ -278,7 +307,7 @@ def sample() -> bytes:
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize("version", [2, 3, 5])
+@pytest.mark.parametrize("version", [2, 3, 5, 6])
 def test_the_stored_sample_gives_the_same_outcomes_and_state(version: int, is_restored: bool) -> None:
     kind = tuple[list[tuple[Batch, list[bytes], list[Message], list[Event]]], int, dict[str, bytes], bytes]
     log, middle, parts, digest = decode_value((STORED / f"version-{version}.msgpack").read_bytes(), kind)

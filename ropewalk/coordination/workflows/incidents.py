@@ -1,0 +1,136 @@
+"""Incidents: the answers that no run has read, and the steps that were refused after an attempt of unknown outcome.
+
+Either may stand for a payment, or be harmless, and only the program's author knows which. So they are kept for an
+operator, but unlike dead letters they expire. They outlive their run.
+
+Pure:       no I/O, clock or randomness.
+Promise:    a run's id has at most `INCIDENTS_MAX`, each for `INCIDENTS_KEPT_S`; a repeated one is kept once.
+Checked by: tests/app/test_incidents.py, tests/coordination/workflows/test_dispatch.py
+"""
+
+from collections.abc import Collection, Iterator, Mapping
+from itertools import takewhile
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from ropewalk.coordination.workflows.limits import INCIDENTS_KEPT_S, INCIDENTS_MAX, INCIDENTS_REPORTED_S
+from ropewalk.coordination.workflows.messages import Answer, ForgetIncident, ListedIncident, Refused
+from ropewalk.coordination.workflows.state import (
+    INCIDENT_COUNT,
+    INCIDENT_KEYS,
+    Incident,
+    IncidentCount,
+    Run,
+    Value,
+    What,
+    journal_from,
+    plain,
+)
+from ropewalk.core.attention import Finding
+from ropewalk.core.codec import encode_value
+from ropewalk.core.effects import At, Publish
+from ropewalk.core.keyed import Applied
+from ropewalk.core.state import keys_after
+
+SUBJECT: Final = "/incidents"
+"""The subject of the events that announce incidents. No run has this id."""
+
+PAGE_MAX: Final = 32
+"""A page is short, since each value may have 64 KiB."""
+
+_S: Final = 10**9
+
+_EVENT: Final = Publish("workflow_incident", SUBJECT, None)
+"""A change has it once, and first, so that it doesn't displace the run's end from the retained events."""
+
+
+def with_answer(
+    state: Mapping[str, Value], applied: Applied[Value], answer: Answer, why: str, now_ns: int
+) -> Applied[Value]:
+    """Return a change that also keeps a dropped answer."""
+    incident = Incident(answer.id, "dropped_answer", answer.name, why, now_ns, encode_value(answer.value), answer.who)
+    return _with(state, applied, incident)
+
+
+def with_refused_answer(
+    state: Mapping[str, Value], applied: Applied[Value], command: object, now_ns: int
+) -> Applied[Value]:
+    """Return the change of a command whose reply nobody gets. If it is an answer that was refused, keep that."""
+    if isinstance(command, Answer) and isinstance(applied.reply, Refused):
+        return with_answer(state, applied, command, applied.reply.detail, now_ns)
+    return applied
+
+
+def with_unread_answers(
+    state: Mapping[str, Value], applied: Applied[Value], id_: str, open_waits: Collection[str], now_ns: int
+) -> Applied[Value]:
+    """Return a change that, if it ends a run, also keeps the answers which its function has not received."""
+    run = applied.writes.get(id_)
+    if not isinstance(run, Run) or run.ended_ns is None or not (run.early or open_waits or run.stuck):
+        return applied
+    entries = [entry for _, entry in journal_from(state, cast(Run, state[id_]).last)]
+    read = {each.step for each in entries if each.what is What.WAITING}.difference(open_waits)
+    if run.stuck:
+        read -= {each.step for each in takewhile(lambda each: each.what not in (What.STUCK, What.PAUSED), entries)}
+    why = f"The run was {'cancelled' if run.is_cancelled else run.state} without reading this answer."
+    for each in reversed(entries):
+        if each.what is What.ANSWERED and each.step not in read:
+            incident = Incident(id_, "dropped_answer", each.step, why, now_ns, each.value, each.who)
+            applied = _with(state, applied, incident)
+    return applied
+
+
+def with_refused_step(
+    state: Mapping[str, Value], applied: Applied[Value], id_: str, step: str, now_ns: int
+) -> Applied[Value]:
+    """Return a step's refusal with an incident, unless the journal has not taken it."""
+    why = "The step was refused after a failed attempt, which may have taken effect. It won't be undone."
+    return _with(state, applied, Incident(id_, "refused_step", step, why, now_ns)) if applied.writes else applied
+
+
+def _with(state: Mapping[str, Value], applied: Applied[Value], incident: Incident) -> Applied[Value]:
+    writes, effects = dict(applied.writes), list(applied.effects)
+    if isinstance(run := state.get(incident.id), Run):
+        incident = replace(incident, began_ns=run.began_ns)
+    for slot in range(INCIDENTS_MAX):
+        # The first id keeps a run's incidents together, and `home_of` reads the last.
+        key = f"{INCIDENT_KEYS}{incident.id}/{slot:02}/{incident.id}"
+        stored = writes.get(key) or state.get(key)
+        if not isinstance(stored, Incident):
+            writes[key] = incident
+            effects.append(At(incident.time_ns + INCIDENTS_KEPT_S * _S, ForgetIncident(key)))
+            break
+        if replace(stored, time_ns=incident.time_ns, why=incident.why) == incident:
+            return applied
+    before = writes.get(INCIDENT_COUNT) or state.get(INCIDENT_COUNT)
+    count = before.count if isinstance(before, IncidentCount) and _is_recent(before, incident.time_ns) else 0
+    writes[INCIDENT_COUNT] = IncidentCount(count + 1, incident.time_ns, incident.kind)
+    return Applied(applied.reply, writes, effects if _EVENT in effects else [_EVENT, *effects])
+
+
+def listed(
+    state: Mapping[str, Value], *, id_: str = "", after: str = "", limit: int = PAGE_MAX
+) -> list[ListedIncident]:
+    """Return the incidents of one run or of all, in the order of their cursors."""
+    prefix = f"{INCIDENT_KEYS}{id_}/" if id_ else INCIDENT_KEYS
+    keys = keys_after(state, prefix + after, limit=max(1, min(limit, PAGE_MAX))) if INCIDENT_COUNT in state else ()
+    stored = {key.removeprefix(INCIDENT_KEYS): cast(Incident, state[key]) for key in keys if key.startswith(prefix)}
+    return [
+        ListedIncident(each.id, each.kind, each.step, plain(each.value), each.why, each.who, each.time_ns, cursor)
+        for cursor, each in stored.items()
+    ]
+
+
+def findings(counted: Value | None, log: str, now_ns: int) -> Iterator[Finding]:
+    """Yield a finding if a partition's last incident is recent. Ids and values may be private, and are left out."""
+    if isinstance(counted, IncidentCount) and _is_recent(counted, now_ns):
+        is_answer = counted.kind == "dropped_answer"
+        last = "an answer that no run has read" if is_answer else "a step that was refused after a failed attempt"
+        problem = f"Recent incidents in {log}: {counted.count:,}."
+        action = "See `ropewalk workflow incidents`, and settle any that matter."
+        yield Finding("workflow_incidents", log, problem, f"The last is {last}.", action)
+
+
+def _is_recent(counted: IncidentCount, now_ns: int) -> bool:
+    return now_ns - counted.last_ns < INCIDENTS_REPORTED_S * _S
