@@ -9,6 +9,8 @@ from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, NamedTuple, cast
 
+from msgspec.structs import replace
+
 from ropewalk.app.following.messages import followed_tables
 from ropewalk.app.registry import APP_CODE, Registry
 from ropewalk.errors import Rejected, invalid
@@ -102,7 +104,14 @@ def _with_link(service: Service, address: str) -> Service:
     url = checked_link(address)
     from ropewalk.app.link.relay import run_link
 
+    service = replace(service, machine=partial(_linked_machine, service.machine))
     return _with_task(extend(service, START_CHECK.to(partial(check_start, link=url))), partial(run_link, url, tables))
+
+
+def _linked_machine(build: Callable[..., Any], *arguments: object) -> Any:
+    machine = build(*arguments)
+    machine.has_link = True
+    return machine
 
 
 def _index_of_app(option: str, services: Sequence[Service], name: str) -> int:

@@ -11,6 +11,7 @@ Checked by: tests/app/test_calls.py, tests/app/test_migrations.py
 """
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from itertools import count
 from math import inf
 from typing import Any, Final
@@ -57,6 +58,8 @@ from ropewalk.app.store.schema import (
 )
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import INBOX
+from ropewalk.app.transactions.link_gate import OUTDATED, begin_term, stored_gate
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.chain import Position
 from ropewalk.core.machine import Batch
@@ -80,6 +83,9 @@ class AppMachine(AppState, ReportingMachine):
     query_runner = QueryRunner
     tick_ns = 1
     """The time that `CommitClock` puts between ordered effects. It is 0 in `App.test`, whose time stands."""
+
+    has_link = False
+    """True on a node that was started with the app's link."""
 
     last_event_at_start: int | None = None
     """The number of the last event that earlier code may have published: see `background.event_deploys`."""
@@ -171,6 +177,8 @@ class AppMachine(AppState, ReportingMachine):
         if not evaluation.is_routine and not is_frozen:
             evaluation.migrate(self.schema, needed)
         is_paused |= time_ns < self.feed.readers.slowed_until_ns or self.held_ns is not None
+        if new_terms:
+            begin_term(evaluation.store, time_ns, has_link=self.has_link)
         evaluation.run_due(new_terms=new_terms, is_paused=self.is_draining or is_paused)
         return evaluation
 
@@ -179,6 +187,8 @@ class AppMachine(AppState, ReportingMachine):
     ) -> LeaderState:
         scheduler = QueueScheduler(self.store, self._queue_start, is_new_term=is_new_term, time_ns=time_ns)
         locking = None
+        if self.has_link:
+            execute = partial(_execute_if_current, execute)
         if self.place.partitions > 1:
             coordinator = LockCoordinator(self.store, self.placement, self._replica, self.contention)
             coordinator.participant.rules = RuleHistory(self.store, self.code.commands, self.place)
@@ -188,7 +198,15 @@ class AppMachine(AppState, ReportingMachine):
             locking = LockingRunner(execute, coordinator, clock, scheduler, self._placement_of, self.mailbox)
         runner = locking or LocalRunner(execute)
         return LeaderState(
-            self, self.code, scheduler, runner, locking, self.meter, self._default_timeout_s, self._reroutes
+            self,
+            self.code,
+            scheduler,
+            runner,
+            locking,
+            self.meter,
+            self._default_timeout_s,
+            self._reroutes,
+            self.has_link,
         )
 
     def discard_waiters(self) -> None:
@@ -359,3 +377,11 @@ class AppMachine(AppState, ReportingMachine):
             self.store.put(ROUTES, NO_ROUTES)
 
     key_of_dead_letter = staticmethod(split.key_of_dead_letter)
+
+
+def _execute_if_current(
+    execute: Execute, record: AppEvaluation, transaction: Transaction, call: messages.Call, is_enqueued: bool
+) -> tuple[bytes, int]:
+    if call.name in record.code.commands and stored_gate(record.store).is_outdated:
+        raise Deferred(f"A table has moved from PostgreSQL to newer data of this app, so no command runs. {OUTDATED}")
+    return execute(record, transaction, call, is_enqueued)

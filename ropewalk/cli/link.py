@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 @click.option(
     "--force",
     is_flag=True,
-    help="Drop the triggers of all tables that the code doesn't follow. With --remove: discard waiting calls.",
+    help="Drop the triggers of all tables that the code doesn't follow, and follow tables that have moved. "
+    "With --remove: discard waiting calls.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def link(

@@ -87,10 +87,11 @@ async def wait_for_inbox(
     progressed: Callable[[], None] = lambda: None,
     *,
     poll_s: float = _POLL_S,
+    until_ns: int = 0,
 ) -> int:
     """Wait until the commands that are due have run, or only the events for `handlers` from a time on.
 
-    Return the time up to which that is so. Raises NotAccepted.
+    Return the time up to which that is so: `until_ns`, or else the present. Raises NotAccepted.
     """
 
     def note_progress() -> None:
@@ -102,7 +103,7 @@ async def wait_for_inbox(
     awaited = f"the queue of {first.log_name}"
     with suppress(TimeoutError):
         async with asyncio.timeout(PATIENCE_S) as patience:
-            until_ns, _ = await _QUEUE_HEAD.of(first, None, on_leader=True)
+            until_ns = until_ns or (await _QUEUE_HEAD.of(first, None, on_leader=True))[0]
             start = QUEUE + (since_ns if since_ns <= until_ns else 0).to_bytes(8)
             await _wait_until_run(first, handlers, start, until_ns, note_progress, poll_s)
             for other in (await active_partitions(node))[1:]:

@@ -30,6 +30,11 @@ class RelayProgress:
     def __init__(self) -> None:
         self.current_s, self.progressed_s = -math.inf, asyncio.get_running_loop().time()
 
+    @property
+    def has_stalled(self) -> bool:
+        """True if deadlines no longer wait for the link."""
+        return asyncio.get_running_loop().time() - self.progressed_s >= _STALLED_S
+
 
 _PROGRESS: Final = WeakKeyDictionary[LocalPartition, RelayProgress]()
 
@@ -72,7 +77,7 @@ async def _lag_s(replica: LocalPartition, _: None) -> float | None:
     if not link.cursor.token or link.has_ended:
         return None
     progress, now_s = _PROGRESS.setdefault(replica, RelayProgress()), asyncio.get_running_loop().time()
-    return None if now_s - progress.progressed_s >= _STALLED_S else now_s - progress.current_s
+    return None if progress.has_stalled else now_s - progress.current_s
 
 
 _LAG: Final = Inspection("app.link_lag", _lag_s, question=None, result=float | None)

@@ -41,6 +41,7 @@ from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
+from ropewalk.app.transactions.link_gate import pass_time
 from ropewalk.app.transactions.queue import due_ns_of
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import CURRENT, Deferred, Transaction
@@ -172,6 +173,7 @@ class LeaderState(msgspec.Struct, frozen=True):
     meter: LoadMeter
     default_timeout_s: Callable[[], float]
     reroutes: Callable[[Call, int], bool]
+    has_link: bool = False
 
 
 class AppEvaluation:
@@ -251,6 +253,8 @@ class AppEvaluation:
     def run_due(self, *, new_terms: int, is_paused: bool) -> None:
         """Run the enqueued commands that the scheduler selects."""
         scheduler = self._leader.scheduler
+        if self._leader.has_link:
+            scheduler.held_ns = pass_time(self.store, self.time_ns)
         for task in scheduler.due(self, new_terms=new_terms, is_paused=is_paused):
             self.run_enqueued(task)
         if name := scheduler.crashed:
@@ -261,7 +265,9 @@ class AppEvaluation:
         scheduler = self._leader.scheduler
         if isinstance(task.call, SeededCall) and not task.call.seed:
             task.call = msgspec.structs.replace(task.call, seed=task.key)
-        if isinstance(task.call, SeededCall) and (self.code.workflows or len(self.code.colocated) > 1):
+        if isinstance(task.call, SeededCall) and (
+            self.code.workflows or len(self.code.colocated) > 1 or scheduler.held_ns
+        ):
             task.call = msgspec.structs.replace(task.call, seed=with_time(task.call.seed, due_ns_of(task.key)))
         try:
             self._runner.run_enqueued(task)
@@ -374,6 +380,8 @@ class AppEvaluation:
     def encoded(self) -> bytes:
         """Return the record's results. Raises as `check_reads` does."""
         self._runner.end_record()
+        if self._leader.has_link:
+            self._leader.scheduler.held_ns = pass_time(self.store, self.time_ns)
         self._queue_start, sleeps = self._leader.scheduler.end_record(self, self._first_enqueued)
         self.is_routine &= not sleeps
         if self.with_history and self._leader.applied.expires_versions and self._leader.applied.held_ns is None:

@@ -50,6 +50,7 @@ from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ORDERED
+from ropewalk.app.transactions.link_gate import queue_time_ns
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
@@ -166,7 +167,7 @@ class _StepRun:
         link.cursor = action.cursor or link.cursor
 
     def _take_call(self, entry: LinkedCall) -> None:
-        link, time_ns = self._link, self._transaction.time_ns
+        link, time_ns = self._link, queue_time_ns(self._transaction)
         # No log position is so high: see `inbox.inbox_row`.
         row_key = QUEUE + time_ns.to_bytes(8) + b"\xff\xfd" + link.commands.to_bytes(10) + ORDERED[-1]
         try:

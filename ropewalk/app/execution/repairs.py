@@ -35,6 +35,7 @@ from ropewalk.app.store.schema import SCHEMA, decode_schema
 from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL, expire
 from ropewalk.app.transactions.history import row_in
 from ropewalk.app.transactions.inbox import INBOX, dispatch
+from ropewalk.app.transactions.link_gate import SET_GATE, set_gate
 from ropewalk.app.transactions.references import cascade
 from ropewalk.app.transactions.timer_hold import RESUME_TIMERS, resume_timers
 from ropewalk.app.transactions.transaction import Transaction, refuse_moving
@@ -198,6 +199,7 @@ BUILT_IN: Final = {
     ERASE_DELETED: BuiltInCommand(_erase_deleted, "a purge"),
     REPORT_MIRROR: BuiltInCommand(store_report, "the report of a mirror"),
     RESUME_TIMERS: BuiltInCommand(resume_timers, "the resumption of timers"),
+    SET_GATE: BuiltInCommand(set_gate, "the link"),
     BEGIN_SPLIT: BuiltInCommand(begin_split, "a split"),
     CANCEL_SPLIT: BuiltInCommand(cancel_split, "the cancellation of a split"),
 }

@@ -97,6 +97,8 @@ class QueueScheduler:
     """
 
     page_size = ENQUEUED_AT_ONCE
+    held_ns: int | None = None
+    """While this is set, no later command is due: see `transactions.link_gate`."""
 
     def __init__(self, applied: Readable, queue_start: bytes, *, is_new_term: bool, time_ns: int) -> None:
         self._cursor = queue_start or QUEUE_END
@@ -153,7 +155,7 @@ class QueueScheduler:
             del reruns.ready[suspect]
             reruns.announced, record.is_exclusive = None, True
             yield self._by_waiter[suspect]
-        elif is_paused or not _is_due(self._start, record.time_ns):
+        elif is_paused or not self._is_due(self._start, record.time_ns):
             return
         elif (stored := record.store.get(ISOLATION)) is not None or new_terms > 1:
             state = Isolation() if stored is None else msgspec.msgpack.decode(stored, type=Isolation)
@@ -163,7 +165,7 @@ class QueueScheduler:
             yield from self._sweep(record)
             # A crash loop is noticed only in a term's first record, so that must reach a command that can run.
             for _ in range(_PAGES_MAX if new_terms else 0):
-                if self._has_progressed or record.is_full or not _is_due(self._cursor, record.time_ns):
+                if self._has_progressed or record.is_full or not self._is_due(self._cursor, record.time_ns):
                     break
                 yield from self._sweep(record)
 
@@ -182,7 +184,7 @@ class QueueScheduler:
 
     def _probe(self, record: ScheduledRecord) -> Iterator[QueueTask]:
         for key in sorted({*self._probes.values()}):
-            if key >= self._cursor or not _is_due(key, record.time_ns) or not self._has_room(record):
+            if key >= self._cursor or not self._is_due(key, record.time_ns) or not self._has_room(record):
                 return
             self._probes = {reason: each for reason, each in self._probes.items() if each != key}
             if (task := self._begin(record, key, record.store.get(key))) is not None:
@@ -207,10 +209,10 @@ class QueueScheduler:
             if self._retry_cursor != QUEUE_END and not must_yield:
                 first, next_deferred = self._read(store, self._retry_cursor, self._cursor, rows)
                 self._move_retry(first, record.time_ns)
-            if _is_due(self._cursor, record.time_ns):
+            if self._is_due(self._cursor, record.time_ns):
                 self._cursor, next_pending = self._read(store, self._cursor, QUEUE_END, rows)
         for key in sorted(rows):
-            if not _is_due(key, record.time_ns) or not self._has_room(record):
+            if not self._is_due(key, record.time_ns) or not self._has_room(record):
                 return
             self._late.pop(key, None)
             self._cursor = next_pending.get(key, self._cursor)
@@ -237,7 +239,7 @@ class QueueScheduler:
         self._rewind(self._start)
         record.is_routine, after = False, None
         page = record.store.page(max(self._cursor, state.key), QUEUE_END, limit=1)
-        if page and _is_due(page[0][0], record.time_ns):
+        if page and self._is_due(page[0][0], record.time_ns):
             [(key, value)] = page
             after, step = next_step(state, key, is_new_term=is_new_term, time_ns=record.time_ns)
             if step is not IsolationStep.WAIT:
@@ -269,6 +271,9 @@ class QueueScheduler:
         task.state, task.after = TaskState.RUNNING, self._last_in_lane.get(task.call.partition_key)
         task.is_fatal = self._reruns is not None and key in self._reruns.fatal
         return task
+
+    def _is_due(self, key: bytes, time_ns: int) -> bool:
+        return key != QUEUE_END and due_ns_of(key) <= (min(time_ns, self.held_ns) if self.held_ns else time_ns)
 
     def _has_room(self, record: ScheduledRecord) -> bool:
         # Slow probes alone must not fill every record.
@@ -348,15 +353,17 @@ class QueueScheduler:
                 record.owes_record |= reruns.announced is not None
         if self._locking or self._locking_end:
             self._store_locking_end(store)
+        if self.held_ns and not self._is_due(self._start, time_ns):
+            return b"" if self._start == QUEUE_END else self._start, True
         if not self._waiting_end:
             return b"" if self._cursor == QUEUE_END else self._cursor, self._is_paused
         if self._first_deferred is not None and store.get(self._first_deferred[0]) is None:
             self._first_deferred = None
-        start, has_work = self._start, _is_due(min(self._cursor, self._retry_cursor, *self._late), time_ns)
-        if not self._locking and not _is_due(start, time_ns):
+        start, has_work = self._start, self._is_due(min(self._cursor, self._retry_cursor, *self._late), time_ns)
+        if not self._locking and not self._is_due(start, time_ns):
             self._rewind(start)
             self._waiting_end, self._retry_ns, self._held, self._misleading = b"", 0, {}, set()
-        is_blocked = len(self._locking) >= WAITING_COMMANDS_MAX or (_is_due(start, time_ns) and not has_work)
+        is_blocked = len(self._locking) >= WAITING_COMMANDS_MAX or (self._is_due(start, time_ns) and not has_work)
         return b"" if start == QUEUE_END else start, self._is_paused or is_blocked
 
     def _store_locking_end(self, store: Overlay) -> None:
@@ -419,7 +426,3 @@ class QueueScheduler:
             if each.endswith(ORDERED) and each not in self._locking:
                 self._hold(ENQUEUED.decode(value).call.partition_key, each)
         return len(passed) < limit
-
-
-def _is_due(key: bytes, time_ns: int) -> bool:
-    return key != QUEUE_END and due_ns_of(key) <= time_ns

@@ -52,6 +52,7 @@ async def install(url: str, app: str, code: Registry, *, force: bool = False) ->
         if defects := [source.defect for source in sources if source.defect]:
             raise Rejected("\n".join(defects))
         if not force:
+            await _check_not_moved(LinkOutbox(database, schema), sources)
             await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=False)
         tables = [source.table for source in sources]
         await _run_ddl(database, installation_sql(schema, tables, code.tables, force=force))
@@ -117,6 +118,14 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
     )
 
 
+async def read_moved_to_newer(url: str, app: str, state: LinkState) -> list[str]:
+    """Return the tables that have moved to newer data than that with this `state`. Raises NotLinked."""
+    async with open_database(url) as database:
+        outbox = LinkOutbox(database, link_schema(app))
+        await outbox.read()
+        return await outbox.moved_to_newer(state)
+
+
 async def move_problems(
     url: str, app: str, tables: Sequence[FollowedTable], state: LinkState | None, *, may_lag: bool
 ) -> list[str]:
@@ -176,6 +185,20 @@ async def _left_behind(
 
 def _is_copy_due(head: OutboxHead, source: SourceTable) -> bool:
     return not head.token or head.resumes or source.fingerprint != head.fingerprints.get(source.table.source)
+
+
+async def _check_not_moved(outbox: LinkOutbox, sources: Sequence[SourceTable]) -> None:
+    """Refuse to follow a table that has moved. One that was taken back is no longer frozen."""
+    try:
+        await outbox.read()
+    except NotLinked:
+        return
+    moved = await outbox.moved_sources()
+    if names := ", ".join(each.table.source for each in sources if each.is_frozen and each.table.source in moved):
+        raise Rejected(
+            f"Nothing was changed. {names} has moved to the app, but this code still has `follows=` for it. Use the "
+            "deployed code. To go back to the rows in PostgreSQL, and lose all changes since the move, add --force."
+        )
 
 
 async def _check_unfollowed(outbox: LinkOutbox, code: Registry, *, with_changes: bool) -> None:

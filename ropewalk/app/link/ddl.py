@@ -65,9 +65,28 @@ CREATE TABLE IF NOT EXISTS {schema}.state (
 INSERT INTO {schema}.state (outbox)
 SELECT '{schema}.outbox'::regclass WHERE NOT EXISTS (SELECT FROM {schema}.state);
 DO $ropewalk$ BEGIN
-    PERFORM used_functions FROM {schema}.state;
+    PERFORM used_functions, moved_sources FROM {schema}.state;
 EXCEPTION WHEN undefined_column THEN
-    ALTER TABLE {schema}.state ADD used_functions text[];
+    ALTER TABLE {schema}.state ADD IF NOT EXISTS used_functions text[], ADD IF NOT EXISTS moved_sources text[];
+END $ropewalk$;
+
+-- A test suite may truncate all tables of a database to which no app has ever connected.
+CREATE OR REPLACE FUNCTION {schema}.keep_calls() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $ropewalk$ BEGIN
+    IF EXISTS (SELECT FROM {schema}.state WHERE token <> '')
+        AND EXISTS (SELECT FROM {schema}.outbox WHERE kind = 'call') THEN
+        RAISE 'The outbox has calls that the Ropewalk app has not received.' USING HINT =
+            'Run the app with --link, or discard them with: DELETE FROM {schema}.outbox WHERE kind = ''call''';
+    END IF;
+    RETURN NULL;
+END $ropewalk$;
+REVOKE ALL ON FUNCTION {schema}.keep_calls FROM PUBLIC;
+DO $ropewalk$ BEGIN
+    IF NOT EXISTS (SELECT FROM pg_trigger WHERE tgfoid = '{schema}.keep_calls'::regproc AND tgenabled = 'A') THEN
+        DROP TRIGGER IF EXISTS keep_calls ON {schema}.outbox;
+        CREATE TRIGGER keep_calls BEFORE TRUNCATE ON {schema}.outbox EXECUTE FUNCTION {schema}.keep_calls();
+        ALTER TABLE {schema}.outbox ENABLE ALWAYS TRIGGER keep_calls;
+    END IF;
 END $ropewalk$;
 
 -- The triggers' slow path: send the row that has this key now, with the columns that still exist.
@@ -216,8 +235,8 @@ END $ropewalk$;
 """
 
 _DROP_TABLES: Final = """
-DROP FUNCTION IF EXISTS {schema}.resend;
 DROP TABLE IF EXISTS {schema}.outbox, {schema}.state;
+DROP FUNCTION IF EXISTS {schema}.resend, {schema}.keep_calls;
 DROP SCHEMA IF EXISTS {schema};
 """
 

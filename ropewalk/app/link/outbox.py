@@ -181,14 +181,32 @@ class LinkOutbox:
         statement = "UPDATE {schema}.state SET unfit_rows = %(counts)s WHERE unfit_rows <> %(counts)s"
         await self._run(statement, counts=msgspec.json.encode(counts).decode())
 
-    async def store_used_functions(self, functions: list[str]) -> bool:
-        """Store the trigger functions that `ropewalk link` must keep. Return False if the schema is too old."""
-        has_column = await self._run(
-            "SELECT 1 FROM pg_attribute WHERE attrelid = '{schema}.state'::regclass AND attname = 'used_functions'"
+    async def store_tables(self, functions: list[str], moved: list[str]) -> bool:
+        """Store the trigger functions in use, and the tables that have moved. Return False for an older schema."""
+        values = {"used_functions": functions, "moved_sources": moved}
+        columns = await self._run(
+            "SELECT attname FROM pg_attribute WHERE attrelid = '{schema}.state'::regclass "
+            "AND attname = ANY (%(names)s)",
+            names=[*values],
         )
-        if has_column:
-            await self._run("UPDATE {schema}.state SET used_functions = %(functions)s", functions=functions)
-        return bool(has_column)
+        for [name] in columns:
+            await self._run(
+                f"UPDATE {{schema}}.state SET {name} = %(value)s WHERE {name} IS DISTINCT FROM %(value)s",
+                value=values[name],
+            )
+        return len(columns) == len(values)
+
+    async def moved_sources(self) -> list[str]:
+        """Return the tables that the linked app has taken over."""
+        rows = await self._run("SELECT to_jsonb(state) -> 'moved_sources' FROM {schema}.state")
+        return [name for [names] in rows for name in names or ()]
+
+    async def moved_to_newer(self, app: LinkState) -> list[str]:
+        """Return the moved tables if other data has continued the link, unless an operator has chosen this app's."""
+        head = self.head
+        if not head.token or head.resumes or app.is_restored or app.batch > head.batch or _is_in_step(head, app):
+            return []
+        return await self.moved_sources()
 
     async def changed_sources(self) -> set[str]:
         """Return the tables that have waiting changes."""
@@ -224,11 +242,15 @@ def divergence_of(head: OutboxHead, app: LinkState) -> str:
         return "The database was restored, or its outbox was created again."
     if app.is_restored:
         return "The app was restored."
-    if app.token == head.token and (head.is_pending or not app.is_partial):
-        return ""
-    if app.token == head.previous_token and head.is_pending and not app.is_partial:
+    if _is_in_step(head, app):
         return ""
     return f"One side was restored or replaced: the app is at batch {app.batch}, and the database at {head.batch}."
+
+
+def _is_in_step(head: OutboxHead, app: LinkState) -> bool:
+    if app.token == head.token:
+        return head.is_pending or not app.is_partial
+    return app.token == head.previous_token and head.is_pending and not app.is_partial
 
 
 def new_token() -> str:

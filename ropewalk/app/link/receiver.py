@@ -49,6 +49,7 @@ from ropewalk.app.limits import (
     LINK_STEP_ENTRIES,
     NESTING_MAX,
 )
+from ropewalk.app.link.catch_up import LinkCatchUp
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import APP_CODE, Registry
 from ropewalk.app.rows.codecs import INVALID
@@ -74,10 +75,10 @@ _ENTRY: Final[msgspec.json.Decoder[LinkEntry]] = msgspec.json.Decoder(LinkEntry)
 class LinkReceiver:
     """One relay's access to an app. `state` is current after each method. After any error, `read` it again."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, catch_up: LinkCatchUp | None = None) -> None:
         self._node, self._code = node, cast(Registry, APP_CODE.of(node.service))
         self._decoders = {each.follows: decoder_of(each) for each in self._code.tables.values() if each.follows}
-        self._limit = LINK_STEP_ENTRIES
+        self._limit, self._catch_up = LINK_STEP_ENTRIES, catch_up
         self.state = LinkState(StoredLink())
 
     @property
@@ -134,6 +135,8 @@ class LinkReceiver:
     async def _take(self, given: Sequence[LinkEntry], cursor: LinkCursor | None) -> None:
         entries, start = list(given), (cursor and cursor.taken) or 0
         while True:
+            if self._catch_up and start < len(entries) and self._catch_up.is_after_timer(entries[start]):
+                await self._catch_up.run_timers_before(entries[start])
             stop, removes = self._next_step(entries, start)
             part, pending = entries[start:stop], self.state.stored.pending
             if waits := pending >= (1 if removes else LINK_PENDING_COMMANDS):
@@ -152,6 +155,8 @@ class LinkReceiver:
         """Return where a step ends, and whether it removes rows. Entries that no step can hold are replaced."""
         stop, size, removes, has_commands = min(start + self._limit, len(entries)), 0, False, False
         for at in range(start, stop):
+            if at > start and self._catch_up and self._catch_up.is_after_timer(entries[at]):
+                return at, removes
             json = msgspec.json.encode(entries[at])
             if problem := _problem_of(json):
                 entries[at] = self._reduced(entries[at], problem)
@@ -198,6 +203,9 @@ class LinkReceiver:
         return InvalidEntry(f"An entry of the outbox for {name[:64]!r} was dropped. {problem}")
 
     async def _wait_for_commands(self) -> None:
+        if self._catch_up and self._catch_up.is_active:
+            await self._catch_up.wait_for_commands()
+            return
         names = [name for name, each in self._code.commands.items() if not each.is_internal]
         node, since_ns = self._node, self.state.stored.pending_ns
         await under_one_map(node, lambda *_: wait_for_inbox(node, names, since_ns, poll_s=_POLL_S))

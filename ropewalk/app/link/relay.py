@@ -21,6 +21,7 @@ from typing import Final
 from ropewalk.app.background.link_progress import begin_progress
 from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkedCall
+from ropewalk.app.link.catch_up import LinkCatchUp
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.ddl import capture_function
 from ropewalk.app.link.freeze import writable_tables
@@ -28,8 +29,10 @@ from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, new_t
 from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
 from ropewalk.app.link.start_checks import local_links
+from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence
+from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.node import Node
 
 LOG = logging.getLogger("ropewalk")
@@ -45,13 +48,17 @@ async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) ->
     """Relay an app's outbox until this is cancelled."""
     relay = _OutboxRelay(node, tables)
     with node.cluster.attention.watching(relay.findings):
-        while True:
-            try:
-                async with open_database(url) as database:
-                    await relay.run(LinkOutbox(database, link_schema(node.name)))
-            except RopewalkError as error:
-                relay.note_failure(error)
-            await asyncio.sleep(_CHECK_S)
+        async with background_tasks(relay.catch_up.supervise(_CHECK_S)):
+            while True:
+                try:
+                    await relay.begin_catch_up()
+                    async with open_database(url) as database:
+                        await relay.run(LinkOutbox(database, link_schema(node.name)))
+                except RopewalkError as error:
+                    relay.note_failure(error)
+                    if isinstance(error, NotLinked):
+                        await relay.catch_up.end()
+                await asyncio.sleep(_CHECK_S)
 
 
 async def wait_for_own_link(url: str, node: Node) -> None:
@@ -69,9 +76,11 @@ async def wait_for_own_link(url: str, node: Node) -> None:
 
 class _OutboxRelay:
     def __init__(self, node: Node, tables: Mapping[str, FollowedTable]) -> None:
-        self._app, self._tables, self._receiver = node.name, tables, LinkReceiver(node)
+        self._app, self._tables = node.name, tables
         self._now_ns = node.cluster.attention.now_ns
         self._current_ns, self._progress = self._now_ns(), begin_progress(node)
+        self.catch_up = LinkCatchUp(node, self._progress)
+        self._receiver = LinkReceiver(node, self.catch_up)
         self._sources: dict[str, SourceTable] = {}
         self._outage: Finding | None = None
         self._logged = self._catalog = ""
@@ -110,6 +119,12 @@ class _OutboxRelay:
             LOG.warning("%s", text)
             self._logged = text
 
+    async def begin_catch_up(self) -> None:
+        if self.catch_up.is_active:
+            # It refuses nodes that know no gate.
+            await self._receiver.read()
+            await self.catch_up.begin()
+
     async def run(self, outbox: LinkOutbox) -> None:
         await outbox.read()
         await self._receiver.read()
@@ -117,7 +132,9 @@ class _OutboxRelay:
         functions, are_stored = [capture_function(outbox.schema, each) for each in self._tables.values()], False
         while True:
             agrees = await self._agree(outbox)
-            are_stored = agrees and (are_stored or await outbox.store_used_functions(functions))
+            if not agrees:
+                await self.catch_up.end()
+            are_stored = agrees and (are_stored or await outbox.store_tables(functions, self._receiver.moved_sources))
             await self._check_freezes(outbox)
             if agrees and await self._check_tables(outbox):
                 await self._report_unfit(outbox)
@@ -132,6 +149,12 @@ class _OutboxRelay:
         """Return True if the sides share one history, after beginning one for a new or resumed link."""
         head, app = outbox.head, self._receiver.state
         divergence, is_new = divergence_of(head, app), not head.token and app.batch == 0
+        moved = ", ".join(await outbox.moved_to_newer(app))
+        await self.catch_up.mark_outdated(bool(moved))
+        if moved:
+            reason = f"{moved} has moved to newer data than this, so no command runs."
+            self._note_outage("has stopped.", reason, OUTDATED)
+            return False
         if (is_new or head.resumes) and not head.is_recreated:
             if app.is_paused:
                 action = "If this is the right app, run `ropewalk job resume-timers`."
@@ -207,6 +230,8 @@ class _OutboxRelay:
         ends_s = clock() + duration_s
         while clock() < ends_s and not self._receiver.state.uncopied:
             asked_s, age_s = clock(), await outbox.oldest_age_s()
+            if age_s is None or 0 < age_s < asked_s - self.catch_up.began_s:
+                await self.catch_up.run_timers_before(None)
             self._progress.current_s = asked_s - (age_s or 0)
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
             # Even an empty batch exposes a later restore to a time before a copy or a move.

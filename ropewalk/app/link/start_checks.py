@@ -4,10 +4,11 @@ Not given:  that no migration alters the source after the check. `ropewalk link`
 Checked by: tests/app/link/test_starts.py
 """
 
+import asyncio
 import logging
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
-from typing import TYPE_CHECKING, cast
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final, cast
 
 from ropewalk.app.following.messages import FollowedTable, LinkState, StoredLink, is_restored, stored_link
 from ropewalk.app.following.rows import needs_copy
@@ -15,6 +16,7 @@ from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.store.keys import field_names
+from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import Finding
 from ropewalk.errors import NotAccepted, Rejected, sentence
 
@@ -22,6 +24,9 @@ if TYPE_CHECKING:
     from ropewalk.runtime.node import Node
 
 LOG = logging.getLogger("ropewalk")
+
+_ANSWER_S: Final = 3
+"""How long a start that moves nothing waits for PostgreSQL."""
 
 
 async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
@@ -36,6 +41,9 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
     ]
     if machine.deployment.only_shows:
         return
+    # A cluster's replica may merely lag. There, and if PostgreSQL is down, the relay stops the commands instead.
+    if url and machine.is_only_replica and machine.place.partition == 0:
+        await _check_current(machine, url)
     checked = [each for each in tables if not code.tables[each.name].accepts_stale]
     if checked and (reason := await _obstacle(machine, checked, url)):
         names = ", ".join(each.name for each in checked)
@@ -47,6 +55,20 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
         await _freeze(machine.name, checked, url, code)
     if names := ", ".join(each.name for each in tables if each not in checked):
         LOG.warning("%s takes over %s with accept_stale, so the rows may be stale.", machine.name, names)
+
+
+async def _check_current(machine: AppMachine, url: str) -> None:
+    from ropewalk.app.link.administration import read_moved_to_newer
+
+    link, moved = stored_link(machine.store), list[str]()
+    with suppress(NotAccepted, Rejected, TimeoutError):
+        async with asyncio.timeout(_ANSWER_S):
+            moved = await read_moved_to_newer(url, machine.name, LinkState(link, is_restored(machine.store, link)))
+    if moved:
+        raise Rejected(
+            f"{machine.name} can't start: {', '.join(moved)} has moved from PostgreSQL to newer data than this, "
+            f"which {'is an older copy' if link.cursor.token else 'is empty or was never linked'}. {OUTDATED}"
+        )
 
 
 async def _obstacle(machine: AppMachine, tables: Sequence[FollowedTable], url: str) -> str:

@@ -64,6 +64,7 @@ from ropewalk.app.store.schema import QUEUE, SCHEMA, Schema, SchemaReport, decod
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.expiry import EXPIRE
 from ropewalk.app.transactions.history import change_of, history_too_large
+from ropewalk.app.transactions.link_gate import SET_GATE
 from ropewalk.app.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.callers import Caller
@@ -283,7 +284,7 @@ class LockingRunner:
                 command.name = call.name
                 raise self._must_wait(command, held)
         if command is None:
-            if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS):
+            if call.name in (ERASE_DELETED, BEGIN_SPLIT, CANCEL_SPLIT, RESUME_TIMERS, SET_GATE):
                 return self._local.run(call, cause, caller)
             attempt = self._attempt(call, caller, None, task)
             if coordinator.is_unhindered(attempt.view, attempt.transaction.store.writes) and (

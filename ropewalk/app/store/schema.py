@@ -5,6 +5,7 @@
     q  due time, id                 an enqueued command
     k  function, key                the id of an enqueued command that has an idempotency key
     h                               the restored time, while timers are held: see `transactions.timer_hold`
+    hl                              the time of the queue, if the leader has a link: see `transactions.link_gate`
     i                               the state of `execution.crash_loops`, while commands are isolated
     il                              the end of the locking enqueued commands, if it is after the queue's start
     ir                              the state of `app.execution.timer_reruns`
@@ -42,6 +43,7 @@ QUEUE: Final = b"q"
 QUEUE_END: Final = b"r"
 QUEUE_KEYS: Final = b"k"
 TIMER_HOLD: Final = b"h"
+LINK_GATE: Final = b"hl"
 ISOLATION: Final = b"i"
 JOURNAL: Final = b"j"
 RESTORE_ID: Final = JOURNAL + b"c"

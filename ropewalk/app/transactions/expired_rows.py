@@ -4,7 +4,8 @@ A row has expired if its time has passed, or if it refers to an expired row. Rea
 its key or a unique value evicts it. A function judges each row once, as it was stored, so it sees its own writes.
 
 Promise:    no command or query sees a stored row that has expired by its `App.now`.
-Not given:  the same for exports, mirrors and the console, which show the stored rows.
+Not given:  the same for exports, mirrors and the console, which show the stored rows; or during the holds of
+            `timer_hold` and `link_gate`.
 Checked by: tests/app/constraints/test_late_timers.py, test_model.py
 """
 
@@ -18,6 +19,7 @@ from ropewalk.app.rows.definitions import IndexDefinition, StoredTable
 from ropewalk.app.rows.row_tracking import TrackedRow
 from ropewalk.app.store.keys import END, encode_key
 from ropewalk.app.store.overlay import scan
+from ropewalk.app.transactions.link_gate import outlives
 from ropewalk.app.transactions.queue import EPOCH, moment_of, nanoseconds
 from ropewalk.app.transactions.timer_hold import expiry_time_ns
 from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow, ready_index
@@ -135,7 +137,11 @@ def _expiry_of(table: StoredTable, row: Any) -> int | None:
 
 
 def _is_overdue(transaction: Transaction, until_ns: int) -> bool:
-    return until_ns <= transaction.now_ns() and until_ns <= expiry_time_ns(transaction)
+    return (
+        until_ns <= transaction.now_ns()
+        and until_ns <= expiry_time_ns(transaction)
+        and not outlives(transaction, until_ns)
+    )
 
 
 def _overdue_keys(transaction: Transaction, table: StoredTable, prefix: bytes) -> Iterator[bytes]:
@@ -144,7 +150,9 @@ def _overdue_keys(transaction: Transaction, table: StoredTable, prefix: bytes) -
     stop = prefix + encode_key(moment_of(expiry_time_ns(transaction))) + END
     for entry, key in takewhile(lambda each: each[0] < stop, entries):
         until = entry[len(prefix) :][: len(_EPOCH)]
-        _note_expired(transaction, table, key, (int.from_bytes(until) - int.from_bytes(_EPOCH)) * 1_000)
+        if outlives(transaction, until_ns := (int.from_bytes(until) - int.from_bytes(_EPOCH)) * 1_000):
+            return
+        _note_expired(transaction, table, key, until_ns)
         yield key
 
 

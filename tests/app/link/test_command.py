@@ -39,7 +39,7 @@ def test_the_printed_script_links_and_a_repeat_locks_no_table(team):
 def test_removal_leaves_nothing_but_discards_calls_only_by_force(app, team):
     app.rent.enqueue_in(team.connection, "a")
     assert "still has calls" in link(team.url, "--remove", exit_code=1)
-    assert len(team(TRIGGERS)) == 2
+    assert len(team(TRIGGERS)) == 3
     assert "Removed" in link(team.url, "--remove", "--force")
     assert "no link" in link(team.url, "--remove")
     assert team(TRIGGERS) == []

@@ -15,7 +15,7 @@ from ropewalk.app.link.database import open_database
 from ropewalk.app.link.freeze import writable_tables
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.sql.target import MARK
-from ropewalk.errors import Rejected
+from ropewalk.errors import Rejected, RopewalkError
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
 from tests.waiting import until, until_sync
@@ -102,12 +102,67 @@ def test_a_table_in_an_older_folder_does_not_move(team, app, engine, tmp_path):
     assert_move_refused(f"sqlite:{tmp_path}/older", team.url, "restored or replaced")
 
 
-def test_a_folder_from_before_the_move_cannot_move_the_table_again(team, engine, tmp_path):
-    shutil.copytree(tmp_path / "data", tmp_path / "older")
-    before = team(query := "SELECT batch FROM ropewalk_link_rentals.state WHERE claimed IS NULL")
-    with rentals(follows=None).open(engine, link=team.url):
-        until_sync(lambda: team(query) > before, every_s=0.02)
-    assert_move_refused(f"sqlite:{tmp_path}/older", team.url, "may have moved already")
+@pytest.fixture
+def moved(team, engine, tmp_path):
+    """Move the table, and leave copies of the folder from `before` and `after` the move."""
+    moved = rentals(follows=None)
+    for copy in "before", "after":
+        shutil.copytree(tmp_path / "data", tmp_path / copy)
+        catch_up(team, moved, engine)
+    return team.link(moved)
+
+
+def test_older_or_empty_data_does_not_start_after_a_move_until_it_is_chosen(team, app, moved, tmp_path):
+    stale = rentals(follows=None, accept_stale=True)
+    for code, folder in (app, "before"), (moved, "before"), (stale, "before"), (moved, "after"), (moved, "typo"):
+        with (
+            pytest.raises(Rejected, match=r"newer data.*--resume"),
+            code.open(f"sqlite:{tmp_path}/{folder}", link=team.url),
+        ):
+            pass
+    catch_up(team, team.link(moved, resume), f"sqlite:{tmp_path}/after")
+    with pytest.raises(Rejected, match="older copy"), moved.open(f"sqlite:{tmp_path}/data", link=team.url):
+        pass
+
+
+def test_an_older_copy_that_starts_without_the_database_stops_when_it_answers(team, moved, tmp_path, caplog):
+    team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
+    with moved.open(f"sqlite:{tmp_path}/after", link=team.url):
+        moved.rent.call_sync("unchecked")
+        team.server.run(f"ALTER ROLE {team.name} LOGIN")
+        until_sync(lambda: "no command runs" in caplog.text)
+        with pytest.raises(RopewalkError):
+            moved.rent.using(deadline_s=0.3).call_sync("refused")
+        assert moved.rented()[-1] == "unchecked"
+        team.link(moved, resume)
+        moved.rent.call_sync("resumed")
+
+
+def test_the_current_data_runs_commands_after_a_restore_of_the_database(team, moved, engine, caplog):
+    team("UPDATE ropewalk_link_rentals.state SET batch = batch - 1, token = previous_token")
+    with moved.open(engine, link=team.url):
+        until_sync(lambda: "lost or repeated" in caplog.text)
+        moved.rent.call_sync("a")
+
+
+def test_the_old_code_links_a_moved_table_only_by_force(team, app, moved, tmp_path):
+    for action in install, resume:
+        with pytest.raises(Rejected, match="still has `follows=`"):
+            team.link(app, action)
+    assert status(team, team.link(moved)).problems == []
+    team.link(app, partial(resume, force=True))
+    for code in app, moved:
+        catch_up(team, code, f"sqlite:{tmp_path}/before")
+
+
+def test_waiting_calls_cannot_be_truncated_once_an_app_has_connected(team, app):
+    app.rent.enqueue_in(team.connection, "of a test")
+    team(f"TRUNCATE {OUTBOX}")
+    catch_up(team, app, "memory:")
+    app.rent.enqueue_in(team.connection, "a")
+    with pytest.raises(psycopg.Error, match="has not received") as refusal:
+        team(f"TRUNCATE ropewalk_link_rentals.state, {OUTBOX}")
+    team(f"{refusal.value.diag.message_hint.partition(': ')[2]}; {UPDATE}; TRUNCATE {OUTBOX}")
 
 
 def test_no_command_hides_a_due_copy(team, app, engine):
@@ -141,7 +196,7 @@ def test_a_move_freezes_its_source_until_it_is_taken_back(team, app, engine):
     team("ALTER TABLE customer ADD shop int REFERENCES shop ON DELETE CASCADE")
     catch_up(team, moved := rentals(follows=None), engine)
     assert status(team, team.link(moved)).other_tables == []
-    team.link(app)
+    team.link(app, partial(install, force=True))
     for write in UPDATE, "INSERT INTO customer VALUES (3)", "DELETE FROM customer", "TRUNCATE customer":
         with pytest.raises(psycopg.Error, match="has moved to the Ropewalk app rentals") as refusal:
             team(write)
@@ -231,7 +286,7 @@ def test_other_code_leaves_the_triggers_of_the_deployed_app(team, app, engine):
 def test_an_earlier_schema_and_comment_still_work(team, app, tmp_path):
     [[function]] = team("SELECT oid::regproc::text FROM pg_proc WHERE starts_with(proname, 'capture_')")
     team(f"""COMMENT ON FUNCTION {function} IS '{{"key": ["id"], "columns": ["id", "name"]}}'""")
-    team("ALTER TABLE ropewalk_link_rentals.state DROP used_functions")
+    team("ALTER TABLE ropewalk_link_rentals.state DROP used_functions, DROP moved_sources")
     for code in app, rentals(follows=None):
         catch_up(team, code, f"sqlite:{tmp_path}")
         assert status(team, code).problems == []
