@@ -6,7 +6,6 @@ PostgreSQL. `link.catch_up` moves that time forward, and ends the hold. Without 
 A row that has expired after the held time may yet be renewed by such a call. So enqueued commands still see it, and
 all other calls that meet it are deferred.
 
-Pure:       no I/O, clock or randomness.
 Promise:    the held time never goes back. Commands get the real time all the same.
 Checked by: tests/app/link/test_catch_up.py, tests/app/link/test_starts.py
 """

@@ -12,6 +12,7 @@ from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.store.schema import LINK_GATE
 from ropewalk.app.transactions.link_gate import LinkGate, stored_gate
 from ropewalk.errors import RopewalkError
+from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.link.rentals import Customer
 from tests.waiting import until
@@ -71,13 +72,18 @@ def shop(team):
     return team
 
 
-async def outage(team, partitions):
+async def outage(team, partitions, *, splits=False):
     """Stop the app with holds that end after 10 to 40 minutes, pay some, and return how to reopen it in an hour."""
     engine = MemoryEngine()
-    async with app.open(engine, link=team.url, partitions=partitions) as node:
+    async with app.open(engine, link=team.url, partitions=1 if splits else partitions) as node:
         await until(lambda: any(link.cursor.batch for link in local_links(node)))
         for seat in range(1, 5):
             await hold.call(seat)
+        if splits:
+            await SPLITTER.of(node.service)(node).begin(SplitRequest(partitions), None)
+            await until(
+                lambda: [each.partition.machine.resharder.is_active for each in node.replicas] == [False] * partitions
+            )
     for order, seat, minute in ("a", 1, 5), ("b", 2, 25), ("c", 3, 26):
         pay.enqueue_in(team.connection, order, seat)
         # A deletion waits for the earlier commands.
@@ -94,9 +100,9 @@ async def history_of(count):
     return await history.call()
 
 
-@pytest.mark.parametrize("partitions", [1, 4])
-async def test_calls_timers_and_expiry_keep_their_order_after_an_outage(shop, partitions):
-    reopen = await outage(shop, partitions)
+@pytest.mark.parametrize(("partitions", "splits"), [(1, False), (4, False), (2, True)])
+async def test_calls_timers_and_expiry_keep_their_order_after_an_outage(shop, partitions, splits):
+    reopen = await outage(shop, partitions, splits=splits)
     async with reopen(shop.url):
         assert await history_of(7) == IN_ORDER
         assert await held.call() == [1, 3]
