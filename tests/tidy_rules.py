@@ -39,6 +39,7 @@ SUPERVISORS = {
     "ropewalk/runtime/archive/archiver.py::Archiving._prune",
     "ropewalk/app/cli/mirror_command.py::open_run",
     "ropewalk/app/calls/outbox_writers.py::_explained",
+    "ropewalk/app/calls/stored_results.py::_migrated",
     "ropewalk/http/request_cycle.py::RequestCycle.run",
     "ropewalk/core/trace_context.py::_contained",
     "ropewalk/core/trace_context.py::_contained.contained",

@@ -26,6 +26,7 @@ from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
 from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_apps, partitions_of_senders
 from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
+from ropewalk.app.deploys.field_names import stored_renames
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.following.ownership import follow
@@ -189,8 +190,7 @@ class App:
         if key == "id" and "id" not in (field_names(row_type) or ()):
             raise AppUsageError(f'{row_type.__name__} has no field `id`. Name its key, as in `key="isbn"`.')
         check_fields(row_type, [*(fields or [""]), *_names(private)])
-        if unknown := [new for new in (renamed or {}).values() if new not in (field_names(row_type) or ())]:
-            raise AppUsageError(f'{row_type.__name__} has no field {unknown[0]!r}. Write renamed={{"OLD": "NEW"}}.')
+        renames = stored_renames(row_type, renamed or {}, _names(dropped))
         self._check_name(name, self.code.tables, "table")
         if partition_by not in (None, fields[0]):
             raise AppUsageError(f"A table is partitioned by the first field of its key: partition_by={fields[0]!r}.")
@@ -200,8 +200,6 @@ class App:
             raise AppUsageError("A replicated table is not partitioned. Remove `partition_by` or `replicated`.")
         if upgrade is not None and not _NAME.fullmatch(getattr(upgrade, "__name__", "")):
             raise AppUsageError("`upgrade` is remembered by its name, so that it runs once. Use `def`, not a lambda.")
-        if both := [each for each in [*(renamed or {}), *_names(dropped)] if each in (field_names(row_type) or ())]:
-            raise AppUsageError(f"{row_type.__name__} still has the field `{both[0]}`, which is renamed or dropped.")
         if history is not None and not (
             isinstance(history, timedelta) and timedelta(0) <= history <= timedelta(HISTORY_DAYS_MAX)
         ):
@@ -214,7 +212,7 @@ class App:
         except TypeError as error:
             raise AppUsageError(f"{row_type.__name__} can't be stored: {error}.") from error
         definition = TableDefinition(
-            name, row_type, codec, fields, renamed or {}, _names(dropped), upgrade, _names(private), user_line()
+            name, row_type, codec, fields, renames, _names(dropped), upgrade, _names(private), user_line()
         )
         definition.history_ns = None if history is None else queue.nanoseconds(history)
         definition.is_replicated = replicated

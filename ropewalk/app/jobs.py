@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from ropewalk.app import messages
 from ropewalk.app.calls.functions import Backend, Command, EnqueuableFunction, Function, Options, key_text
 from ropewalk.app.calls.rerouting import active_partitions
+from ropewalk.app.calls.stored_results import current_result
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
@@ -87,7 +88,7 @@ class ResultCall(Call, frozen=True, gc=False):
 class AnswerCall(Call, frozen=True, gc=False):
     """An answer to a workflow's wait. Its arguments are a `workflows.AnswerRun`. HTTP doesn't carry `types`."""
 
-    types: bytes = b""
+    types: bytes | None = None
 
 
 class AwaitResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -224,6 +225,11 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
     def unknown_reply(self) -> bytes:
         """Return the reply to a call about a run that is unknown, or another function's."""
         return messages.refusal(Refuse("not_found", f"No run of {self.name} with this id is remembered.", 404))
+
+    def _result_reply(self, stored: bytes, ended_ns: int) -> bytes:
+        if (json := current_result(self.results, stored, ended_ns)) is None:
+            return messages.RESULT_OUTDATED
+        return messages.RESULT + to_json(RunOutcome(JobState.DONE, msgspec.Raw(json), ""))
 
     def is_owned_by(self, caller: Caller, arguments: bytes) -> bool:
         """Return True if a run's stored arguments name a limited caller as their owner."""
@@ -433,6 +439,8 @@ class Job(QueuedFunction[P, R]):
             return self.unknown_reply()
         # As for a command, callers learn only the type of an unexpected exception.
         error = view.error.partition(": ")[2 if view.state is JobState.REJECTED else 0]
+        if view.state is JobState.DONE:
+            return self._result_reply(view.result or b"null", view.ended_ns or 0)
         return messages.RESULT + to_json(RunOutcome(view.state, msgspec.Raw(view.result or b"null"), error))
 
     def failure(self, id_: str, error: str) -> Failed:

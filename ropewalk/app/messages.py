@@ -132,3 +132,12 @@ def value_in(reply: bytes) -> bytes:
 KEY_REUSED: Final = refusal(
     Refuse("key_reused", "This idempotency key was used before with another command. Use a new one.", 422)
 )
+
+RESULT_OUTDATED: Final = refusal(
+    Refuse(
+        "result_outdated",
+        "This call has taken effect, so don't repeat it under a new key. Its stored result has rows from before a "
+        "migration, which can't be converted. Read the current rows with a query.",
+        422,
+    )
+)

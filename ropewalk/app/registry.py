@@ -101,6 +101,11 @@ class Registry:
         """Return True if a text has the form of the ids of one of this app's jobs, workflows or schedules."""
         return is_job_id(id_) and self.has_run_name(id_)
 
+    def source_of(self, handler: str) -> "Registry | None":
+        """Return the app whose events a command handles, if it runs on the same nodes."""
+        name = next((source for (source, _), each in self.handlers.items() if each.name == handler), None)
+        return None if name is None or self.sources[name].at else self.colocated.get(name)
+
     def is_workflow_run(self, id_: object) -> bool:
         """Return True if an id begins with the name of a workflow, or of a workflow's schedule."""
         if not isinstance(id_, str) or (name := _RUN_NAME.match(id_)) is None:

@@ -26,7 +26,7 @@ from ropewalk.app import messages
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.calls.member_order import with_order
 from ropewalk.app.calls.step_results import is_stamped, upgraded
-from ropewalk.app.calls.type_stamps import split_result, stamp_of_answer
+from ropewalk.app.calls.type_stamps import split_result, stamp_of_answer, stamp_of_plain_answer
 from ropewalk.app.embedded import request_id_for
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
 from ropewalk.app.jobs import (
@@ -182,7 +182,9 @@ class Workflow(QueuedFunction[P, R]):
         if isinstance(call, AnswerCall):
             given = msgspec.json.decode(call.arguments, type=AnswerRun)
             who = getattr(options.caller, "name", "")
-            return Answer(given.id, given.name, self._storable(given.value), who, types=call.types or msgspec.UNSET)
+            value = self._storable(given.value)
+            types = stamp_of_plain_answer(value, self.code) if call.types is None else call.types
+            return Answer(given.id, given.name, value, who, types=types or msgspec.UNSET)
         id_ = self.id_for(options)
         if (options.after, options.at, options.job_priority) == (None, None, None):
             return Start(id_, self.name, self.input_of(call))
@@ -224,7 +226,7 @@ class Workflow(QueuedFunction[P, R]):
 
     async def send(self, node: ServiceHandle, call: Call, options: Options, *, deadline_s: float) -> bytes:
         """Make one attempt to start a run, answer it or get its outcome, and return the encoded reply."""
-        from ropewalk.coordination.workflows.client import SUFFIX, wait_workflow
+        from ropewalk.coordination.workflows.client import SUFFIX, submit_answer, wait_workflow
         from ropewalk.http.companions import ask_as, call_companion, companion_of
         from ropewalk.http.endpoints import CallOptions
 
@@ -262,9 +264,11 @@ class Workflow(QueuedFunction[P, R]):
             and (earlier := await self.earlier_run(node, to_json(command.input), options, deadline_s=deadline_s))
         ):
             return earlier
-        request_id = request_id_for(options) if isinstance(command, Answer) else NO_ID
-        reply: object = await call_companion(journal, command, CallOptions(request_id, deadline_s))
-        if isinstance(reply, Refused) and isinstance(command, Start):
+        if isinstance(command, Answer):
+            terms = CallOptions(request_id_for(options), deadline_s)
+            return command_reply(command, await submit_answer(journal, command, terms))
+        reply: object = await call_companion(journal, command, CallOptions(NO_ID, deadline_s))
+        if isinstance(reply, Refused):
             view = await ask_as(journal, GetRun(command.id), View | None)
             reply = None if self.is_started_by(view, command) else reply
         return command_reply(command, reply)
@@ -293,7 +297,8 @@ class Workflow(QueuedFunction[P, R]):
         """Return the query for a run's exact result, if the one in its summary has sorted keys or stamps."""
         if summary is None or summary.state is not State.COMPLETED or not isinstance(summary.result, dict | list):
             return None
-        return GetJournal(summary.id) if self.returns_dicts or UPGRADES.encode() in to_json(summary.result) else None
+        is_inexact = self.returns_dicts or self.results.has_rows or UPGRADES.encode() in to_json(summary.result)
+        return GetJournal(summary.id) if is_inexact else None
 
     def summary_reply(self, summary: Summary | None, page: JournalPage | None = None) -> bytes:
         """Encode a run's state as the reply to a `ResultCall`. `page` answers its `result_query`."""
@@ -307,9 +312,10 @@ class Workflow(QueuedFunction[P, R]):
         elif state is JobState.FAILED:
             error = summary.state
         elif page is not None and page.entries[0].what is What.COMPLETED:
-            if is_stamped(json := split_result(as_json(page.entries[0].value))[0]):
-                json = self.results.encode(self.results.decode_whole(upgraded(self.results, json)[0]))
-            result = msgspec.Raw(json)
+            stored = as_json(page.entries[0].value)
+            if not is_stamped(json := split_result(stored)[0]):
+                return self._result_reply(stored, summary.changed_ns)
+            result = msgspec.Raw(self.results.encode(self.results.decode_whole(upgraded(self.results, json)[0])))
         return messages.RESULT + to_json(RunOutcome(state, msgspec.Raw(to_json(result)), error))
 
     def failure(self, id_: str, error: str) -> Failed:

@@ -103,6 +103,10 @@ class Evaluation(Protocol):
         """Return the refusal in place of a reply that may be another tenant's, or None if that changed nothing."""
         ...
 
+    def repeated(self, command: bytes, reply: bytes) -> bytes:
+        """Return a stored reply as a retry gets it. Earlier code may have written it."""
+        ...
+
     def reply(self, reply: bytes) -> None:
         """Record a reply for the next request without running its command."""
         ...
@@ -232,10 +236,10 @@ class Proposal:
                 if last is not None and index in starts:
                     last = None
                 if request_id != NO_ID and (request_id in own or request_id in unapplied or request_id in stored):
-                    evaluation.reply(self._reply_to_retry(request, summary))
+                    evaluation.reply(evaluation.repeated(request.command, self._reply_to_retry(request, summary)))
                     request_id = NO_ID
                 elif type(request) is RekeyedRequest and (earlier := self._earlier_reply(request)) is not None:
-                    evaluation.reply(earlier)
+                    evaluation.reply(evaluation.repeated(request.command, earlier))
                     request_id = NO_ID
                 else:
                     if last is not None:
@@ -266,7 +270,7 @@ class Proposal:
         summary = checksum(evaluation.canonical(request.command))
         is_recent = request_id in self._own or request_id in self._unapplied
         if request_id != NO_ID and (is_recent or self._replies.store.get(request_id) is not None):
-            evaluation.reply(self._reply_to_retry(request, summary))
+            evaluation.reply(evaluation.repeated(request.command, self._reply_to_retry(request, summary)))
             request_id = NO_ID
         elif isinstance(reply := evaluation.run(request.command, request.caller, waiter, request_id), bytes):
             self._own[request_id] = summary, reply

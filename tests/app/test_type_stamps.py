@@ -354,6 +354,6 @@ def test_the_stored_samples_are_read():
     with pytest.raises(Refuse, match="PAID in `State` would be read as NEW"):
         check_answer(b'{"enums":[["State",[["NEW","1"],["PAID","2"]]]]}', [SWAPPED(2)])
     stamp = table_stamps(b'{"tables":{"Fee":{"applied":["cents"],"outdated_rules":"a","is_stored_form":false}}}')
-    assert msgspec.structs.astuple(stamp["Fee"]) == (["cents"], "a", False)
+    assert msgspec.structs.astuple(stamp["Fee"]) == (["cents"], "a", False, False, {})
     result = b"2\t\r\n\r\t\r\r\t\r "
     assert (split_result(result), msgspec.json.decode(result)) == ((b"2 ", b"{}"), 2)

@@ -209,7 +209,9 @@ def _journal_problems(code: Registry, changed: Mapping[str, TableSchema], journa
             page = _ask(journal, query, JournalPage)
             values += [plain(each.value) for each in page.entries if each.what is What.DONE]
             answers += [
-                (table_stamps(each.digest), each.value) for each in page.entries if each.what is What.ANSWERED
+                ({name: stamp for name, stamp in table_stamps(each.digest).items() if not stamp.is_guess}, each.value)
+                for each in page.entries
+                if each.what is What.ANSWERED
             ]
             if not page.next:
                 break

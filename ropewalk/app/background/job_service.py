@@ -28,6 +28,8 @@ from starlette.responses import Response
 from ropewalk.app.background.delivery_barrier import wait_for_answers, wait_for_cancellations
 from ropewalk.app.calls.functions import Command, Options
 from ropewalk.app.calls.step_results import recorded, with_stamp_request, with_types
+from ropewalk.app.calls.stored_results import stamped_result
+from ropewalk.app.calls.type_stamps import stamp_of_plain_answer
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import (
@@ -108,6 +110,7 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
     service = with_jobs(service, *_job_kinds(code), schedules=schedules)
     if code.workflows:
         from ropewalk.app.background.steps import definitions_of
+        from ropewalk.coordination.workflows.client import ANSWER_STAMP
         from ropewalk.coordination.workflows.service import BEFORE_TIMEOUTS, with_workflows
 
         # The platform's routes can start any workflow, and show any run.
@@ -115,7 +118,11 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
             "operator" in ROLES_WITH[each.needs] or each.needs == "public" for each in code.workflows.values()
         )
         service = with_workflows(
-            extend(service, BEFORE_TIMEOUTS.to(wait_for_answers)),
+            extend(
+                service,
+                BEFORE_TIMEOUTS.to(wait_for_answers),
+                ANSWER_STAMP.to(partial(stamp_of_plain_answer, code=code)),
+            ),
             *definitions_of(code).values(),
             partitions=1,
             needs="operate" if is_for_operators else "admin",
@@ -207,7 +214,9 @@ async def run_job(
         if inspect.isawaitable(returned):
             result = await hooks.run_in_task(lambda: returned)
     encoded = job.encoded_result(result)
-    return encoded if is_job_id(leased.id) else with_types(job.results, recorded(job.results, encoded))
+    if is_job_id(leased.id):
+        return stamped_result(job.results, encoded)
+    return with_types(job.results, recorded(job.results, encoded))
 
 
 def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:

@@ -24,10 +24,11 @@ import msgspec
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
+from ropewalk.app.calls.stored_results import stamped_result
 from ropewalk.app.calls.type_stamps import check_answer, migrated_answer
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
-from ropewalk.app.messages import KEY_REUSED, value_in
+from ropewalk.app.messages import KEY_REUSED, RESULT_OUTDATED, value_in
 from ropewalk.app.messages import Call as AppCall
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
@@ -88,6 +89,8 @@ async def _run(
             json = recorded(workflow.results, json)
             if workflow.results.types.json:
                 return replay.JsonResult(with_types(workflow.results, json))
+        elif workflow.results.has_rows and (stamped := stamped_result(workflow.results, json)) != json:
+            return replay.JsonResult(stamped)
         # The journal sorts the keys of plain data.
         return replay.JsonResult(json) if workflow.returns_dicts or is_stamped(json) else msgspec.json.decode(json)
     except Exception as error:
@@ -256,6 +259,10 @@ async def _call(function: Function[Any, Any], call: AppCall) -> bytes:
         raise
     if reply == KEY_REUSED:
         raise RuntimeError(f"An earlier attempt has called {function.name} with other arguments.")
+    if reply == RESULT_OUTDATED:
+        raise RuntimeError(
+            f"An earlier attempt of {function.name} has taken effect, but its result can't be migrated."
+        )
     return with_types(function.results, value_in(reply))
 
 

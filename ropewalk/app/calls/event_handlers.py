@@ -1,6 +1,6 @@
 """Event handlers: the internal commands that `App.subscribe` defines, and the call that an event becomes.
 
-Checked by: tests/app/test_connected.py
+Checked by: tests/app/test_connected.py, test_stored_results.py
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -17,8 +17,9 @@ from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.sharding.routing import hinted_rule
 from ropewalk.app.transactions.inbox import InboxEntry
 from ropewalk.app.transactions.queue import moment_of
-from ropewalk.app.transactions.row_copies import AppTables, RowCopies
-from ropewalk.app.transactions.seeds import with_time
+from ropewalk.app.transactions.row_copies import UPGRADES, AppTables, RowCopies
+from ropewalk.app.transactions.seeds import time_of, with_time
+from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
 from ropewalk.core.signatures import signature_of
 from ropewalk.events.messages import ReceivedEvent
@@ -68,3 +69,18 @@ def message_for(
         arguments = source_rows(handler, source).renamed(arguments)
     seed = with_time(checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
     return InboxEntry(handler.name, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed).encoded()
+
+
+def run_handler(
+    handler: Command[Any, Any], source: AppTables, arrived_ns: int, transaction: Transaction, json: bytes, _: bool
+) -> bytes:
+    """Run a handler, after the migrations that its event has missed since it arrived, as a dead letter may have."""
+    if (rows := source_rows(handler, source)).tables and UPGRADES.encode() not in json:
+        # The event's own time counts too, since the source's clock may be ahead.
+        missed = rows.upgrades_since(max(arrived_ns, time_of(transaction.seed)), until_ns=transaction.time_ns)
+        schemas = source.stored_schemas.values()
+        if missed and any(report.partitions > len(schemas) for each in schemas for report in each.reports.values()):
+            # A partition on another node may have begun the upgrade before it published the event.
+            missed = {}
+        json = rows.caught_up(json, missed, handler.arguments_in)
+    return handler.run(transaction, json, True)

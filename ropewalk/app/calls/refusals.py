@@ -32,6 +32,7 @@ COMMAND_CODES: Final = (
     "key_ambiguous",
     "key_reused",
     "referenced",
+    "result_outdated",
 )
 
 

@@ -30,6 +30,9 @@ from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
 _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
 """The types that Pydantic and msgspec encode alike."""
 
+UPGRADE_MARK: Final = b"\t"
+"""Whitespace that may follow a reply: see `stored_results`."""
+
 
 class ResultCodec:
     """The results of one return type. Both directions raise one of `INVALID`."""
@@ -77,6 +80,7 @@ class ResultCodec:
         json = self._rows.renamed(json) if codec.classes else json
         if codec.is_plain:
             return codec.load(json)
+        json = json.rstrip(UPGRADE_MARK)
         # Validators count only if they undo the serializers, or change nothing.
         with suppress(*INVALID):
             if (again := codec.dump_public(value := codec.load(json))) == json:
@@ -111,6 +115,13 @@ class ResultCodec:
     def decode_whole(self, json: bytes) -> Any:
         """Return the value of `encode_whole`."""
         return self.codec.exact.load(self._rows.renamed(json)) if json.endswith(MARK) else self.decode(json)
+
+    @cached_property
+    def has_rows(self) -> bool:
+        """True if a result may hold rows of the app's tables."""
+        with suppress(NameError):
+            return bool(self.codec.classes and self._rows.tables)
+        return False
 
     @cached_property
     def types(self) -> TypeStamp:

@@ -15,12 +15,13 @@ Checked by: tests/app/test_type_stamps.py
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from enum import Enum
+from enum import Enum, Flag
 from itertools import product
 from typing import Any, Final
 
 import msgspec
 
+from ropewalk.app.calls.guessed_rows import guessed_rows
 from ropewalk.app.calls.misreadings import Misreadings
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import INVALID, Codec, to_json
@@ -46,7 +47,7 @@ class _StoredTypes(msgspec.Struct, frozen=True, omit_defaults=True):
     enums: list[tuple[str, list[tuple[str, str]]]] = []
     positions: list[tuple[str, list[tuple[str, list[str]]]]] = []
     tables: dict[str, SentStamp] = {}
-    """Only for answers."""
+    """Only for answers and the results of runs."""
 
 
 class TypeStamp:
@@ -58,7 +59,7 @@ class TypeStamp:
         self.json = msgspec.json.encode(stored) if stored.enums or stored.positions else b""
         self.last_member = b"," + msgspec.json.encode({UPGRADES: {_TYPES: stored}})[1:]
         """The end of an object of arguments that has no other stamp."""
-        self._trailer = b"".join(_BLANKS[each] for each in self.json) + _END
+        self._trailer = _trailer_of(self.json)
 
     def add_to_arguments(self, json: bytes) -> bytes:
         """Return an object of arguments with the stamp."""
@@ -100,6 +101,26 @@ def split_result(json: bytes) -> tuple[bytes, bytes]:
     return value + MARK * json.endswith(MARK), stamp
 
 
+def with_table_stamps(json: bytes, rows: RowCopies) -> bytes:
+    """Return a run's result with the upgrades that its rows have had, as far as that is known."""
+    tables = {name: SentStamp(each.applied) for name, each in rows.stamps(None).items()}
+    return json + _trailer_of(msgspec.json.encode(_StoredTypes(tables=tables))) if tables else json
+
+
+def stamp_of_plain_answer(value: object, code: AppTables) -> bytes:
+    """Return the stamp of an answer that came as JSON: that of the tables' rows and enums that it may stand for."""
+    parts = _parts(value)
+    tables, candidates = guessed_rows([each for each in parts if type(each) is dict], code)
+    numbers = {each for each in parts if type(each) is int}
+    for cls in {form.cls for table in code.tables.values() for form in table.codec.forms} if numbers else ():
+        if isinstance(cls, type) and issubclass(cls, Enum):
+            candidates += [
+                each for each in cls if isinstance(each, Flag) or (type(each.value) is int and each.value in numbers)
+            ]
+    stored = msgspec.structs.replace(_stored(_types_of(_parts(candidates))), tables=tables)
+    return msgspec.json.encode(stored) if stored.enums or stored.positions or stored.tables else b""
+
+
 def stamp_of_answer(value: object, code: AppTables) -> bytes:
     """Return the stamp of an answer, or no bytes if it needs none."""
     parts = _parts(value)
@@ -119,7 +140,7 @@ def migrated_answer(stamp: bytes, json: bytes, rows: RowCopies) -> tuple[bytes, 
     for name in missed:
         if not stamps[name].is_stored_form:
             raise ValueError(f"No upgrade reaches its rows of {name}, whose JSON differs from their stored form")
-    return rows.resent(json, missed), [rows.tables[name].row_type for name in missed]
+    return rows.resent(rows.without_aliases(json, stamps), missed), [rows.tables[name].row_type for name in missed]
 
 
 def check_answer(stamp: bytes, value: object, upgraded: Collection[type] = ()) -> None:
@@ -127,6 +148,10 @@ def check_answer(stamp: bytes, value: object, upgraded: Collection[type] = ()) -
     if stamp and (misreadings := Misreadings(_decoded(stamp), _types_of(parts := _parts(value, upgraded)), upgraded)):
         for each in filter(_is_numbered, parts):
             misreadings.check({type(each).__qualname__: each})
+
+
+def _trailer_of(stamp: bytes) -> bytes:
+    return b"".join(map(_BLANKS.__getitem__, stamp)) + _END
 
 
 def _parts(value: object, skipped: Collection[type] = ()) -> list[object]:

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.app.calls.type_stamps import stamped_paths
+from ropewalk.app.deploys.field_names import keeps_key, misnamed_fields
 from ropewalk.app.deploys.migrations import (
     STOPPING,
     has_versions,
@@ -71,6 +72,7 @@ def problems(
                 f"{definition.line}: The rows of {name} can't be migrated while `replicated` changes. Use two "
                 "deploys, and let the first run until /health has no warning."
             )
+        found += misnamed_fields(table, definition) if definition is not None else ()
         keeps_versions = has_versions(table, store) and (definition is None or needed.tables[name].history)
         if not row_count(table, store) and not keeps_versions and prefix_of(table.number) not in may_get_rows:
             continue
@@ -158,7 +160,7 @@ def _skipped_upgrades(stored: Schema, code: Registry, place: PartitionId) -> Ite
 def _table_problem(before: TableSchema, table: StoredTable, store: Readable | None) -> str:
     definition = table.definition
     name, is_changed = definition.name, before.generation != table.schema.generation
-    if [definition.renamed.get(field, field) for field in before.key] != list(definition.key):
+    if not keeps_key(before, definition):
         return (
             f"The key of {name} is stored as ({', '.join(before.key)}), and can't be changed. Define a table with "
             "another name, and copy the rows with a command."

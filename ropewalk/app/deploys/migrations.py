@@ -90,6 +90,9 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
         if before.omits_stamps or (name in stored.tables and not before.types):
             omits = code.schema_version.number == 1 and tables[name].upgrades == before.upgrades
             tables[name] = replace(tables[name], omits_stamps=omits)
+        if tables[name].upgrades != before.upgrades:
+            starts = before.upgrade_starts | {definition.upgrade_name: stored.next_upgrade}
+            tables[name] = replace(tables[name], upgrade_starts=starts)
         if tables[name].upgrades != before.upgrades and stored.history:
             rules = stored.history[-1].rules[-1]
             tables[name] = replace(tables[name], outdated_rules="" if rules in code.schema_version.rules else rules)
@@ -230,13 +233,18 @@ def _reconciled_history(
     return HistorySchema(next(numbers), keep_ns) if before is None else replace(before, keep_ns=keep_ns)
 
 
-def with_histories_begun(schema: Schema, time_ns: int) -> Schema:
-    """Return a schema whose new histories begin at a time."""
+def with_start_times(schema: Schema, time_ns: int) -> Schema:
+    """Return a schema whose new histories and upgrades begin at a time."""
     begun = {
         name: replace(table, history=replace(table.history, since_ns=time_ns))
         for name, table in schema.tables.items()
         if table.history is not None and not table.history.since_ns
     }
+    for name, table in (schema.tables | begun).items():
+        if new := {
+            key: replace(each, time_ns=time_ns) for key, each in table.upgrade_starts.items() if not each.time_ns
+        }:
+            begun[name] = replace(table, upgrade_starts=table.upgrade_starts | new)
     return replace(schema, tables=schema.tables | begun) if begun else schema
 
 

@@ -10,6 +10,7 @@ Checked by: tests/app/test_calls.py, tests/app/test_queue.py
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from time import monotonic
 from typing import Final, Protocol, Self, TypeVar
@@ -17,7 +18,9 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 
 from ropewalk.app import messages
+from ropewalk.app.calls.event_handlers import run_handler
 from ropewalk.app.calls.load import LoadMeter
+from ropewalk.app.calls.stored_results import current_reply, marked_reply
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.execution.repairs import built_in
@@ -41,6 +44,7 @@ from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
+from ropewalk.app.transactions.inbox import ORDERED
 from ropewalk.app.transactions.link_gate import pass_time
 from ropewalk.app.transactions.queue import due_ns_of
 from ropewalk.app.transactions.seeds import with_time
@@ -184,6 +188,9 @@ class AppEvaluation:
 
     is_exclusive = owes_record = is_full = is_routine = has_messages = False
     pause_ns = 0
+    _has_upgrades = False
+    _arrived_ns = 0
+    """When the running enqueued command entered the inbox, if it may be an event."""
 
     def __init__(self, leader: LeaderState, tables: Tables, *, time_ns: int, follows: Position) -> None:
         self._leader, self._runner, self.waiting = leader, leader.runner, leader.waiting
@@ -201,6 +208,8 @@ class AppEvaluation:
         for table in tables.values():
             if table.history is not None:
                 self.with_history[table.prefix] = table
+            if table.schema.upgrade_starts:
+                self._has_upgrades = True
         self.errors: dict[Failure, BaseException] = {}
         self._runner.begin_record(self)
 
@@ -232,7 +241,7 @@ class AppEvaluation:
 
     def migrate(self, stored: Schema, needed: Schema) -> None:
         """Write the schema that the code needs, after one step of the work that it lists."""
-        given, needed = needed, self._runner.advance(migrations.with_histories_begun(needed, self.time_ns))
+        given, needed = needed, self._runner.advance(migrations.with_start_times(needed, self.time_ns))
         if needed is not given:
             timers = (key for key, value in self.store.writes.items() if value and key.startswith(QUEUE))
             self._leader.scheduler.add(timers)
@@ -269,6 +278,8 @@ class AppEvaluation:
             self.code.workflows or len(self.code.colocated) > 1 or scheduler.held_ns
         ):
             task.call = msgspec.structs.replace(task.call, seed=with_time(task.call.seed, due_ns_of(task.key)))
+        if self.code.handlers:
+            self._arrived_ns = due_ns_of(task.key) if task.key.endswith(ORDERED) else 0
         try:
             self._runner.run_enqueued(task)
         except MustWait as waiting:
@@ -311,10 +322,12 @@ class AppEvaluation:
             return None
         try:
             reply = messages.RESULT + self._runner.run(call, len(replies) + 1, caller, waiter, request_id)
+            if self._has_upgrades and call.name in commands:
+                reply = marked_reply(commands[call.name].results, reply, self.tables)
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:
-            self.reply(reply_to_retry(self, command, answered.entry))
+            self.reply(self.repeated(command, reply_to_retry(self, command, answered.entry)))
             return None
         except Refuse as refusal:
             reply = messages.refusal(refusal)
@@ -364,6 +377,16 @@ class AppEvaluation:
         if reply is None or reply.startswith(messages.RESULT):
             return messages.refusal(Refuse("key_ambiguous", AMBIGUOUS, 422))
         return None
+
+    def repeated(self, command: bytes, reply: bytes) -> bytes:
+        """Return a stored reply after the migrations that its rows have missed."""
+        function = self.code.commands.get(messages.CALLS.decode(command).name)
+        if function is None or function.is_internal or not function.results.has_rows:
+            return reply
+        with suppress(Interrupted):
+            watch = Watch(function.name, function.timeout_s or self.timeout_s)
+            return watch.run(current_reply, function.results, reply, self._leader.applied.schema)
+        return messages.RESULT_OUTDATED
 
     def reply(self, reply: bytes) -> None:
         """Answer the next request without running anything."""
@@ -416,8 +439,11 @@ class AppEvaluation:
         transaction.id = transaction.id or (self.follows << 32 | self._runs).to_bytes(12)
         transaction.line = command.line
         timeout_s, began_s = command.timeout_s or self.timeout_s, monotonic()
+        run: Callable[..., bytes] = command.run
+        if is_enqueued and self._arrived_ns and (source := self.code.source_of(call.name)):
+            run = partial(run_handler, self.code.commands[call.name], source, self._arrived_ns)
         try:
-            result = run_in(transaction, call.name, timeout_s, command.run, transaction, call.arguments, is_enqueued)
+            result = run_in(transaction, call.name, timeout_s, run, transaction, call.arguments, is_enqueued)
         finally:
             self._ran_s += monotonic() - began_s
             if self._ran_s >= RECORD_RUN_S:

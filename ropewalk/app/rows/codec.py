@@ -247,6 +247,13 @@ class RowCodec:
         for name, field in getattr(self.type, "model_fields", {}).items():
             if name not in data and field.alias in data and field.alias not in names:
                 data[name] = data.pop(field.alias)
+        if before is not None:
+            # An upgrade may set a field by its alias, or a struct's field by its name in Python.
+            aliases = {each.alias: name for name, each in getattr(self.type, "model_fields", {}).items()}
+            for other, key in (aliases | names).items():
+                is_set = other in data and other not in names.values()
+                if is_set and (key not in data or (other not in before and same(data[key], before.get(key)))):
+                    data[key] = data.pop(other)
         upgraded = {key for key in data if before is not None and not same(data[key], before.get(key))}
         classes = {path: each for path, each in (classes or {}).items() if path.partition(".")[0] not in upgraded}
         row = self._widened(data, stored, classes)

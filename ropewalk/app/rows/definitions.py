@@ -175,7 +175,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
             getattr(row, "__struct_encode_fields__", ()), getattr(row, "__struct_fields__", ()), strict=True
         )
         private = {*self.private, *(path.rpartition(".")[2] for path in self.secret_paths)}
-        return {*private, *[other for other, name in (*encoded, *self.renamed.items()) if name in private]}
+        private |= {stored for stored, name in encoded if name in private}
+        return private | {old for old, new in self.renamed.items() if new in private}
 
     @property
     def unique_validators(self) -> dict[str, str]:
@@ -351,7 +352,7 @@ class StoredTable:
     def key_in(self, stored: bytes) -> str:
         """Return the key of a stored row for a message, without reading it as its class."""
         fields = self.renamed_fields(stored)
-        return shown([fields.get(name) for name in self.definition.key])
+        return shown([fields.get(self.schema.stored_names.get(name, name)) for name in self.definition.key])
 
     def missed_migrations(self, stored: bytes) -> list[Backfill]:
         """Return the migrations that a stored row lacks, oldest first. Only an obstacle lacks more than one."""

@@ -345,4 +345,5 @@ class _Batch:
             self.results[place] = Result(msgspec.Raw(messages.value_in(reply)), is_repeat=place in self._repeats)
         except Refuse as refusal:
             refused = Refused(refusal.code, refusal.detail, refusal.status)
-            self.results[place] = Result(refused=refused, is_repeat=reply is KEY_REUSED and place in self._repeats)
+            is_repeat = reply == messages.RESULT_OUTDATED or (reply is KEY_REUSED and place in self._repeats)
+            self.results[place] = Result(refused=refused, is_repeat=is_repeat)

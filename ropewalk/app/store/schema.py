@@ -166,6 +166,13 @@ class Backfill(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, start=b"", obstacles=[], retry_ns=None, done=0)
 
 
+class UpgradeStart(msgspec.Struct, frozen=True):
+    """The beginning of an upgrade in a partition. `number` counts the app's deploys that had an upgrade."""
+
+    number: int
+    time_ns: int = 0
+
+
 class TableSchema(msgspec.Struct, frozen=True):
     """A stored table. `fields` has a JSON Schema for each field by its dotted path, and `key` the key's fields.
 
@@ -214,6 +221,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """The table in PostgreSQL that owns the rows, if any."""
     removed: list[str] = []
     """The fields that upgrades have removed, and whose values the history may hold until they are `dropped`."""
+    upgrade_starts: dict[str, UpgradeStart] = {}
+    """By name, except for the upgrades that came with the table or before release 0.5.0."""
 
     @property
     def epochs(self) -> dict[str, int]:
@@ -279,6 +288,12 @@ class Schema(msgspec.Struct, frozen=True):
     reports: dict[int, SchemaReport] = {}
     """The last report of each partition, including this one."""
     has_new_reports: bool = False
+
+    @property
+    def next_upgrade(self) -> UpgradeStart:
+        """The start of the next deploy's upgrades, still without a time."""
+        numbers = (each.number for table in self.tables.values() for each in table.upgrade_starts.values())
+        return UpgradeStart(max(numbers, default=0) + 1)
 
     @property
     def is_migrating(self) -> bool:

@@ -6,12 +6,13 @@ is refused while work waits whose rows have none.
 
 Answers and events are *sent* JSON, which has no room for that member. An answer has its `SentStamp`s beside it.
 
-Checked by: tests/app/test_deploys.py, test_type_stamps.py, test_event_deploys.py
+Checked by: tests/app/test_deploys.py, test_type_stamps.py, test_event_deploys.py, test_stored_results.py
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
+from math import inf
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -67,6 +68,10 @@ class SentStamp(_Stamp, frozen=True):
     """The upgrades of a table's rows in an answer. Another can follow only if they were sent in their stored form."""
 
     is_stored_form: bool = True
+    is_guess: bool = False
+    """True for plain data that fits the table, but has other members than its rows. It refuses no deploy."""
+    aliases: dict[str, str] = {}
+    """The field for each alias in plain data."""
 
     def problem(self, table: TableSchema, own: str) -> str:
         """Do as `result_problem` does, for code with the upgrade `own`."""
@@ -127,7 +132,7 @@ class RowCopies:
         """Return the known stamps of a transaction's rows, or else of the rows that this code makes."""
         if transaction is not None:
             return {name: _stamp_of(transaction.table(each).schema) for name, each in self.tables.items()}
-        return {name: stamp for name in self.tables if (stamp := _own_stamp(self._code, name))}
+        return {name: stamp for name in self.tables if (stamp := own_stamp(self._code, name))}
 
     def may_stamp(self, transaction: Transaction | None = None) -> bool:
         """Return True if a stamp is known, and no leader or worker of release 0.3.0 may have to read it."""
@@ -168,7 +173,7 @@ class RowCopies:
         for name, stamp in msgspec.json.decode(json, type=_Stamped).tables.items():
             if name not in self.tables:
                 continue
-            own, known = self.tables[name].upgrade_name, _own_stamp(self._code, name)
+            own, known = self.tables[name].upgrade_name, own_stamp(self._code, name)
             if self._code.accepted_schema is not None and known is not None:
                 is_newer = bool(stamp.applied) and stamp.applied[-1] not in known.applied
                 if not is_newer and (due := _due(stamp.applied, known.applied)) not in ([], [own]):
@@ -218,14 +223,70 @@ class RowCopies:
         except (LookupError, AttributeError, *INVALID) as error:
             raise ValueError(f"Its rows can't be upgraded: {described(error)}") from error
 
-    def lost_field(self, json: bytes, value: object) -> str:
-        """Return a field's former name that a row has in JSON, and for which its `value` has got a default."""
-        schema, lost = self._code.accepted_schema, list[str]()
-        former = {
-            name: {*each.renamed, *(schema.tables[name].former_names if schema and name in schema.tables else ())}
-            - {*each.fields, *each.dropped}
+    def without_aliases(self, json: bytes, stamps: Mapping[str, SentStamp]) -> bytes:
+        """Return an answer whose rows have the names that their fields had when it was sent."""
+
+        def rename(data: Any, node: LayoutNode) -> Any:
+            if type(data) is not dict or (table := self._places.get(id(node))) is None or table.name not in stamps:
+                return data
+            return {stamps[table.name].aliases.get(name, name): each for name, each in data.items()}
+
+        return rewritten(json, self._layout, rename) if any(each.aliases for each in stamps.values()) else json
+
+    def caught_up(self, json: bytes, missed: Mapping[str, list[str]], load: Callable[[bytes], object]) -> bytes:
+        """Return sent JSON after its renames and `missed` upgrades. Raises ValueError, or as the app's code does."""
+
+        def upgrade(data: Any, node: LayoutNode) -> Any:
+            if type(data) is not dict or (table := self._places.get(id(node))) is None or not missed.get(table.name):
+                return data
+            if missed[table.name] != [table.upgrade_name]:
+                raise ValueError(f"Its rows of {table.name} still need upgrade={missed[table.name][0]}")
+            if not _is_sent_as_stored(row := table.codec.load(bytes(_upgraded_row(data, table))), table):
+                raise ValueError(f"No upgrade reaches its rows of {table.name}, which have a serializer")
+            return msgspec.Raw(to_json(row))
+
+        if any(to_json(name) in json for names in self._former_names().values() for name in names):
+            json = self.renamed(json)
+        elif not any(missed.values()):
+            return json
+        value = load(json := rewritten(json, self._layout, upgrade))
+        for name in sorted(self._in_unions):
+            if missed.get(name) and any(type(each) is self.tables[name].row_type for each in all_rows(value)):
+                raise ValueError(f"No upgrade reaches the rows of {name} in a union")
+        if lost := self.lost_field(json, value):
+            raise ValueError(f"It has a row with the former field `{lost}`, which needs its `renamed=`")
+        return json
+
+    def upgrades_since(self, time_ns: int, *, until_ns: float = inf) -> dict[str, list[str]]:
+        """Return this code's upgrades that no partition had begun at a time, and that one has begun since."""
+        schemas, missed = [*self._code.stored_schemas.values()], dict[str, list[str]]()
+        for name, stamp in self.stamps(None).items():
+            for upgrade in stamp.applied:
+                starts = (each.tables[name].upgrade_starts.get(upgrade) for each in schemas if name in each.tables)
+                if time_ns < min((each.time_ns for each in starts if each), default=0) <= until_ns:
+                    missed.setdefault(name, []).append(upgrade)
+        return missed
+
+    def upgrades_after(self, stamps: Mapping[str, SentStamp]) -> dict[str, list[str]]:
+        """Return this code's upgrades that follow those in stamps. Newer code's rows have missed none."""
+        return {
+            name: _due(stamps[name].applied, own.applied)
+            for name, own in self.stamps(None).items()
+            if name in stamps and (self._code.accepted_schema is None or {*stamps[name].applied} <= {*own.applied})
+        }
+
+    def _former_names(self) -> dict[str, set[str]]:
+        stored = self._code.accepted_schema.tables if self._code.accepted_schema else {}
+        return {
+            name: {*each.renamed, *(stored[name].former_names if name in stored else ())}.difference(
+                each.fields, each.dropped
+            )
             for name, each in self.tables.items()
         }
+
+    def lost_field(self, json: bytes, value: object) -> str:
+        """Return a field's former name that a row has in JSON, and for which its `value` has got a default."""
+        former, lost = self._former_names(), list[str]()
         if not any(former.values()):
             return ""
         rows = list(all_rows(value))
@@ -269,7 +330,7 @@ def sent_stamps(parts: Collection[object], code: AppTables) -> dict[str, SentSta
     """Return the known stamps of the tables that have rows among the parts of an answer."""
     stamps, classes = {}, {type(each) for each in parts}
     for name, table in code.tables.items():
-        if table.row_type in classes and (stamp := _own_stamp(code, name)):
+        if table.row_type in classes and (stamp := own_stamp(code, name)):
             is_stored_form = all(_is_sent_as_stored(each, table) for each in parts if type(each) is table.row_type)
             stamps[name] = SentStamp(stamp.applied, stamp.outdated_rules, is_stored_form)
     return stamps
@@ -283,7 +344,7 @@ def _is_sent_as_stored(row: object, table: TableDefinition) -> bool:
     return False
 
 
-def _own_stamp(code: AppTables, name: str) -> _Stamp | None:
+def own_stamp(code: AppTables, name: str) -> _Stamp | None:
     """Return the stamp of the rows that this code makes. Without a replica, only a declared upgrade gives it."""
     schema, own = code.accepted_schema, code.tables[name].upgrade_name
     stamp = _stamp_of(schema.tables[name]) if schema and name in schema.tables else _Stamp()
@@ -339,7 +400,11 @@ def rows_in(data: object, table: TableSchema, table_name: str) -> Iterator[Mappi
         if isinstance(each, dict) and isinstance(each.get(UPGRADES), dict):
             if table_name in each[UPGRADES]:
                 yield each
-        elif isinstance(each, dict) and each.keys() & {*table.key, *table.former_names}:
+        elif isinstance(each, dict) and each.keys() & {
+            *table.key,
+            *map(table.stored_names.get, table.key),
+            *table.former_names,
+        }:
             known = {*table.fields, *table.former_names}
             required = {name for name, text in table.fields.items() if "." not in name and "required" in text.split()}
             if all(name in known or name.startswith("$") for name in each) or (

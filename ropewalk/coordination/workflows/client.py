@@ -8,14 +8,15 @@ Promise:    the same id starts one run; a run that was started goes on whatever 
 Checked by: tests/coordination/workflows/test_client.py
 """
 
+from collections.abc import Callable
 from operator import attrgetter
-from typing import Final, Literal
+from typing import Final, Literal, cast
 
 import msgspec
 
 from ropewalk.coordination.run_client import RunClient
 from ropewalk.coordination.workflows.incidents import PAGE_MAX
-from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
+from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.machine import UNKNOWN
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -35,15 +36,21 @@ from ropewalk.coordination.workflows.messages import (
     View,
 )
 from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core.codec import encode_message, encode_value
 from ropewalk.core.json_layouts import without_type_stamp
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import invalid
-from ropewalk.http.companions import ANYBODY, ask_as, list_all, list_by_id, not_refused
+from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, not_refused
 from ropewalk.http.endpoints import CallOptions
+from ropewalk.http.problems import Problem
 from ropewalk.runtime.arguments import check_deadline
+from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.handles import ServiceHandle
 
 SUFFIX: Final = "-workflows"
+
+ANSWER_STAMP: Final = ExtensionKey[Callable[[object], bytes] | None]("ropewalk.answer_stamp", default=None)
+"""A function that returns `Answer.types` for a value."""
 
 _NO_PAGE: Final = Refused(
     "bad_input", "Invalid `before`. Use the `next` of the last page, or nothing for the newest."
@@ -123,7 +130,23 @@ async def answer(
 
     Raises Rejected if the wait is already answered, or the run has ended.
     """
-    return await _RUNS.call(node, Answer(id_, name, value, who), caller)
+    command, service = Answer(id_, name, value, who), getattr(node, "service", None)
+    if service and (stamp_of := ANSWER_STAMP.of(service)) and len(encode_message(command)) < DATA_BYTES_MAX:
+        command = msgspec.structs.replace(command, types=stamp_of(value) or msgspec.UNSET)
+    reply = await submit_answer(_RUNS.companion(node), command, caller)
+    return cast(Summary, not_refused(reply, caller.request_id, conflicts=_RUNS.conflicts))
+
+
+async def submit_answer(journal: ServiceHandle, command: Answer, caller: CallOptions) -> object:
+    """Return the journal's reply to an answer. A retry succeeds even if a deploy has changed its stamp."""
+    try:
+        return await call_companion(journal, command, caller)
+    except Problem as problem:
+        view = await ask_as(journal, GetRun(command.id), View | None) if problem.name == "key_reused" else None
+        given = What.ANSWERED, command.name, encode_value(command.value), command.who
+        if view and any((each.what, each.step, encode_value(each.value), each.who) == given for each in view.journal):
+            return view.summary
+        raise
 
 
 async def pause(node: ServiceHandle, id_: str, *, who: str, why: str = "", caller: CallOptions = ANYBODY) -> Summary:
