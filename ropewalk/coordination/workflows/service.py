@@ -223,7 +223,7 @@ async def _lead(barrier: DeliveryBarrier, node: ServiceHandle, own: ServiceHandl
     async with open_tasks() as tasks:
         for each in own.partitions:
             tasks.create_task(_confirm_timers(each, partial(barrier, node, own)))
-            tasks.create_task(_log_incidents(each, own.service.name, own.cluster.attention.now_ns))
+            tasks.create_task(_log_incidents(each, own.name, own.cluster.attention.now_ns))
 
 
 async def _log_incidents(partition: PartitionHandle, name: str, now_ns: Callable[[], int]) -> None:
