@@ -42,7 +42,7 @@ from ropewalk.app.sql.layout import (
     SqlLayout,
     layout_of,
 )
-from ropewalk.app.sql.target import OtherMirror, RowRefused, SqlTarget
+from ropewalk.app.sql.target import OtherMirror, RowRefused, SqlTarget, Unguarded
 from ropewalk.app.sql.values import RowConverter, ValueNotes
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import (
@@ -129,7 +129,8 @@ class SqlMirror:
     `on_news` gets sentences for the operator, and `on_progress` an activity, how much of it is done, and its total.
     It `replaces` the mirror of another app of the same name only if asked to. Without `follows_restores`, a restored
     copy counts as another app. It has the tables that follow PostgreSQL only `with_followed`, and then has the
-    app's own form of all values.
+    app's own form of all values. Other programs' writes cause a copy, unless it `refuses_edits` or the table has
+    moved.
     """
 
     def __init__(
@@ -142,6 +143,7 @@ class SqlMirror:
         with_followed: bool = False,
         replaces: bool = False,
         follows_restores: bool = True,
+        refuses_edits: bool = False,
         on_news: Callable[[str], None] = lambda _: None,
         on_progress: Callable[[str, int, int | None], None] = lambda *_: None,
         batch_bytes: int = _BATCH_BYTES,
@@ -149,7 +151,8 @@ class SqlMirror:
         self._reader, self._target, self._with_private = reader, target, with_private
         self._on_news, self._on_progress, self._batch_bytes = on_news, on_progress, batch_bytes
         self._replaces, self._follows_restores, self._reason_to_copy = replaces, follows_restores, ""
-        self._with_followed = with_followed
+        self._with_followed, self._refuses_edits = with_followed, refuses_edits
+        self._guarded: set[str] | None = None
         self._encoded: list[str] = []
         """The state as this mirror last read or wrote it. Behind a pooler, no lock keeps other mirrors out."""
         self._state = self._stored_state() or _State(_FORMAT, app or "", os.urandom(16))
@@ -247,11 +250,27 @@ class SqlMirror:
                     self._check_may_restore()
                 raise _Outdated(_REASONS.get(step.head.restart, "The log doesn't continue the tables."))
             with self._transaction():
+                is_live = tables is self._state.live
+                # The rollback keeps the evidence until a copy is published.
+                if is_live and ((self._guarded is None and self._guard(tables)) or self._target.take_edits()):
+                    raise _Outdated("Another program may have written to the mirror. The app never gets such writes.")
                 self._apply(step, tables)
+                if is_live and self._guarded != tables.layouts.keys():
+                    self._guard(tables)
                 for name, layout in tables.all_layouts.items() if step.purged else ():
                     self._target.erase_remnants(self._table_of(tables, name), layout)
                 tables.positions, tables.time_ns = positions_of(step.head), step.head.time_ns
             return step.is_current
+
+    def _guard(self, tables: _Tables) -> bool:
+        """Guard the tables against other programs' writes. Return True if one has lacked its guard."""
+        self._guarded = set(tables.layouts)
+        read_only = self._guarded if self._refuses_edits else set(self._state.sources)
+        try:
+            return self._target.guard(self.app, tables.layouts, read_only)
+        except Unguarded as error:
+            self._on_news(str(error))
+            return False
 
     def _continues(self, head: Head) -> bool:
         self._positions_in(head)
@@ -540,6 +559,8 @@ class SqlMirror:
                 target.reshape(name, _staging(name), old[name], new[name])
             for name in new.keys() - kept:
                 target.rename(_staging(name), name)
+            self._guard(staged)
+            target.take_edits()
             for done, (name, deletes) in enumerate(target.write_order(kept)):
                 self._on_progress("Applying differences", done, 2 * len(kept))
                 if deletes:

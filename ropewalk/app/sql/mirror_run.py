@@ -89,7 +89,7 @@ class MirrorRun:
                 with open_target() as target:
                     if is_standby:
                         _await_other_mirror(target)
-                    for _ in self._steps(self._mirror_in(target), announce):
+                    for _ in self._steps(self._mirror_in(target, refuses_edits=True), announce):
                         pause_s = _STEP_S
             except (NotAccepted, Damaged, OSError) as error:
                 if not (self._reader.has_answered or self._is_unattended):

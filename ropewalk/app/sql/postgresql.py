@@ -9,7 +9,7 @@ Checked by: tests/app/sql/test_mirror.py, tests/app/sql/test_guest.py
 
 import re
 import struct
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from datetime import datetime, timedelta
 from typing import Any, Final
@@ -22,8 +22,18 @@ from psycopg.pq import TransactionStatus
 
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.layout import ColumnType, IndexColumns, Misfit, SqlLayout
-from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, RowRefused, SqlRows, SqlTarget
+from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, RowRefused, SqlRows, SqlTarget, Unguarded
 from ropewalk.app.sql.values import CONVERTERS, Inexact, stored_moment
+from ropewalk.app.sql.write_guard import (
+    EDITS,
+    EDITS_LAYOUT,
+    GUARD,
+    GUARD_TRIGGERS,
+    WRITER_SETTING,
+    functions_sql,
+    guard_body,
+    triggers_sql,
+)
 from ropewalk.errors import NotAccepted, Rejected, sentence
 from ropewalk.net.urls import without_password
 
@@ -42,12 +52,15 @@ _SETTINGS: Final = (
     "statement_timeout = 0",
     # A crash may lose the last transactions, with their position. They are then read again.
     "synchronous_commit = off",
+    f"{WRITER_SETTING} = 'on'",
 )
 _KEEPALIVES: Final = ("tcp_keepalives_idle = 30", "tcp_keepalives_interval = 10", "tcp_keepalives_count = 3")
 """The lock of a mirror whose machine has failed goes after a minute."""
 
 _SEARCH_PATH: Final = re.compile(r"\s*(?:-c\s*|--)search_path=([^\s\\]+)\s*")
-_TRIGGERS: Final = "tgrelid = to_regclass($1) AND NOT tgisinternal AND tgenabled IN ('O', 'A')"
+_ENABLED: Final = "tgrelid = to_regclass($1) AND NOT tgisinternal AND tgenabled IN ('O', 'A')"
+_IS_GUARD: Final = f"starts_with(tgname, '{GUARD}')"
+_TRIGGERS: Final = f"{_ENABLED} AND NOT {_IS_GUARD}"
 
 _TYPES: Final = {
     ColumnType.TEXT: "text",
@@ -136,13 +149,17 @@ class PostgresTarget(SqlTarget):
             f"SET LOCAL {each};" for each in (*_SETTINGS, f"search_path = {quoted_name(schema)}")
         )
         self._new_indexes: dict[tuple[str, str], IndexColumns] = {}
+        self._reads_edits = False
 
     def name(self, name: str) -> str:
+        return quoted_name(self._unquoted(name))
+
+    def _unquoted(self, name: str) -> str:
         if len(name.encode()) > _NAME_BYTES_MAX:
             raise Rejected(f"The name {name} is over PostgreSQL's limit of {_NAME_BYTES_MAX} bytes. Shorten it.")
         # PostgreSQL folds only ASCII letters.
         folded = name.encode().lower().decode()
-        return quoted_name(folded + "_" * (folded in _SYSTEM_COLUMNS))
+        return folded + "_" * (folded in _SYSTEM_COLUMNS)
 
     def execute(self, statement: str, *parameters: object) -> list[Any]:
         with _translated(self.place):
@@ -225,6 +242,41 @@ class PostgresTarget(SqlTarget):
 
     def analyze(self, table: str) -> None:
         self.execute(f"ANALYZE {self.name(table)}")
+
+    def guard(self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str]) -> bool:
+        self.execute("SAVEPOINT guard")
+        try:
+            was_missing = self._install_guard(app, layouts, read_only)
+            # This fails without the privileges for `take_edits`.
+            self.execute(f"DELETE FROM {EDITS} WHERE transaction_id IS NULL; RELEASE guard")
+        except Rejected as error:
+            if not isinstance(error.__cause__, errors.InsufficientPrivilege | errors.UndefinedObject):
+                raise
+            self.execute("ROLLBACK TO guard; RELEASE guard")
+            self._reads_edits = False
+            raise Unguarded(
+                f"The mirror can't guard its tables against other programs' writes. {error} Use the role that owns "
+                "them, or give other roles only SELECT."
+            ) from error
+        self._reads_edits = True
+        return was_missing
+
+    def _install_guard(self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str]) -> bool:
+        if is_new := not self.has_table(EDITS):
+            self.create(EDITS, EDITS_LAYOUT)
+        query = f"SELECT to_regclass($1)::oid, count(*) FROM pg_trigger WHERE {_ENABLED} AND {_IS_GUARD}"
+        tables = {name: self.execute(query, self.name(name))[0] for name in layouts}
+        columns = {self._unquoted(name): sorted(map(self._unquoted, at.columns)) for name, at in layouts.items()}
+        body = guard_body(app, columns, [oid for name, (oid, _) in tables.items() if name in read_only])
+        if self.execute(f"SELECT prosrc FROM pg_proc WHERE oid = to_regproc('{GUARD}')") != [(body,)]:
+            self.execute(functions_sql(self._schema, body))
+        unguarded = [name for name, (_, triggers) in tables.items() if triggers < len(GUARD_TRIGGERS)]
+        for name in unguarded:
+            self.execute(triggers_sql(self.name(name)))
+        return is_new or bool(unguarded)
+
+    def take_edits(self) -> bool:
+        return self._reads_edits and bool(self.execute(f"DELETE FROM {EDITS} RETURNING 1"))
 
     def _selection(self, layout: SqlLayout, columns: Iterable[str]) -> str:
         values = (

@@ -38,6 +38,10 @@ class RowRefused(Rejected):
     """The database has refused a change, usually because of a user's constraint, index or trigger."""
 
 
+class Unguarded(Rejected):
+    """The mirror's role may not guard its tables. The transaction can continue."""
+
+
 class SqlTarget(ABC):
     """An open database. `place` names it in messages.
 
@@ -194,6 +198,17 @@ class SqlTarget(ABC):
 
     def erase_remnants(self, table: str, layout: SqlLayout) -> None:  # noqa: B027
         """Remove what is left of a table's deleted rows, if the mirror can reach the database's files."""
+
+    def guard(self, app: str, layouts: Mapping[str, SqlLayout], read_only: Collection[str]) -> bool:  # noqa: ARG002
+        """Refuse other programs' writes to the `read_only` tables, and record the rest, if the database can.
+
+        Return True if a table has lacked its guard. Raises Unguarded.
+        """
+        return False
+
+    def take_edits(self) -> bool:
+        """Delete the guard's records of other programs' writes, and return True if there were any."""
+        return False
 
     def delete_missing(self, table: str, staging: str, key: Sequence[str]) -> None:
         """Delete the rows that a staging table doesn't have."""

@@ -1,0 +1,116 @@
+"""The functions and triggers that keep other programs' writes out of a PostgreSQL mirror.
+
+The triggers fire for rows. A statement's trigger would fail a cascade that changes nothing, and an ORM that saves a
+whole row to change an added column. They name no column, so they are never in the way of a migration.
+
+Promise:    a change of mirrored values is refused, or recorded in `EDITS`, which causes a copy.
+Not given:  writes that fire no triggers, such as those of logical replication.
+Checked by: tests/app/sql/test_write_guard.py
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+import msgspec
+from psycopg.sql import quote
+
+from ropewalk.app.exports.export import quoted_name
+from ropewalk.app.sql.layout import STATUS, VALUES, ColumnType, SqlLayout
+from ropewalk.app.sql.target import MARK
+
+GUARD: Final = "_ropewalk_guard"
+WRITER_SETTING: Final = "ropewalk.is_mirror"
+
+EDITS: Final = "_ropewalk_edits"
+EDITS_LAYOUT: Final = SqlLayout({"transaction_id": ColumnType.INTEGER}, ["transaction_id"], [], {})
+
+GUARD_TRIGGERS: Final = {
+    # AFTER, since an upsert may only update an added column.
+    f"{GUARD}_insert": ("AFTER INSERT", "ROW"),
+    # BEFORE, since only then does a cascade show in pg_trigger_depth().
+    f"{GUARD}_change": ("BEFORE UPDATE OR DELETE", "ROW"),
+    f"{GUARD}_truncate": ("BEFORE TRUNCATE", "STATEMENT"),
+}
+
+_GUARD: Final = """
+DECLARE
+    mirrored jsonb := {columns}::jsonb -> TG_TABLE_NAME::text;
+    edits regclass := (SELECT e.oid FROM pg_class e JOIN pg_class t USING (relnamespace)
+        WHERE e.relname = '{edits}' AND t.oid = TG_RELID);
+BEGIN
+    -- A table that was renamed, or moved to another schema, has left the mirror.
+    IF mirrored IS NOT NULL AND edits IS NOT NULL AND (TG_OP <> 'UPDATE' OR EXISTS (
+        SELECT FROM jsonb_each(to_jsonb(OLD)) was JOIN jsonb_each(to_jsonb(NEW)) fresh USING (key)
+        WHERE mirrored ? key AND was.value <> fresh.value
+    )) THEN
+        -- A table from a dump has another oid, so its rows can be loaded.
+        IF (TG_RELID = ANY ({read_only}::oid[]) AND pg_trigger_depth() = 1)
+            OR NOT has_table_privilege(edits, 'INSERT') THEN
+            RAISE 'The table % is a read-only mirror of the Ropewalk app %.', TG_TABLE_NAME, {app}
+            USING HINT = format('Call a command of the app. To keep the tables as your own, stop the mirror for '
+                'good, and run: DROP FUNCTION %I.{guard} CASCADE', TG_TABLE_SCHEMA);
+        END IF;
+        EXECUTE format('INSERT INTO %s VALUES (txid_current()) ON CONFLICT DO NOTHING', edits);
+    END IF;
+    RETURN CASE TG_OP WHEN 'DELETE' THEN OLD ELSE NEW END;
+END
+"""
+
+_ASSERT_COMPLETE: Final = f"""
+DECLARE
+    began timestamptz := clock_timestamp();
+    -- The mirror must advance, even if the app's clock is ahead.
+    needed timestamptz := greatest(began, (SELECT as_of FROM {STATUS})) + interval '2 s';
+    versions text := format('SELECT (count(*), sum(xmin::text::bigint))::text FROM %s', mirrored);
+    own_name text := (SELECT relname FROM pg_class t JOIN pg_constraint ON conrelid = t.oid
+        WHERE t.oid = mirrored AND conname = '{MARK}' AND pg_table_is_visible(t.oid));
+    earlier text;
+    later text;
+BEGIN
+    IF own_name IS NULL THEN
+        RAISE '% is not a table of the mirror in the schema %.', mirrored, current_schema();
+    ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
+        RAISE 'This transaction can''t see the mirror advance. Use READ COMMITTED.';
+    END IF;
+    EXECUTE versions INTO earlier;
+    WHILE NOT EXISTS (SELECT FROM {STATUS} WHERE as_of > needed) OR EXISTS (SELECT FROM {EDITS}) LOOP
+        IF clock_timestamp() > began + timeout THEN
+            RAISE 'The mirror is stopped or behind, so % may lack changes since %.',
+                mirrored, (SELECT as_of FROM {STATUS})
+            USING HINT = 'Run the app with its mirror, check its /health, and try again.';
+        END IF;
+        PERFORM pg_sleep(0.1);
+    END LOOP;
+    EXECUTE versions INTO later;
+    IF earlier <> later THEN
+        RAISE '% is still changing. Stop the callers of the app, and try again.', mirrored;
+    ELSIF EXISTS (SELECT FROM {VALUES} WHERE lower(table_name) = lower(own_name)) THEN
+        RAISE '% lacks values that don''t fit its columns. See {VALUES}, and correct them in the app.', mirrored;
+    END IF;
+END
+"""
+
+
+def guard_body(app: str, columns: Mapping[str, Sequence[str]], read_only_oids: Sequence[int]) -> str:
+    """Return the source of the triggers' function. Replacing it, unlike a trigger's arguments, locks no table."""
+    listed, oids = msgspec.json.encode(columns, order="sorted").decode(), ",".join(map(str, sorted(read_only_oids)))
+    return _GUARD.format(columns=quote(listed), read_only=f"'{{{oids}}}'", app=quote(app), edits=EDITS, guard=GUARD)
+
+
+def functions_sql(schema: str, body: str) -> str:
+    """Return the script that defines the triggers' function, and the check for users who take a table back."""
+    return (
+        f"CREATE OR REPLACE FUNCTION {GUARD}() RETURNS trigger LANGUAGE plpgsql "
+        f"SET search_path = pg_catalog, pg_temp AS {quote(body)};"
+        "CREATE OR REPLACE FUNCTION _ropewalk_assert_complete(mirrored regclass, timeout interval = '15 s') "
+        f"RETURNS void LANGUAGE plpgsql SET search_path = {quoted_name(schema)}, pg_temp AS {quote(_ASSERT_COMPLETE)}"
+    )
+
+
+def triggers_sql(table: str) -> str:
+    """Return the script that guards a quoted table. The mirror's own writes never call the function."""
+    return "".join(
+        f"DROP TRIGGER IF EXISTS {name} ON {table}; CREATE TRIGGER {name} {events} ON {table} FOR EACH {level} "
+        f"WHEN (current_setting('{WRITER_SETTING}', true) IS DISTINCT FROM 'on') EXECUTE FUNCTION {GUARD}();"
+        for name, (events, level) in GUARD_TRIGGERS.items()
+    )
