@@ -12,6 +12,7 @@ import click
 import msgspec
 
 from ropewalk.access.limits import IMPORT_BYTES_MAX, LIFETIME_MAX_S
+from ropewalk.cli_toolkit.app_option import target_options
 from ropewalk.cli_toolkit.client import CommandClient, Json, json_with, print_json, print_result, with_client
 from ropewalk.cli_toolkit.groups import Group
 from ropewalk.cli_toolkit.input_files import INPUT_FILE, READ_ERRORS, content_of
@@ -155,7 +156,8 @@ def renew(*, folders: tuple[Path, ...], as_json: bool) -> None:
 def create(client: CommandClient, *, name: str, as_json: bool, **rights: Any) -> None:
     """Create an API key, and print it this once."""
     lost = (
-        f"The key may exist. If `ropewalk access list` shows it, get a new one with `ropewalk access rotate {name}`."
+        f"The key may exist. If `ropewalk access list{target_options()}` shows it, get a new one with "
+        f"`ropewalk access rotate {name}{target_options()}`."
     )
     body = {"name": name, **_body_of(**rights)}
     _print_key(client.post_once("/access/keys", body, _NEW_KEY, if_unknown=lost), as_json=as_json)

@@ -12,6 +12,7 @@ import click
 
 from ropewalk.cli.home_regions import partition_of_key, set_home
 from ropewalk.cli.replica_map import ADDING, DROPPING, FAILED, FOLLOWS, LEADS, Marks, in_order, replica_map
+from ropewalk.cli_toolkit.app_option import target_options
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_json
 from ropewalk.cli_toolkit.tables import print_table
 from ropewalk.cli_toolkit.terminal import open_console, say
@@ -177,7 +178,8 @@ def drain(*, node: str, empty: bool, back: bool, url: str, as_json: bool) -> Non
             found = _wait_empty(node, found, lambda: client.get("/cluster", _Cluster))
     _print(found, as_json=as_json)
     if empty and not as_json:
-        say(f"{node} is empty, and may be switched off. `ropewalk drain {node} --back` gives it replicas again.")
+        undo = f"ropewalk drain {node} --back{target_options()}"
+        say(f"{node} is empty, and may be switched off. `{undo}` gives it replicas again.")
 
 
 def _wait_empty(node: str, found: _Cluster, look: Callable[[], _Cluster]) -> _Cluster:
@@ -187,7 +189,7 @@ def _wait_empty(node: str, found: _Cluster, look: Callable[[], _Cluster]) -> _Cl
     if (left := sum(not each.get("emptied") and each["name"] != node for each in found["members"])) < REPLICAS:
         say(
             f"Warning: only {left} of the other nodes can take replicas, so a partition has fewer than {REPLICAS}. "
-            f"Add a node, or undo this with `ropewalk drain {node} --back`.",
+            f"Add a node, or undo this with `ropewalk drain {node} --back{target_options()}`.",
             err=True,
         )
     shown: Sequence[str] = ()

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from ropewalk.cli_toolkit.app_option import add_app_option
+from ropewalk.cli_toolkit.app_option import add_app_option, target_options
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Json,
@@ -65,7 +65,7 @@ def retry(
     result = client.post("/aside/retry", body, json_with(tried=int, left=int))
     text = f"{result['tried']} retried, {result['left']} failed again and wait"
     if pending := result.get("pending"):
-        text += f", {pending} may not have run yet. Check `ropewalk dead-letters list` later."
+        text += f", {pending} may not have run yet. Check `ropewalk dead-letters list{target_options()}` later."
     print_result(result, text, as_json=as_json)
 
 

@@ -13,7 +13,7 @@ import click
 import msgspec
 
 from ropewalk.cli.serve import found_service
-from ropewalk.cli_toolkit.app_option import add_app_option, app_option
+from ropewalk.cli_toolkit.app_option import add_app_option, target_options
 from ropewalk.cli_toolkit.client import (
     URL,
     CommandClient,
@@ -64,7 +64,7 @@ def show(client: CommandClient, *, id_: str, as_json: bool) -> None:
         print_json(view)
         return
     _WORKFLOWS.print_rows([view["summary"]], as_json=False)
-    option = app_option(click.get_current_context().params.get("app"))
+    option = target_options()
     for name in view["waits_for"]:
         say(f"Waits for an answer to {name!r}: ropewalk workflow answer{option} {shlex.join([id_, name])} VALUE")
     say()

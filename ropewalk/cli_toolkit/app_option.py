@@ -10,8 +10,10 @@ from functools import partial
 from urllib.parse import quote
 
 import click
+from click.core import ParameterSource
 
 from ropewalk.cli_toolkit.client import NotDone, Refusal, WrongService, json_with, open_command_client
+from ropewalk.net.urls import without_password
 
 
 def add_app_option(*commands: click.Command) -> None:
@@ -25,6 +27,14 @@ def add_app_option(*commands: click.Command) -> None:
 def app_option(app: str | None) -> str:
     """Return the option for a printed command, after a space, or an empty text."""
     return f" --app {shlex.quote(app)}" if app else ""
+
+
+def target_options() -> str:
+    """Return the running command's `--url` and `--app` for a printed follow-up command, each after a space."""
+    context = click.get_current_context()
+    is_typed = context.get_parameter_source("url") is ParameterSource.COMMANDLINE
+    url = f" --url {shlex.quote(without_password(context.params['url']))}" if is_typed else ""
+    return url + app_option(context.params.get("app"))
 
 
 def _run(callback: Callable[..., object], /, *, app: str | None, url: str, **given: object) -> object:

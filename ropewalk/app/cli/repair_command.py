@@ -43,7 +43,7 @@ from ropewalk.app.repairs.messages import (
 )
 from ropewalk.app.repairs.plan import PlanState, RepairPlan, RepairPreview, SendStep
 from ropewalk.app.repairs.undo import find_repair, list_repairs, rows_in_words, undo_steps
-from ropewalk.cli_toolkit.app_option import app_option
+from ropewalk.cli_toolkit.app_option import target_options
 from ropewalk.cli_toolkit.client import (
     CommandClient,
     Denied,
@@ -169,7 +169,7 @@ def repair(
                 if not yes:
                     _confirm()
                 plan.begin()
-            is_whole = _apply(plan, report, app)
+            is_whole = _apply(plan, report)
             remove()
     raise click.exceptions.Exit(not is_whole)
 
@@ -342,7 +342,7 @@ def _confirm() -> None:
     raise click.ClickException("Nothing was changed. To apply it without a question, use --yes.")
 
 
-def _apply(plan: RepairPlan, report: "_Report", app: str | None) -> bool:
+def _apply(plan: RepairPlan, report: "_Report") -> bool:
     """Run a plan to its end, and return True if no row was skipped."""
     state = plan.state
     try:
@@ -356,7 +356,7 @@ def _apply(plan: RepairPlan, report: "_Report", app: str | None) -> bool:
     words += f" Skipped {skipped:,}." * bool(skipped)
     if record.rows_in_effect:
         words += (
-            f"\nTo undo it until {moment(record.expires_ns)}: ropewalk repair{app_option(app)} --undo {record.id}"
+            f"\nTo undo it until {moment(record.expires_ns)}: ropewalk repair{target_options()} --undo {record.id}"
         )
     print_result(record.summary | {"skipped": skipped}, words, as_json=report.as_json)
     return not skipped

@@ -114,7 +114,7 @@ def test_a_value_that_floating_point_makes_wrong_is_refused(served):
     assert served.totals() == {Decimal("13.76")}
     repair("'12345678901234567.89'")
     assert "decimal_add" in repair("total + 0.01", code=1)
-    assert "ropewalk repair --app store --undo" in repair("decimal_add(total, '0.01')")
+    assert f"ropewalk repair --url {served.url} --app store --undo" in repair("decimal_add(total, '0.01')")
     assert served.totals() == {Decimal("12345678901234567.90")}
 
 

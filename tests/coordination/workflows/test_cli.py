@@ -50,7 +50,8 @@ def until(url: str, id_: str, state: str) -> None:
 def test_a_run_is_shown_answered_and_listed(url: str) -> None:
     begin(url, "o1")
     shown = say(url, "show", "o1")
-    assert all(word in shown for word in ("charge", "card is charged", "ropewalk workflow answer o1 approve VALUE"))
+    assert all(word in shown for word in ("charge", "card is charged"))
+    assert f"ropewalk workflow answer --url {url} o1 approve VALUE" in shown
     say(url, "answer", "o1", "approve", '"by ada"', "--who", "ada")
     until(url, "o1", "completed")
     assert json.loads(say(url, "show", "o1", "--json"))["summary"]["result"] == "card is charged: by ada"
