@@ -57,8 +57,10 @@ def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
             relation=source.relation,
             message=literal(f"The table {name} has moved to the Ropewalk app {app}, and is read-only here."),
             hint=literal(
-                "Call a command of the app. These rows are stale, so to take the table back, stop the app, and copy "
-                f"its rows here in one transaction with: DROP FUNCTION {function} CASCADE"
+                "Call a command of the app. These rows are stale, so to take the table back, copy them from its "
+                "running mirror, and then stop the app. Begin that transaction with "
+                "SELECT SCHEMA._ropewalk_assert_complete('SCHEMA.MIRROR_TABLE'), followed by: "
+                f"DROP FUNCTION {function} CASCADE"
             ),
         )
     names = ", ".join(literal(source.table.source) for source in sources)

@@ -64,19 +64,15 @@ def test_a_shop_adopts_ropewalk_and_leaves_without_losing_an_order_or_a_unit(pro
         with project.gunicorn("shop.wsgi", "-w2", "--preload", STAGE="moved", ROPEWALK_URL=node.url) as web:
             assert all(buyers.map(partial(buy, web), ["rope", "knot"] * 5))
             wait(is_settled)
-            [(now,)] = sql("SELECT now()")
             assert web.get("/stock/knot").json() == {"units": 0}
 
         with project.gunicorn("shop.wsgi") as web:
             assert not buy(web)
-            wait(
-                lambda: (
-                    sql("SELECT to_regclass('stock')")[0][0]
-                    and sql(f"SELECT 1 FROM _ropewalk_mirror WHERE as_of > '{now}'")
-                )
-            )
-            assert node.stop() == 0
+            wait(lambda: sql("SELECT to_regclass('stock')")[0][0])
+            units = {"rope": 100_000 - (len(accepted) - 5), "knot": 0}
+            wait(lambda: dict(sql("SELECT sku, units FROM stock")) == units)
             sql((EXAMPLE / "take_back.sql").read_text())
+            assert node.stop() == 0
             link("inventory", "--remove")
             assert buy(web)
 
@@ -84,6 +80,7 @@ def test_a_shop_adopts_ropewalk_and_leaves_without_losing_an_order_or_a_unit(pro
     assert sql("SELECT array_agg(id ORDER BY id) FROM shop_order") == [(sorted(accepted),)]
     assert dict(sql("SELECT status, count(*) FROM shop_order GROUP BY 1")) == {"confirmed": ropes + 3, "sold_out": 2}
     assert dict(sql("SELECT * FROM shop_stock")) == {"rope": 100_000 - ropes, "knot": 0}
+    sql("DROP TABLE stock")
     assert sql("SELECT tgname FROM pg_trigger WHERE NOT tgisinternal") == []
 
 

@@ -138,12 +138,15 @@ def test_a_pooled_connection_keeps_no_setting_or_lock(billing, database, postgre
         "SELECT name, setting FROM pg_settings UNION SELECT name, statement FROM pg_prepared_statements "
         "UNION SELECT locktype, mode FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid() ORDER BY 1"
     )
+    # Loading PL/pgSQL adds its defaults to pg_settings.
+    neighbor("DO 'BEGIN END'")
     before = neighbor(session)
     with billing.open_mirror(pooled) as mirror:
         for hour in range(8):
             billing.call("sample", id="a", fields={"at": f"2027-01-31T0{hour}:00:00Z"})
             assert mirror.advance()
             assert neighbor(session) == before
+    assert neighbor("SELECT current_setting('ropewalk.is_mirror')") == [("",)]
     assert postgresql("SELECT id FROM sample WHERE at = '2027-01-31T07:00:00Z'") == [("a",)]
 
 
