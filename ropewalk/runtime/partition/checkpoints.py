@@ -139,6 +139,7 @@ class Checkpoints:
             or self.log_records >= max(SNAPSHOT_LOG_RECORDS, self.newest_bytes // SNAPSHOT_BYTES_A_RECORD)
             or (self.log_records > 0 and (self._is_due_early or self._is_wanted()))
             or (self.log_records >= self._interval_records and self._is_interval_over())
+            or (self.write_failure is not None and self.log_records > 0 and self._is_interval_over())
         )
 
     def _is_interval_over(self) -> bool:
@@ -175,7 +176,7 @@ class Checkpoints:
         return self._keep(saved, partition.applied.position, present=present)
 
     async def _keep(self, saved: Saved, position: Position, *, present: Sequence[str]) -> None:
-        """Write a snapshot. On failure, log it and retry after the usual amount of log growth."""
+        """Write a snapshot. On failure, log it and retry once the log has grown and the interval is over."""
         try:
             await self.write(saved, position, present=present)
             self.write_failure = None

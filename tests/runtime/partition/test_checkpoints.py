@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from ropewalk.core.chain import Position
-from ropewalk.core.limits import SNAPSHOTS_KEPT
+from ropewalk.core.limits import SNAPSHOT_INTERVAL_S, SNAPSHOTS_KEPT
 from ropewalk.core.machine import Saved
 from ropewalk.core.partition import Partition
-from ropewalk.errors import Damaged
+from ropewalk.errors import Damaged, NotAccepted
 from ropewalk.host.tasks import is_set_within
 from ropewalk.runtime.partition.checkpoints import Checkpoints
 from ropewalk.storage.engine import Storage
@@ -196,3 +196,16 @@ def test_a_long_replay_in_a_cluster_is_saved_at_once(*, records: int, is_due: bo
         return checkpoints.is_due
 
     assert run_virtual(main()) == is_due
+
+
+def test_a_failed_snapshot_is_retried_after_the_interval_with_few_records() -> None:
+    async def main() -> None:
+        checkpoints = Checkpoints(await open_engine("memory:").open("any", 0), every_bytes=2**26)
+        checkpoints.write_failure, checkpoints.log_records = NotAccepted("The disk is full."), 1
+        was_due = checkpoints.is_due
+        await is_set_within(asyncio.Event(), SNAPSHOT_INTERVAL_S + 1)
+        assert (was_due, checkpoints.is_due) == (False, True)
+        await checkpoints.save(Partition(counter()))
+        assert checkpoints.failure is None
+
+    run_virtual(main())
