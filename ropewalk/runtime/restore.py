@@ -37,9 +37,8 @@ from ropewalk.runtime.service import Service
 from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records, read_frames
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.engine import Engine, InspectableEngine, Storage
-from ropewalk.storage.log import Log
 from ropewalk.storage.snapshots import copy_snapshot, read_stored
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.sqlite import SqliteEngine, SqliteLog, open_folder
 
 F = TypeVar("F", bound=Frame)
 
@@ -280,9 +279,15 @@ def _not_empty(services: Sequence[str] | set[str]) -> Rejected:
 async def _restore_part(incoming: "_Incoming", storage: Storage, at: PartitionAt) -> None:
     position = at.base
     while position < at.reached.position:
-        for payload in (await incoming.take(Records)).payloads:
+        payloads = await incoming.records(at.reached.position - position)
+        if isinstance(storage.log, SqliteLog):
+            # An fsync for each record would take as long as the original writes did.
+            position = Position(position + len(payloads))
+            await _stored_at(position, storage.log.extend(payloads))
+            continue
+        for payload in payloads:
             position = Position(position + 1)
-            await _append(storage.log, payload, position)
+            await _stored_at(position, storage.log.append(payload))
     storage.mark.write(position, at.reached.results)
     if at.base == START:
         return  # The partition is younger than an archive's checkpoint, and has its whole log.
@@ -294,10 +299,10 @@ async def _restore_part(incoming: "_Incoming", storage: Storage, at: PartitionAt
         await retry(upload, pause_s=_UPLOAD_AGAIN_S, within_s=_UPLOAD_S)
 
 
-async def _append(log: Log, payload: bytes, position: Position) -> None:
-    """Append a record. Raises NotAccepted unless it is known to be stored at `position`."""
+async def _stored_at(position: Position, append: Awaitable[Position]) -> None:
+    """Await an append. Raises NotAccepted unless it is known to end at `position`."""
     try:
-        appended = await log.append(payload)
+        appended = await append
     except OutcomeUnknown as error:
         raise NotAccepted(f"The record at position {position} may or may not be restored: {error}") from error
     if appended != position:
@@ -337,6 +342,16 @@ class _Incoming:
         if begins.name != name:
             raise Damaged(f"The backup has blob {begins.name!r} where {name!r} should be.")
         return b"".join([piece async for piece in self.pieces(begins.size)])
+
+    async def records(self, remaining: int) -> list[bytes]:
+        """Return about a megabyte of a log's `remaining` records. An archive's frames may have one each."""
+        payloads: list[bytes] = []
+        size = 0
+        while len(payloads) < remaining and size < _READ_BYTES:
+            more = (await self.take(Records)).payloads
+            payloads += more
+            size += sum(map(len, more))
+        return payloads
 
     async def pieces(self, size: int) -> AsyncIterator[bytes]:
         """Yield the next pieces, until they have `size` bytes."""

@@ -77,6 +77,11 @@ class SqliteLog:
             # Without a position it may be stored all the same, or be stored later if the caller was cancelled.
             self._newest = position
 
+    async def extend(self, payloads: Sequence[bytes]) -> Position:
+        """Append records in one transaction, and return the last position."""
+        self._newest = None
+        return await self._run(partial(self._extend, payloads))
+
     async def read(self, *, after: Position, limit: int) -> Sequence[LogRecord]:
         return await self._run(lambda: self._read(after, limit))
 
@@ -169,6 +174,14 @@ class SqliteLog:
         self._database.execute("INSERT INTO log VALUES (?, ?)", (position, payload))
         self._stored = position
         return position
+
+    def _extend(self, payloads: Sequence[bytes]) -> Position:
+        self._check_place()
+        self._stored = None
+        with self._database:
+            self._database.execute("BEGIN")
+            self._database.executemany("INSERT INTO log VALUES (?, ?)", enumerate(payloads, self._last() + 1))
+        return self._last()
 
     def _vacuum(self) -> None:
         """Rewrite the database without its free pages, and empty the WAL, which has older versions of pages."""

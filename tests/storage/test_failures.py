@@ -308,3 +308,17 @@ def test_the_last_position_is_read_again_after_an_append_that_failed(
         await engine.close()
 
     asyncio.run(scenario())
+
+
+def test_a_batch_that_does_not_fit_the_disk_leaves_no_record_and_no_gap(tmp_path):
+    async def main():
+        log = SqliteLog(tmp_path / "log.db")
+        await log.append(b"1")
+        log._database.execute("PRAGMA max_page_count = 10")
+        with pytest.raises(NotAccepted, match="Free some space"):
+            await log.extend([b"lost", bytes(2**20)])
+        assert (await log.extend([b"2", b"3"]), await log.last(), await log.append(b"4")) == (3, 3, 4)
+        assert await payloads(log) == [b"1", b"2", b"3", b"4"]
+        await log.close()
+
+    asyncio.run(main())
