@@ -124,10 +124,13 @@ def check_accepted(reply: bytes) -> None:
 def value_in(reply: bytes) -> bytes:
     """Return the JSON result in a reply. Raises Refuse or NotAccepted for the other kinds."""
     if reply.startswith(RESULT):
-        return reply[1:]
+        return reply[1:].rstrip(UPGRADE_MARK)
     check_accepted(reply)
     raise Refuse(*msgspec.json.decode(reply[1:], type=tuple[str, str, int]))
 
+
+UPGRADE_MARK: Final = b"\t"
+"""Whitespace that may follow a reply: see `stored_results`."""
 
 KEY_REUSED: Final = refusal(
     Refuse("key_reused", "This idempotency key was used before with another command. Use a new one.", 422)

@@ -297,7 +297,8 @@ class Workflow(QueuedFunction[P, R]):
         """Return the query for a run's exact result, if the one in its summary has sorted keys or stamps."""
         if summary is None or summary.state is not State.COMPLETED or not isinstance(summary.result, dict | list):
             return None
-        is_inexact = self.returns_dicts or self.results.has_rows or UPGRADES.encode() in to_json(summary.result)
+        may_be_outdated = self.results.has_rows and self.results._rows.has_migrations()
+        is_inexact = self.returns_dicts or may_be_outdated or UPGRADES.encode() in to_json(summary.result)
         return GetJournal(summary.id) if is_inexact else None
 
     def summary_reply(self, summary: Summary | None, page: JournalPage | None = None) -> bytes:

@@ -1,17 +1,19 @@
 """Replies, results, answers over HTTP and dead letters are migrated or refused when they are read after a deploy."""
 
 import asyncio
+from base64 import b32decode, b32encode
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Annotated
 
 import msgspec
 import pytest
-from pydantic import Field, PlainSerializer, create_model
+from pydantic import Field, PlainSerializer, create_model, model_validator
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app import Encoded
 from ropewalk.app.calls import stored_results
-from ropewalk.app.calls.type_stamps import table_stamps
+from ropewalk.app.calls.type_stamps import stamp_of_plain_answer, table_stamps
 from ropewalk.app.store.schema import Schema
 from ropewalk.errors import Failed
 from ropewalk.storage.memory import MemoryEngine
@@ -30,6 +32,9 @@ def model(**fields):
 
 
 AS_TEXT = model(x=(Annotated[int, PlainSerializer(lambda x: f"{x}")], 0))
+ENCODED = model(x=(Annotated[int, Encoded(b32encode, b32decode)], 0))
+URL = (Annotated[str, PlainSerializer(lambda path: f"/files/{path}")], "a")
+RECEIPT = create_model("Receipt", fee=(FEE, ...), url=URL)
 
 
 def plus_1(row):
@@ -115,6 +120,36 @@ def test_a_result_without_rows_needs_no_upgrade(kind, value, hint):
         assert call(second, kind) == value
 
 
+@KINDS
+def test_no_migration_applies_a_serializer_twice(kind):
+    old, new = (model(**{name: (int, 0)}, url=URL) for name in "xy")
+    with (code := producing(old, old(id=1, x=5))).app.test() as test:
+        call(code, kind)
+        test.restart((code := producing(new, **RENAME)).app)
+        assert call(code, kind) == new(id=1, y=5, url="/files/a")
+    with (code := producing(FEE, RECEIPT(fee=FEE(1, 5)), RECEIPT)).app.test() as test:
+        call(code, kind)
+        test.restart((code := producing(FEE, None, RECEIPT, **UPGRADE)).app)
+        with pytest.raises(Refuse, match="result_outdated"):
+            call(code, kind)
+
+
+@KINDS
+def test_an_upgrade_reaches_an_encoded_field_of_a_result(kind):
+    with (code := producing(ENCODED, ENCODED(id=1, x=5))).app.test() as test:
+        call(code, kind)
+        test.restart((code := producing(ENCODED, **UPGRADE)).app)
+        assert call(code, kind).x == 500
+
+
+def test_a_new_return_annotation_repeats_no_upgrade():
+    with (code := producing(FEE, FEE(1, 5))).app.test() as test:
+        call(code, "command", "before")
+        for hint, result in (dict, {"id": 1, "x": 500}), (FEE, FEE(1, 500)):
+            test.restart((code := producing(FEE, result, hint, **UPGRADE)).app)
+            assert call(code, "command") == result
+
+
 @pytest.mark.parametrize("kind", ["job", "workflow"])
 def test_a_result_without_a_stamp_is_judged_by_its_time(kind, monkeypatch):
     monkeypatch.setattr(stored_results, "with_table_stamps", lambda json, _: json)
@@ -139,7 +174,9 @@ async def serving(app, engine, **options):
 
 
 async def post(http, path, **body):
-    return (await http.post(path, json=body)).raise_for_status().json()
+    response = (await http.post(path, json=body)).raise_for_status()
+    assert "\t" not in response.text
+    return response.json()
 
 
 @pytest.mark.slow
@@ -147,16 +184,17 @@ async def post(http, path, **body):
 def test_results_are_migrated_over_http(changes, fee):
     engine = MemoryEngine()
 
-    async def results(code):
+    async def results(code, key):
         async with serving(code.app, engine) as http:
+            assert "\t" not in (await http.post("/commands/command", headers={"Idempotency-Key": key}, json={})).text
             rows = [(await post(http, "/commands/command"))["reply"]]
             for kind in "job", "workflow":
                 await getattr(code, kind).using(key="k").call()
                 rows.append((await post(http, f"/{kind}-runs/{kind}/result", id=f"{kind}:k"))["answer"]["result"])
             return rows
 
-    asyncio.run(results(producing(FEE, FEE(1, 5))))
-    assert asyncio.run(results(producing(type(fee), **changes))) == [vars(fee)] * 3
+    asyncio.run(results(producing(FEE, FEE(1, 5)), "a"))
+    assert asyncio.run(results(producing(type(fee), type(fee)(2), **changes), "b")) == [vars(fee)] * 3
 
 
 async def answer_across(first, value, second, path="/workflow-runs/main/answer"):
@@ -185,6 +223,35 @@ def test_an_answer_with_an_alias_is_renamed():
     old, new = (model(**{name: (int, Field(0, alias=name.upper()))}) for name in "xy")
     first, second = answering(old, None, old), answering(new, None, new, **RENAME)
     assert asyncio.run(answer_across(first, {"id": 1, "X": 5}, second)) == [new(id=1, Y=5)]
+
+
+@pytest.mark.slow
+def test_an_upgrade_reaches_an_encoded_field_of_an_answer():
+    first, second = (answering(ENCODED, None, ENCODED, upgrade=each) for each in (None, times_100))
+    assert asyncio.run(answer_across(first, {"id": 1, "x": 5}, second)) == [ENCODED(id=1, x=500)]
+
+
+CROSSED = model(name=(str, Field("", alias="title")), login=(str, Field("", alias="name")))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("hint", "row", "value", "expected"),
+    [
+        (CROSSED, CROSSED, {"id": 1, "name": "ada", "title": "Ada"}, CROSSED(id=1, name="ada", title="Ada")),
+        (SWAPPED, model(x=(STATE, ...)), 2, SWAPPED(2)),
+    ],
+    ids=["aliases", "an enum with the name of a table's"],
+)
+def test_unchanged_code_reads_an_answer_as_it_was_sent(hint, row, value, expected):
+    assert asyncio.run(answer_across(answering(hint, None, row), value, answering(hint, None, row))) == [expected]
+
+
+def test_objects_that_lack_a_required_field_are_not_all_validated():
+    seen = set()
+    note = model_validator(mode="before")(lambda data: seen.add(data["id"]) or data)
+    code = producing(model(x=(int, ...), __validators__={"note": note}), **UPGRADE).app.code
+    assert (stamp_of_plain_answer([{"id": each} for each in range(100)], code), len(seen)) == (b"", 1)
 
 
 @pytest.mark.slow
@@ -243,5 +310,5 @@ def test_the_stored_samples_are_read():
     for stored, marks, x in (table | starts, b"\t", 500), (table | starts, b"\t\t", 5), (table, b"", 5):
         schema = msgspec.convert({"tables": {"Fee": stored}}, Schema)
         assert results.decode(stored_results.current_reply(results, reply + marks, schema)[1:]).x == x
-    stamp = table_stamps(b'{"tables":{"Fee":{"is_guess":true,"aliases":{"X":"x"}}}}')["Fee"]
+    stamp = table_stamps(b'{"tables":{"Fee":{"is_guess":true,"aliases":{"X":"x"}}},"is_guess":true}')["Fee"]
     assert (stamp.is_guess, stamp.aliases) == (True, {"X": "x"})

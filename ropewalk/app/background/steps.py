@@ -116,7 +116,8 @@ class _AppFlow(Flow):
             codec = _answer_codec(type_)
         except TypeError as error:
             raise AppUsageError(f"The type of the answer to {name} can't be stored: {error}.") from error
-        rows = _answer_rows(codec, cast("tuple[Registry, None]", JOB_BACKEND.get())[0])
+        code = cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
+        rows = _answer_rows(codec, code)
         run, unreadable = cast(replay.Replay, self._asks), f"The answer to {name} can't be read any more."
 
         def read(answer: object) -> Any:
@@ -140,7 +141,7 @@ class _AppFlow(Flow):
                 advice = "Declare its `renamed=`, and wait for the row's class without a union."
                 raise run.misread(f"{unreadable} It has a row with the former field `{lost}`. {advice}")
             try:
-                check_answer(run.answer_types[name], value, upgraded)
+                check_answer(run.answer_types[name], value, upgraded, code)
             except Refuse as refusal:
                 raise run.misread(f"{unreadable} {refusal.detail}") from None
             if (self.id, name) in TYPED_ANSWERS.copy() and _has_untyped_parts(codec) and is_json_data(value):

@@ -3,7 +3,7 @@
 Checked by: tests/app/test_stored_results.py
 """
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import Any
@@ -20,19 +20,24 @@ from ropewalk.core.json_layouts import ROOT, LayoutNode
 def guessed_rows(objects: Sequence[dict[str, Any]], code: AppTables) -> tuple[dict[str, SentStamp], list[object]]:
     """Return the stamps of the tables whose class accepts some of these objects, and those rows."""
     stamps, rows, names = {}, [], {name for each in objects for name in each}
+    shapes: dict[frozenset[str], list[dict[str, Any]]] = {}
+    for data in objects:
+        shapes.setdefault(frozenset(data), []).append(data)
     for table in code.tables.values() if objects else ():
         if (reader := _reader_of(table)) is None:
             continue
-        codec, node = reader
+        codec, node, required = reader
         aliases = {alias: name for alias, name in node.aliases.items() if alias in names}
         pairs, spellings = [], {**table.renamed, **aliases}
-        for data in objects:
-            fields = {spellings.get(name, name): each for name, each in data.items()}
-            if fields.keys() & node.fields.keys():
+        for shape, alike in shapes.items():
+            if not (given := {spellings.get(name, name) for name in shape} & node.fields.keys()):
+                continue
+            # Only a validator can supply a missing field, and one object shows whether it does.
+            for data in alike if required <= given else alike[:1]:
                 # The app's validators may raise anything.
                 with suppress(Exception):
-                    rows.append(codec.load(to_json(fields)))
-                    pairs.append((fields, msgspec.json.decode(table.codec.dump_stored(rows[-1]))))
+                    rows.append(codec.load(to_json(_renamed(data, table.renamed))))
+                    pairs.append((_renamed(data, spellings), msgspec.json.decode(table.codec.dump(rows[-1]))))
         if pairs and (own := own_stamp(code, table.name)):
             stamps[table.name] = SentStamp(
                 own.applied,
@@ -45,10 +50,16 @@ def guessed_rows(objects: Sequence[dict[str, Any]], code: AppTables) -> tuple[di
 
 
 @lru_cache(4_096)
-def _reader_of(table: TableDefinition) -> tuple[Codec, LayoutNode] | None:
+def _reader_of(table: TableDefinition) -> tuple[Codec, LayoutNode, set[str]] | None:
     with suppress(NameError, TypeError):
-        return Codec(table.row_type), layout_of(table.row_type)[ROOT]
+        node = layout_of(table.row_type)[ROOT]
+        required = {name for name in node.fields if "required" in table.fields.get(name, "").split()}
+        return Codec(table.row_type), node, required
     return None
+
+
+def _renamed(data: dict[str, Any], names: Mapping[str, str]) -> dict[str, Any]:
+    return {names.get(name, name): each for name, each in data.items()}
 
 
 def _is_part_of(sent: Any, stored: Any) -> bool:

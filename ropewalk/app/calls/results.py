@@ -30,9 +30,6 @@ from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
 _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
 """The types that Pydantic and msgspec encode alike."""
 
-UPGRADE_MARK: Final = b"\t"
-"""Whitespace that may follow a reply: see `stored_results`."""
-
 
 class ResultCodec:
     """The results of one return type. Both directions raise one of `INVALID`."""
@@ -80,7 +77,6 @@ class ResultCodec:
         json = self._rows.renamed(json) if codec.classes else json
         if codec.is_plain:
             return codec.load(json)
-        json = json.rstrip(UPGRADE_MARK)
         # Validators count only if they undo the serializers, or change nothing.
         with suppress(*INVALID):
             if (again := codec.dump_public(value := codec.load(json))) == json:

@@ -2,7 +2,7 @@
 
 Their rows are renamed and upgraded when they are read. If that is impossible, the caller gets `RESULT_OUTDATED`.
 
-    a reply        ends with tabs, as many as the last `UpgradeStart.number` of its tables. JSON parsers skip them
+    a reply        ends with tabs, as many as the last `UpgradeStart.number` of its tables. Callers don't get them
     a run's result has a stamp of `type_stamps`. Without one, it has missed the upgrades that began after its end
 
 Checked by: tests/app/test_stored_results.py
@@ -11,11 +11,11 @@ Checked by: tests/app/test_stored_results.py
 import logging
 from collections.abc import Mapping
 
-from ropewalk.app.calls.results import UPGRADE_MARK, ResultCodec
+from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped
 from ropewalk.app.calls.type_stamps import split_result, table_stamps, with_table_stamps
-from ropewalk.app.messages import RESULT, RESULT_OUTDATED
-from ropewalk.app.rows.definitions import StoredTable, TableDefinition
+from ropewalk.app.messages import RESULT, RESULT_OUTDATED, UPGRADE_MARK
+from ropewalk.app.rows.forms import same
 from ropewalk.app.store.schema import Schema
 from ropewalk.coordination.jobs.limits import JOB_DATA_BYTES_MAX
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
@@ -24,14 +24,13 @@ from ropewalk.errors import described
 LOG = logging.getLogger("ropewalk")
 
 
-def marked_reply(results: ResultCodec, reply: bytes, tables: Mapping[TableDefinition, StoredTable]) -> bytes:
-    """Return a new reply that says which upgrades its rows have had."""
-    if not results.has_rows or is_stamped(reply):
+def marked_reply(results: ResultCodec, reply: bytes, last_upgrades: Mapping[str, int]) -> bytes:
+    """Return a new reply that says which upgrades its rows have had, given the number of each table's last one."""
+    if b"{" not in reply or is_stamped(reply):
         return reply
-    starts = [
-        each for table in results._rows.tables.values() for each in tables[table].schema.upgrade_starts.values()
-    ]
-    return reply + UPGRADE_MARK * max([each.number for each in starts], default=0)
+    # Later code may declare that any object is a row.
+    names = results._rows.tables if results.has_rows else last_upgrades
+    return reply + UPGRADE_MARK * max([last_upgrades.get(name, 0) for name in names])
 
 
 def current_reply(results: ResultCodec, reply: bytes, stored: Schema) -> bytes:
@@ -67,7 +66,12 @@ def current_result(results: ResultCodec, stored: bytes, ended_ns: int) -> bytes 
 def _migrated(results: ResultCodec, json: bytes, missed: Mapping[str, list[str]]) -> bytes | None:
     try:
         current = results._rows.caught_up(json, missed, results.decode)
-        return json if current == json else results.encode(results.decode(current))
+        if current == json or not any(missed.values()):
+            return current
+        # Encoding renews the computed fields, but must not apply a serializer twice.
+        if not same(value := results.decode(current), results.decode(encoded := results.encode(value))):
+            raise ValueError("No upgrade reaches the rows in a result that has a serializer")
+        return encoded
     except Exception as error:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
         LOG.warning("A stored result of type %s can't be migrated: %s", results.codec.type, described(error))
         return None

@@ -48,6 +48,8 @@ class _StoredTypes(msgspec.Struct, frozen=True, omit_defaults=True):
     positions: list[tuple[str, list[tuple[str, list[str]]]]] = []
     tables: dict[str, SentStamp] = {}
     """Only for answers and the results of runs."""
+    is_guess: bool = False
+    """True for an answer in plain JSON. Its paths then stand only for the classes in tables."""
 
 
 class TypeStamp:
@@ -112,12 +114,12 @@ def stamp_of_plain_answer(value: object, code: AppTables) -> bytes:
     parts = _parts(value)
     tables, candidates = guessed_rows([each for each in parts if type(each) is dict], code)
     numbers = {each for each in parts if type(each) is int}
-    for cls in {form.cls for table in code.tables.values() for form in table.codec.forms} if numbers else ():
-        if isinstance(cls, type) and issubclass(cls, Enum):
+    for cls in _classes_in_tables(code) if numbers else ():
+        if issubclass(cls, Enum):
             candidates += [
                 each for each in cls if isinstance(each, Flag) or (type(each.value) is int and each.value in numbers)
             ]
-    stored = msgspec.structs.replace(_stored(_types_of(_parts(candidates))), tables=tables)
+    stored = msgspec.structs.replace(_stored(_types_of(_parts(candidates))), tables=tables, is_guess=True)
     return msgspec.json.encode(stored) if stored.enums or stored.positions or stored.tables else b""
 
 
@@ -140,14 +142,25 @@ def migrated_answer(stamp: bytes, json: bytes, rows: RowCopies) -> tuple[bytes, 
     for name in missed:
         if not stamps[name].is_stored_form:
             raise ValueError(f"No upgrade reaches its rows of {name}, whose JSON differs from their stored form")
-    return rows.resent(rows.without_aliases(json, stamps), missed), [rows.tables[name].row_type for name in missed]
+    json = rows.resent(rows.without_aliases(json, stamps, missed), missed)
+    return json, [rows.tables[name].row_type for name in missed]
 
 
-def check_answer(stamp: bytes, value: object, upgraded: Collection[type] = ()) -> None:
+def check_answer(stamp: bytes, value: object, upgraded: Collection[type] = (), code: AppTables | None = None) -> None:
     """Raise Refuse if an answer, as its workflow has read it, meant something else under its stamp."""
     if stamp and (misreadings := Misreadings(_decoded(stamp), _types_of(parts := _parts(value, upgraded)), upgraded)):
+        if code is not None and msgspec.json.decode(stamp, type=_StoredTypes).is_guess:
+            classes = _classes_in_tables(code)
+            parts = [each for each in parts if type(each) in classes]
         for each in filter(_is_numbered, parts):
             misreadings.check({type(each).__qualname__: each})
+
+
+def _classes_in_tables(code: AppTables) -> set[type]:
+    """Return the classes in an app's rows, except those that share a name."""
+    classes = {form.cls for table in code.tables.values() for form in table.codec.forms if isinstance(form.cls, type)}
+    names = Counter(each.__qualname__ for each in classes)
+    return {each for each in classes if names[each.__qualname__] == 1}
 
 
 def _trailer_of(stamp: bytes) -> bytes:

@@ -188,7 +188,6 @@ class AppEvaluation:
 
     is_exclusive = owes_record = is_full = is_routine = has_messages = False
     pause_ns = 0
-    _has_upgrades = False
     _arrived_ns = 0
     """When the running enqueued command entered the inbox, if it may be an event."""
 
@@ -205,11 +204,12 @@ class AppEvaluation:
         self._queue_start = self._first_enqueued = b""
         self._runs = self.size = self.history_bytes = 0
         self.with_history: dict[bytes, StoredTable] = {}
+        self._last_upgrades: dict[str, int] = {}
         for table in tables.values():
             if table.history is not None:
                 self.with_history[table.prefix] = table
-            if table.schema.upgrade_starts:
-                self._has_upgrades = True
+            if starts := table.schema.upgrade_starts:
+                self._last_upgrades[table.definition.name] = max([each.number for each in starts.values()])
         self.errors: dict[Failure, BaseException] = {}
         self._runner.begin_record(self)
 
@@ -322,8 +322,8 @@ class AppEvaluation:
             return None
         try:
             reply = messages.RESULT + self._runner.run(call, len(replies) + 1, caller, waiter, request_id)
-            if self._has_upgrades and call.name in commands:
-                reply = marked_reply(commands[call.name].results, reply, self.tables)
+            if self._last_upgrades and call.name in commands:
+                reply = marked_reply(commands[call.name].results, reply, self._last_upgrades)
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:

@@ -223,13 +223,18 @@ class RowCopies:
         except (LookupError, AttributeError, *INVALID) as error:
             raise ValueError(f"Its rows can't be upgraded: {described(error)}") from error
 
-    def without_aliases(self, json: bytes, stamps: Mapping[str, SentStamp]) -> bytes:
-        """Return an answer whose rows have the names that their fields had when it was sent."""
+    def without_aliases(self, json: bytes, stamps: Mapping[str, SentStamp], missed: Collection[str]) -> bytes:
+        """Return an answer with field names for the aliases that have changed, and for all in `missed` tables."""
 
         def rename(data: Any, node: LayoutNode) -> Any:
             if type(data) is not dict or (table := self._places.get(id(node))) is None or table.name not in stamps:
                 return data
-            return {stamps[table.name].aliases.get(name, name): each for name, each in data.items()}
+            names = {
+                alias: name
+                for alias, name in stamps[table.name].aliases.items()
+                if table.name in missed or node.aliases.get(alias) != table.renamed.get(name, name)
+            }
+            return {names.get(name, name): each for name, each in data.items()}
 
         return rewritten(json, self._layout, rename) if any(each.aliases for each in stamps.values()) else json
 
@@ -274,6 +279,10 @@ class RowCopies:
             for name, own in self.stamps(None).items()
             if name in stamps and (self._code.accepted_schema is None or {*stamps[name].applied} <= {*own.applied})
         }
+
+    def has_migrations(self) -> bool:
+        """Return True if one of the tables has ever had a rename or an upgrade, as far as that is known."""
+        return any(each.applied for each in self.stamps(None).values()) or any(self._former_names().values())
 
     def _former_names(self) -> dict[str, set[str]]:
         stored = self._code.accepted_schema.tables if self._code.accepted_schema else {}
@@ -338,7 +347,7 @@ def sent_stamps(parts: Collection[object], code: AppTables) -> dict[str, SentSta
 
 def _is_sent_as_stored(row: object, table: TableDefinition) -> bool:
     with suppress(AttributeError, *INVALID):
-        stored = msgspec.json.decode(table.codec.dump_stored(row), type=dict[str, Any])
+        stored = msgspec.json.decode(table.codec.dump(row), type=dict[str, Any])
         stored.pop("$unset", None)
         return bool(stored == msgspec.json.decode(to_json(row)))
     return False
