@@ -178,7 +178,8 @@ class AppMachine(AppState, ReportingMachine):
             evaluation.migrate(self.schema, needed)
         is_paused |= time_ns < self.feed.readers.slowed_until_ns or self.held_ns is not None
         if new_terms:
-            begin_term(evaluation.store, time_ns, has_link=self.has_link)
+            # An offline split has no link, but is a part of the outage.
+            begin_term(evaluation.store, time_ns, has_link=self.has_link or self.is_draining)
         evaluation.run_due(new_terms=new_terms, is_paused=self.is_draining or is_paused)
         return evaluation
 

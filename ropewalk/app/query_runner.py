@@ -25,6 +25,7 @@ from ropewalk.app.partitions.query_view import (
 from ropewalk.app.state import AppState
 from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.read_sets import RecordingStore
+from ropewalk.app.transactions.link_gate import stored_gate
 from ropewalk.app.transactions.transaction import Deferred, Transaction, current
 from ropewalk.core.callers import Caller
 from ropewalk.errors import Failed, Rejected, described
@@ -142,6 +143,10 @@ class QueryRunner:
 
     def _may_be_renewed(self, expired_ns: dict[int, int], moment: Moment | None) -> bool:
         """Return True unless each log that could renew an expired row has passed the row's time."""
+        # A linked app's hold begins only with the first record after its outage.
+        linked_ns = stored_gate(self._state.store).time_ns
+        if linked_ns and any(linked_ns < until_ns <= self._state.time_ns for until_ns in expired_ns.values()):
+            return True
         states = {0: self._state} if moment is None else {each: moment.state_of(each) for each in moment.consulted}
         return any(
             state is not None and (number == owner or state.has_waiters) and state.time_ns < until_ns

@@ -31,9 +31,14 @@ class RelayProgress:
         self.current_s, self.progressed_s = -math.inf, asyncio.get_running_loop().time()
 
     @property
+    def stalls_at_s(self) -> float:
+        """The time from which deadlines no longer wait for the link, unless it progresses."""
+        return self.progressed_s + _STALLED_S
+
+    @property
     def has_stalled(self) -> bool:
         """True if deadlines no longer wait for the link."""
-        return asyncio.get_running_loop().time() - self.progressed_s >= _STALLED_S
+        return asyncio.get_running_loop().time() >= self.stalls_at_s
 
 
 _PROGRESS: Final = WeakKeyDictionary[LocalPartition, RelayProgress]()

@@ -30,7 +30,7 @@ from ropewalk.app.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.link_gate import SET_GATE, GateChange, LinkGate, stored_gate
 from ropewalk.core.machine import NO_ID
-from ropewalk.errors import RopewalkError
+from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
@@ -75,8 +75,12 @@ class LinkCatchUp:
             await self._advance(self._restart_ns if entry is None else min(_time_of(entry), self._restart_ns))
 
     async def wait_for_commands(self) -> None:
-        """Wait until all queues have run up to the held time."""
-        await wait_for_inbox(self._node, poll_s=_POLL_S, until_ns=self._held_ns)
+        """Wait until all queues have run up to the held time. Raises NotAccepted when the link has stalled."""
+        try:
+            async with asyncio.timeout_at(self._progress.stalls_at_s):
+                await wait_for_inbox(self._node, poll_s=_POLL_S, until_ns=self._held_ns)
+        except TimeoutError:
+            raise NotAccepted("An overdue command has not run yet. It may be waiting for an index.") from None
 
     async def end(self) -> None:
         """Release the queues."""

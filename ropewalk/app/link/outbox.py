@@ -167,9 +167,10 @@ class LinkOutbox:
         """Delete the pending batch."""
         await self._update("claimed = NULL, delivered_at = now()", first=_DELETE)
 
-    async def restart(self, token: str) -> None:
-        """Begin a new chain. Claimed entries go back to the queue."""
-        await self._update("token = %(next_token)s, claimed = NULL, resumes = false", next_token=token)
+    async def restart(self, batch: int, token: str) -> None:
+        """Begin a new chain after a batch. Claimed entries go back to the queue."""
+        assignments = "batch = %(batch)s, token = %(next_token)s, claimed = NULL, resumes = false"
+        await self._update(assignments, batch=batch, next_token=token)
 
     async def store_fingerprint(self, source: str, fingerprint: str) -> None:
         """Store the fingerprint for which the app's table and its waiting changes are complete."""

@@ -163,8 +163,9 @@ class _OutboxRelay:
             has_begun = head.is_pending and app.token == head.token
             if has_begun and not (await self._check_tables(outbox) and await self._deliver(outbox)):
                 return False
-            await self._receiver.reset(head.batch, token := new_token())
-            await outbox.restart(token)
+            # The numbers tell older data from newer, so they must not go back with a restored database.
+            await self._receiver.reset(batch := max(head.batch, app.batch), token := new_token())
+            await outbox.restart(batch, token)
             self._unfit = None
         elif head.token and not app.token:
             reason = "The database is linked to an app with other data. This one is empty, or was never linked."

@@ -59,7 +59,8 @@ def stored_gate(store: Readable) -> LinkGate:
 def begin_term(store: Overlay, time_ns: int, *, has_link: bool) -> None:
     """Hold the queue if the last leader had a link too. A leader without one removes the gate."""
     if (gate := stored_gate(store)).time_ns:
-        gate.held_until_ns, gate.is_agreed = 0 if store.get(TIMER_HOLD) else time_ns + HOLD_LEASE_S * 10**9, False
+        # An agreed hold stays so: a crash loop is noticed only if its command runs in a term's first record.
+        gate.held_until_ns = 0 if store.get(TIMER_HOLD) else time_ns + HOLD_LEASE_S * 10**9
         store.writes[LINK_GATE] = msgspec.msgpack.encode(gate) if has_link else b""
 
 

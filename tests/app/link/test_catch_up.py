@@ -1,20 +1,25 @@
 """The order of linked commands, timers and expiry after an outage."""
 
+import asyncio
 import time
+from contextlib import suppress
 from datetime import datetime, timedelta
 
 import msgspec
 import pytest
 
 from ropewalk import App
-from ropewalk.app.background import link_progress
+from ropewalk.app.background import event_delivery, link_progress
+from ropewalk.app.cross_partition import queries
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.store.schema import LINK_GATE
 from ropewalk.app.transactions.link_gate import LinkGate, stored_gate
-from ropewalk.errors import RopewalkError
+from ropewalk.app.transactions.transaction import Deferred
+from ropewalk.errors import Bug, RopewalkError
 from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.link.rentals import Customer
+from tests.app.test_export import run
 from tests.waiting import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.anyio]
@@ -53,6 +58,16 @@ def pay(order: str, seat: int) -> None:
         holds[seat].until += timedelta(days=1)
 
 
+@app.command
+def crash() -> None:
+    raise Bug(f"With {len(holds)} holds, this stops the partition before its record is written.")
+
+
+@app.command
+def need_index() -> None:
+    raise Deferred("The index is not ready.")
+
+
 @app.query
 def history() -> list[str]:
     return [each.text for each in notes]
@@ -72,9 +87,9 @@ def shop(team):
     return team
 
 
-async def outage(team, partitions, *, splits=False):
+async def outage(team, partitions, *, splits=False, engine=None):
     """Stop the app with holds that end after 10 to 40 minutes, pay some, and return how to reopen it in an hour."""
-    engine = MemoryEngine()
+    engine = engine or MemoryEngine()
     async with app.open(engine, link=team.url, partitions=1 if splits else partitions) as node:
         await until(lambda: any(link.cursor.batch for link in local_links(node)))
         for seat in range(1, 5):
@@ -108,6 +123,21 @@ async def test_calls_timers_and_expiry_keep_their_order_after_an_outage(shop, pa
         assert await held.call() == [1, 3]
 
 
+async def test_an_offline_split_during_the_outage_keeps_the_order(shop, tmp_path):
+    reopen = await outage(shop, 1, engine=f"sqlite:{tmp_path}/data")
+    done = await asyncio.to_thread(run, "split", f"{__name__}:app", f"--folder={tmp_path}/data", "--partitions=2")
+    assert done.exit_code == 0, done.output
+    async with reopen(shop.url):
+        assert await history_of(7) == IN_ORDER
+
+
+async def test_the_first_query_does_not_miss_a_row_that_a_waiting_call_renews(shop, monkeypatch):
+    reopen = await outage(shop, 1)
+    monkeypatch.setattr(queries, "UNCERTAINTY_NS", 60 * 10**9)
+    async with reopen(shop.url):
+        assert await held.using(deadline_s=60).call() == [1, 3]
+
+
 @pytest.mark.parametrize("partitions", [1, 4])
 async def test_no_caller_takes_a_held_seat_while_the_database_is_awaited(shop, partitions):
     reopen = await outage(shop, partitions)
@@ -129,6 +159,33 @@ async def test_timers_do_not_wait_for_a_missing_or_stalled_link(shop, monkeypatc
     async with reopen(f"{shop.url}_missing" if has_link else None):
         assert await history_of(4) == ["release"] * 4
         assert await held.call() == []
+
+
+async def test_a_command_that_cannot_run_holds_up_the_link_no_longer_than_the_timers(shop, monkeypatch):
+    reopen = await outage(shop, 1)
+    need_index.enqueue_in(shop.connection)
+    monkeypatch.setattr(link_progress, "_STALLED_S", 0.5)
+    monkeypatch.setattr(event_delivery, "PATIENCE_S", 3_600)
+    async with reopen(shop.url):
+        await history_of(7)
+        shop("INSERT INTO customer VALUES (9, 'eve')")
+        await until(lambda: not shop("TABLE ropewalk_link_seats.outbox"), every_s=0.02)
+
+
+async def test_a_fatal_call_that_reads_an_expired_row_becomes_a_dead_letter(shop):
+    async def stays_up():
+        with suppress(Bug):
+            async with reopen(shop.url) as node:
+                [replica] = node.replicas
+                await until(lambda: replica.stopped_because or replica.dead_letters())
+                return bool(replica.dead_letters())
+
+    reopen = await outage(shop, 1)
+    crash.enqueue_in(shop.connection)
+    for _ in range(10):
+        if await stays_up():
+            return
+    pytest.fail("It never stays up.")
 
 
 async def test_a_stored_gate_is_read():

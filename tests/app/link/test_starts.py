@@ -145,6 +145,21 @@ def test_the_current_data_runs_commands_after_a_restore_of_the_database(team, mo
         moved.rent.call_sync("a")
 
 
+def test_a_resume_after_a_restore_of_the_database_keeps_older_and_current_data_apart(team, moved, engine, tmp_path):
+    state = "ropewalk_link_rentals.state"
+    for _ in range(2):
+        catch_up(team, moved, engine)
+    shutil.copytree(tmp_path / "data", tmp_path / "older")
+    [[batch, token]] = team(f"SELECT batch, token FROM {state}")
+    team(f"UPDATE {state} SET batch = 1, token = 'of an early backup'")
+    catch_up(team, team.link(moved, resume), engine)
+    with pytest.raises(Rejected, match="older copy"), moved.open(f"sqlite:{tmp_path}/older", link=team.url):
+        pass
+    team(f"UPDATE {state} SET batch = {batch}, token = '{token}'")
+    with moved.open(engine, link=team.url):
+        moved.rent.call_sync("after the restore of a later backup")
+
+
 def test_the_old_code_links_a_moved_table_only_by_force(team, app, moved, tmp_path):
     for action in install, resume:
         with pytest.raises(Rejected, match="still has `follows=`"):
