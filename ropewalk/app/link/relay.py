@@ -204,7 +204,7 @@ class _OutboxRelay:
                 f"{self._app}/{name}",
                 f"The table {name} has moved to {self._app}, but PostgreSQL accepts writes to it.",
                 "It is not frozen, and neither side sees the other's changes.",
-                "Check it for new writes, then freeze or drop it. To take it back, stop the app first.",
+                "Check it for new writes, then freeze or drop it. If you have taken it back, stop the app now.",
             )
             for name in await writable_tables(outbox.database, self._receiver.moved_sources)
         }
