@@ -3,6 +3,7 @@
 Checked by: tests/cli/test_app_option.py
 """
 
+import re
 import shlex
 from collections.abc import Callable
 from contextlib import suppress
@@ -32,9 +33,12 @@ def app_option(app: str | None) -> str:
 def target_options() -> str:
     """Return the running command's `--url` and `--app` for a printed follow-up command, each after a space."""
     context = click.get_current_context()
-    is_typed = context.get_parameter_source("url") is ParameterSource.COMMANDLINE
-    url = f" --url {shlex.quote(without_password(context.params['url']))}" if is_typed else ""
-    return url + app_option(context.params.get("app"))
+    option = app_option(context.params.get("app"))
+    if context.get_parameter_source("url") is not ParameterSource.COMMANDLINE:
+        return option
+    # A proxy may take a token as the user's name.
+    url = re.sub(r"://[^/?#]*@", "://***@", without_password(context.params["url"]), count=1)
+    return f" --url {shlex.quote(url)}{option}"
 
 
 def _run(callback: Callable[..., object], /, *, app: str | None, url: str, **given: object) -> object:

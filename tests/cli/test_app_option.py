@@ -1,10 +1,12 @@
 """`--app` names an app, whether the URL is its own or that of a node with several."""
 
+import click
 import pytest
 from click.testing import CliRunner
 
 from ropewalk import App, Flow
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.app_option import target_options
 from ropewalk.storage.read_levels import AtLeast
 from tests.cli.running import running
 
@@ -48,3 +50,9 @@ def test_commands_reach_the_named_app(tmp_path):
         with second.connect(f"{node}/second"):
             number, token = order.call_with_token_sync(8)
             assert (number, bool(token), is_open.using(level=AtLeast(token)).call_sync()) == (8, True, True)
+
+
+@pytest.mark.parametrize("login", ["ada:secret", "secret", "secret:"])
+def test_a_printed_command_has_no_credentials(login: str) -> None:
+    with click.Command("any", params=[click.Option(["--url"])]).make_context("any", ["--url", f"https://{login}@h"]):
+        assert target_options() == " --url 'https://***@h'"
