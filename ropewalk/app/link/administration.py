@@ -19,6 +19,7 @@ from ropewalk.app.link.freeze import freeze_sql
 from ropewalk.app.link.left_behind import left_behind
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
 from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
+from ropewalk.app.link.take_back import check_taken_tables
 from ropewalk.app.registry import Registry
 from ropewalk.core.attention import STALLED_S
 from ropewalk.errors import Rejected
@@ -79,6 +80,7 @@ async def remove(url: str, app: str, code: Registry, *, force: bool) -> bool:
         [[existed]] = await database.run(f"SELECT to_regnamespace('{schema}') IS NOT NULL")
         if not force:
             await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=True)
+            await check_taken_tables(database, app)
         await _run_ddl(database, removal_sql(schema, discards_calls=force))
     return bool(existed)
 

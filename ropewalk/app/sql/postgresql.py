@@ -25,6 +25,8 @@ from ropewalk.app.sql.layout import ColumnType, IndexColumns, Misfit, SqlLayout
 from ropewalk.app.sql.target import LOCK_WAIT_S, MARK, OtherMirror, RowRefused, SqlRows, SqlTarget, Unguarded
 from ropewalk.app.sql.values import CONVERTERS, Inexact, stored_moment
 from ropewalk.app.sql.write_guard import (
+    ASSERT_COMPLETE,
+    ASSERT_COMPLETE_BODY,
     EDITS,
     EDITS_LAYOUT,
     GUARD,
@@ -268,7 +270,12 @@ class PostgresTarget(SqlTarget):
         tables = {name: self.execute(query, self.name(name))[0] for name in layouts}
         columns = {self._unquoted(name): sorted(map(self._unquoted, at.columns)) for name, at in layouts.items()}
         body = guard_body(app, columns, [oid for name, (oid, _) in tables.items() if name in read_only])
-        if self.execute(f"SELECT prosrc FROM pg_proc WHERE oid = to_regproc('{GUARD}')") != [(body,)]:
+        installed = self.execute(
+            f"SELECT prosrc FROM pg_proc WHERE oid = to_regproc('{GUARD}') OR oid = to_regproc('{ASSERT_COMPLETE}') "
+            # The schema may have been renamed.
+            "AND format('search_path=%I, pg_temp', current_schema()) = ANY (proconfig)"
+        )
+        if {source for [source] in installed} != {body, ASSERT_COMPLETE_BODY}:
             self.execute(functions_sql(self._schema, body))
         unguarded = [name for name, (_, triggers) in tables.items() if triggers < len(GUARD_TRIGGERS)]
         for name in unguarded:

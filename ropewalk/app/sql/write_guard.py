@@ -24,6 +24,11 @@ WRITER_SETTING: Final = "ropewalk.is_mirror"
 EDITS: Final = "_ropewalk_edits"
 EDITS_LAYOUT: Final = SqlLayout({"transaction_id": ColumnType.INTEGER}, ["transaction_id"], [], {})
 
+ASSERT_COMPLETE: Final = "_ropewalk_assert_complete"
+TAKEN: Final = "_ropewalk_taken"
+"""One row for each table that `ASSERT_COMPLETE` has accepted, with its `ROW_VERSIONS` at that time."""
+ROW_VERSIONS: Final = "(count(*), sum(xmin::text::bigint))::text"
+
 GUARD_TRIGGERS: Final = {
     # AFTER, since an upsert may only update an added column.
     f"{GUARD}_insert": ("AFTER INSERT", "ROW"),
@@ -37,12 +42,17 @@ DECLARE
     mirrored jsonb := {columns}::jsonb -> TG_TABLE_NAME::text;
     edits regclass := (SELECT e.oid FROM pg_class e JOIN pg_class t USING (relnamespace)
         WHERE e.relname = '{edits}' AND t.oid = TG_RELID);
-BEGIN
     -- A table that was renamed, or moved to another schema, has left the mirror.
-    IF mirrored IS NOT NULL AND edits IS NOT NULL AND (TG_OP <> 'UPDATE' OR EXISTS (
-        SELECT FROM jsonb_each(to_jsonb(OLD)) was JOIN jsonb_each(to_jsonb(NEW)) fresh USING (key)
-        WHERE mirrored ? key AND was.value <> fresh.value
-    )) THEN
+    is_edit boolean := mirrored IS NOT NULL AND edits IS NOT NULL;
+BEGIN
+    IF is_edit AND TG_OP = 'UPDATE' THEN
+        -- Added columns are not read: to_jsonb(NEW) fails for some of their values.
+        EXECUTE (
+            SELECT concat('SELECT false', string_agg(format(' OR $1.%1$I IS DISTINCT FROM $2.%1$I', attname), ''))
+            FROM pg_attribute WHERE attrelid = TG_RELID AND mirrored ? attname::text
+        ) INTO is_edit USING OLD, NEW;
+    END IF;
+    IF is_edit THEN
         -- A table from a dump has another oid, so its rows can be loaded.
         IF (TG_RELID = ANY ({read_only}::oid[]) AND pg_trigger_depth() = 1)
             OR NOT has_table_privilege(edits, 'INSERT') THEN
@@ -56,16 +66,17 @@ BEGIN
 END
 """
 
-_ASSERT_COMPLETE: Final = f"""
+ASSERT_COMPLETE_BODY: Final = f"""
 DECLARE
     began timestamptz := clock_timestamp();
     -- The mirror must advance, even if the app's clock is ahead.
     needed timestamptz := greatest(began, (SELECT as_of FROM {STATUS})) + interval '2 s';
-    versions text := format('SELECT (count(*), sum(xmin::text::bigint))::text FROM %s', mirrored);
+    versions text := format('SELECT {ROW_VERSIONS} FROM %s', mirrored);
     own_name text := (SELECT relname FROM pg_class t JOIN pg_constraint ON conrelid = t.oid
         WHERE t.oid = mirrored AND conname = '{MARK}' AND pg_table_is_visible(t.oid));
     earlier text;
     later text;
+    last_step text;
 BEGIN
     IF own_name IS NULL THEN
         RAISE '% is not a table of the mirror in the schema %.', mirrored, current_schema();
@@ -81,12 +92,18 @@ BEGIN
         END IF;
         PERFORM pg_sleep(0.1);
     END LOOP;
+    last_step := (SELECT xmin FROM {STATUS});
     EXECUTE versions INTO later;
     IF earlier <> later THEN
         RAISE '% is still changing. Stop the callers of the app, and try again.', mirrored;
     ELSIF EXISTS (SELECT FROM {VALUES} WHERE lower(table_name) = lower(own_name)) THEN
         RAISE '% lacks values that don''t fit its columns. See {VALUES}, and correct them in the app.', mirrored;
     END IF;
+    IF to_regclass('{TAKEN}') IS NULL THEN
+        CREATE TABLE {TAKEN} (relation regclass PRIMARY KEY, app text, row_versions text, transaction_id text);
+    END IF;
+    DELETE FROM {TAKEN} WHERE relation = mirrored;
+    INSERT INTO {TAKEN} SELECT mirrored, app, later, last_step FROM {STATUS};
 END
 """
 
@@ -102,8 +119,9 @@ def functions_sql(schema: str, body: str) -> str:
     return (
         f"CREATE OR REPLACE FUNCTION {GUARD}() RETURNS trigger LANGUAGE plpgsql "
         f"SET search_path = pg_catalog, pg_temp AS {quote(body)};"
-        "CREATE OR REPLACE FUNCTION _ropewalk_assert_complete(mirrored regclass, timeout interval = '15 s') "
-        f"RETURNS void LANGUAGE plpgsql SET search_path = {quoted_name(schema)}, pg_temp AS {quote(_ASSERT_COMPLETE)}"
+        f"CREATE OR REPLACE FUNCTION {ASSERT_COMPLETE}(mirrored regclass, timeout interval = '15 s') "
+        f"RETURNS void LANGUAGE plpgsql SET search_path = {quoted_name(schema)}, pg_temp "
+        f"AS {quote(ASSERT_COMPLETE_BODY)}"
     )
 
 

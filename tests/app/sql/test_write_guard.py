@@ -1,5 +1,6 @@
 """Other programs' writes to a PostgreSQL mirror, and the check before a table is taken back."""
 
+import re
 from concurrent.futures import ThreadPoolExecutor
 from itertools import count
 
@@ -8,6 +9,7 @@ import pytest
 
 from ropewalk.advice.measurement.postgresql import USER
 from tests.app.sql.conftest import Target
+from tests.app.test_export import run
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -32,6 +34,7 @@ def test_a_following_mirror_refuses_only_changes_of_its_values(billing, sql):
             with pytest.raises(psycopg.Error, match="read-only mirror"):
                 sql(write)
         sql("ALTER TABLE entry ADD mine text; UPDATE entry SET mine = 'a', amount = amount")
+        sql(r"""ALTER TABLE entry ADD raw json; UPDATE entry SET raw = '"\u0000"'""")
         sql("INSERT INTO entry TABLE entry ON CONFLICT (account, number) DO UPDATE SET mine = 'b'")
         assert (mirror.advance(), news, sql("SELECT DISTINCT mine FROM entry")) == (True, [], [("b",)])
         rows = sql(ROWS)
@@ -86,3 +89,43 @@ def test_a_table_is_complete_only_if_its_mirror_runs_and_it_has_stopped_changing
         until_sync(step, every_s=0.1)
         assert idle.exception() is None
         assert "still changing" in str(busy.exception())
+
+
+def test_a_take_back_refuses_missing_values_and_unlinking_names_later_changes(billing, sql):
+    def unlink(app="APP"):
+        return run("link", f"tests.app.sql.billing:{app}", sql.url, "--remove")
+
+    billing.mirror(sql)
+    sql("CREATE VIEW mine AS SELECT xmin_ FROM sample")
+    billing.call("sample", id="a", fields={"xmin": 10**30})
+    with billing.open_mirror(sql) as mirror, ThreadPoolExecutor(2) as pool:
+        until_sync(mirror.advance)
+        whole, lacking = (
+            pool.submit(sql, f"SELECT _ropewalk_assert_complete('{at}', '60 s')") for at in ("entry", "sample")
+        )
+        until_sync(lambda: mirror.advance() and whole.done() and lacking.done(), every_s=0.1)
+        assert whole.exception() is None
+        assert "lacks values" in str(lacking.exception())
+        assert unlink().exit_code == 0
+        billing.book("a", "7")
+        until_sync(mirror.advance)
+    refusal = unlink()
+    assert (refusal.exit_code, unlink("OTHER").exit_code) == (1, 0)
+    changes, acceptance = re.findall(r"`([^`]+)`", refusal.output)
+    assert sorted(row[:3] for row in sql(changes)) == [("a", -1, -7), ("a", 1, 7)]
+    sql(acceptance)
+    assert unlink().exit_code == 0
+
+
+def test_the_functions_are_replaced_only_if_one_is_missing_or_outdated(billing, sql):
+    billing.mirror(sql)
+    version = sql(query := "SELECT xmin FROM pg_proc WHERE oid = '_ropewalk_guard'::regproc")
+    billing.mirror(sql)
+    assert sql(query) == version
+    [[name]] = sql("SELECT current_schema()")
+    sql = Target(sql.url + "_new")
+    for change in f"ALTER SCHEMA {name} RENAME TO {name}_new", "DROP FUNCTION _ropewalk_assert_complete":
+        sql(change)
+        billing.mirror(sql)
+        with pytest.raises(psycopg.Error, match="stopped or behind"):
+            sql("SELECT _ropewalk_assert_complete('entry', '0 s')")
