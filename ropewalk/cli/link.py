@@ -73,7 +73,11 @@ def link(
         if remove:
             with spinner("Dropping the outbox and triggers"):
                 existed = asyncio.run(administration.remove(url, app.name, app.code, force=force))
-            text = f"Removed the link of {app.name}." if existed else f"This database has no link of {app.name}."
+            removed = (
+                f"Removed the link of {app.name}. Any unfinished jobs, timers and workflow runs stay in the app. "
+                "To run them, serve it with --link off."
+            )
+            text = removed if existed else f"This database has no link of {app.name}."
             print_result({"removed": existed}, text, as_json=as_json)
             return
         if not status:

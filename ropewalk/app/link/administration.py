@@ -15,11 +15,11 @@ from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkState, followed_tables
 from ropewalk.app.link.database import LinkedDatabase, TableBusy, open_database
 from ropewalk.app.link.ddl import capture_function, installation_sql, removal_sql
-from ropewalk.app.link.freeze import freeze_sql
+from ropewalk.app.link.freeze import freeze_sql, writable_tables
 from ropewalk.app.link.left_behind import left_behind
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
 from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
-from ropewalk.app.link.take_back import check_taken_tables
+from ropewalk.app.link.take_back import check_taken_tables, has_taken_tables
 from ropewalk.app.registry import Registry
 from ropewalk.core.attention import STALLED_S
 from ropewalk.errors import Rejected
@@ -126,6 +126,13 @@ async def read_moved_to_newer(url: str, app: str, state: LinkState) -> list[str]
         outbox = LinkOutbox(database, link_schema(app))
         await outbox.read()
         return await outbox.moved_to_newer(state)
+
+
+async def read_taken_back(url: str, app: str, moved: Sequence[str]) -> list[str]:
+    """Return the moved tables that PostgreSQL has again, if the link was removed after a take-back."""
+    async with open_database(url) as database:
+        [[is_removed]] = await database.run(f"SELECT to_regclass('{link_schema(app)}.state') IS NULL")
+        return await writable_tables(database, moved) if is_removed and await has_taken_tables(database, app) else []
 
 
 async def move_problems(

@@ -29,6 +29,7 @@ from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, new_t
 from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
 from ropewalk.app.link.start_checks import local_links
+from ropewalk.app.link.unfinished_work import report_unfinished_work
 from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import RopewalkError, sentence
@@ -76,7 +77,7 @@ async def wait_for_own_link(url: str, node: Node) -> None:
 
 class _OutboxRelay:
     def __init__(self, node: Node, tables: Mapping[str, FollowedTable]) -> None:
-        self._app, self._tables = node.name, tables
+        self._node, self._app, self._tables = node, node.name, tables
         self._now_ns = node.cluster.attention.now_ns
         self._current_ns, self._progress = self._now_ns(), begin_progress(node)
         self.catch_up = LinkCatchUp(node, self._progress)
@@ -104,7 +105,14 @@ class _OutboxRelay:
         yield from self._unfrozen.values()
 
     def note_failure(self, error: RopewalkError) -> None:
-        if isinstance(error, NotLinked):
+        if isinstance(error, NotLinked) and any(link.cursor.token for link in local_links(self._node)):
+            action = (
+                "If you have taken a table back, stop the app now: its commands no longer reach that table. To keep "
+                "the app without a link, start with --link off. Otherwise check --link, or run `ropewalk link "
+                "MODULE:APP URL --resume`."
+            )
+            self._note_outage("has stopped.", "The database has no outbox for this app any more.", action)
+        elif isinstance(error, NotLinked):
             self._note_outage("can't start.", str(error))
         else:
             reason = "It has lost its connection to PostgreSQL, or a request has failed."
@@ -139,6 +147,8 @@ class _OutboxRelay:
             if agrees and await self._check_tables(outbox):
                 await self._report_unfit(outbox)
                 await self._relay_for(outbox, _CHECK_S)
+                if self._receiver.moved_sources:
+                    await report_unfinished_work(self._node, outbox)
             else:
                 await asyncio.sleep(_CHECK_S)
             before = outbox.head

@@ -44,6 +44,8 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
     # A cluster's replica may merely lag. There, and if PostgreSQL is down, the relay stops the commands instead.
     if url and machine.is_only_replica and machine.place.partition == 0:
         await _check_current(machine, url)
+    if url:
+        await _check_not_taken_back(machine, url)
     checked = [each for each in tables if not code.tables[each.name].accepts_stale]
     if checked and (reason := await _obstacle(machine, checked, url)):
         names = ", ".join(each.name for each in checked)
@@ -68,6 +70,22 @@ async def _check_current(machine: AppMachine, url: str) -> None:
         raise Rejected(
             f"{machine.name} can't start: {', '.join(moved)} has moved from PostgreSQL to newer data than this, "
             f"which {'is an older copy' if link.cursor.token else 'is empty or was never linked'}. {OUTDATED}"
+        )
+
+
+async def _check_not_taken_back(machine: AppMachine, url: str) -> None:
+    from ropewalk.app.link.administration import read_taken_back
+
+    owned = {name for name, each in machine.code.tables.items() if not each.follows}
+    moved = [each.source for name, each in stored_link(machine.store).tables.items() if name in owned]
+    taken = list[str]()
+    with suppress(NotAccepted, Rejected, TimeoutError):
+        async with asyncio.timeout(_ANSWER_S):
+            taken = await read_taken_back(url, machine.name, moved) if moved else []
+    if taken:
+        raise Rejected(
+            f"{machine.name} can't start: {', '.join(taken)} was taken back to PostgreSQL, and the link was removed. "
+            "Commands would change only the app's stale copy. To run the app all the same, start with --link off."
         )
 
 

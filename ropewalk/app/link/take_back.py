@@ -1,7 +1,7 @@
-"""The check that an app has not changed a table after users took it back from its mirror.
+"""The records of tables that users took back from a mirror, and the check that the app has not changed them since.
 
 Not given:  changes that never reached the mirror, and mirrors that the link's role can't read.
-Checked by: tests/app/sql/test_write_guard.py
+Checked by: tests/app/sql/test_write_guard.py, tests/app/link/test_take_back.py
 """
 
 from typing import Final
@@ -14,11 +14,20 @@ _IS_READABLE: Final = (
     "relkind = 'r' AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(oid, 'SELECT')"
 )
 _NAME: Final = "concat(relnamespace::regnamespace, '.', quote_ident(relname))"
+_RECORDS: Final = f"SELECT {_NAME} FROM pg_class WHERE relname = '{TAKEN}' AND {_IS_READABLE}"
+
+
+async def has_taken_tables(database: LinkedDatabase, app: str) -> bool:
+    """Return True if `_ropewalk_assert_complete` has accepted a table of the app."""
+    for [records] in await database.run(_RECORDS):
+        if (app,) in await database.run(f"SELECT app FROM {records}"):
+            return True
+    return False
 
 
 async def check_taken_tables(database: LinkedDatabase, app: str) -> None:
     """Raise Rejected if a mirrored table has changed since `_ropewalk_assert_complete` accepted it."""
-    for [records] in await database.run(f"SELECT {_NAME} FROM pg_class WHERE relname = '{TAKEN}' AND {_IS_READABLE}"):
+    for [records] in await database.run(_RECORDS):
         taken = await database.run(
             f"SELECT app, oid, {_NAME}, row_versions, transaction_id "
             f"FROM {records} JOIN pg_class ON oid = relation WHERE {_IS_READABLE}"

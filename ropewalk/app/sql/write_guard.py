@@ -5,7 +5,7 @@ whole row to change an added column. They name no column, so they are never in t
 
 Promise:    a change of mirrored values is refused, or recorded in `EDITS`, which causes a copy.
 Not given:  writes that fire no triggers, such as those of logical replication.
-Checked by: tests/app/sql/test_write_guard.py
+Checked by: tests/app/sql/test_write_guard.py, tests/app/link/test_take_back.py
 """
 
 from collections.abc import Mapping, Sequence
@@ -28,6 +28,8 @@ ASSERT_COMPLETE: Final = "_ropewalk_assert_complete"
 TAKEN: Final = "_ropewalk_taken"
 """One row for each table that `ASSERT_COMPLETE` has accepted, with its `ROW_VERSIONS` at that time."""
 ROW_VERSIONS: Final = "(count(*), sum(xmin::text::bigint))::text"
+WORK_LOCK: Final = "hashtext('ropewalk.unfinished_work')"
+"""With the hash of a link's schema, the advisory lock that `link.unfinished_work` answers."""
 
 GUARD_TRIGGERS: Final = {
     # AFTER, since an upsert may only update an added column.
@@ -66,11 +68,48 @@ BEGIN
 END
 """
 
+_AWAIT_WORK: Final = f"""
+DECLARE
+    app_name text := (SELECT app FROM {STATUS});
+    plain text := left(regexp_replace(lower(app_name), '[^a-z0-9_]', '_', 'g'), 40);
+    link text := (SELECT nspname FROM pg_namespace n JOIN pg_class ON relnamespace = n.oid AND relname = 'state'
+        WHERE nspname ~ concat('^ropewalk_link_', plain, CASE WHEN plain <> app_name THEN '_[0-9a-f]{{8}}' END, '$'));
+    deadline timestamptz := clock_timestamp() + timeout;
+    asked timestamptz := clock_timestamp();
+    override text := 'To abandon the work, or to keep the app running for it, begin the transaction with: '
+        'SET LOCAL ropewalk.unfinished_work = ''ignore''';
+    unfinished text;
+    calls bigint;
+BEGIN
+    WHILE link IS NOT NULL AND current_setting('ropewalk.unfinished_work', true) IS DISTINCT FROM 'ignore' LOOP
+        EXECUTE format('SELECT CASE WHEN coalesce(cardinality(moved_sources), 0) = 0 THEN '''' '
+            'WHEN work_counted_at > $1 THEN unfinished_work END, '
+            '(SELECT count(*) FROM %1$I.outbox WHERE kind = ''call'') FROM %1$I.state', link)
+        INTO unfinished, calls USING asked;
+        IF calls > 0 THEN
+            unfinished := 'calls in the outbox: ' || calls;
+            asked := clock_timestamp();
+        END IF;
+        EXIT WHEN unfinished = '';
+        IF clock_timestamp() > deadline THEN
+            IF unfinished IS NULL THEN
+                RAISE 'The link of % is stopped or behind, so the app may have unfinished work.', app_name
+                USING HINT = 'Run the app with its link and mirror, check its /health, and try again. ' || override;
+            END IF;
+            RAISE '% has unfinished work (%).', app_name, unfinished
+            USING HINT = 'Keep the app running until it is done, and try again. `ropewalk job` and '
+                '`ropewalk workflow` list, retry and cancel jobs and runs. ' || override;
+        END IF;
+        PERFORM pg_advisory_xact_lock_shared({WORK_LOCK}, hashtext(link)), pg_sleep(0.1);
+    END LOOP;
+END;
+"""
+"""The block that waits until the app has no unfinished work. It finds the schema that `link_schema` names."""
+
 ASSERT_COMPLETE_BODY: Final = f"""
 DECLARE
-    began timestamptz := clock_timestamp();
-    -- The mirror must advance, even if the app's clock is ahead.
-    needed timestamptz := greatest(began, (SELECT as_of FROM {STATUS})) + interval '2 s';
+    began timestamptz;
+    needed timestamptz;
     versions text := format('SELECT {ROW_VERSIONS} FROM %s', mirrored);
     own_name text := (SELECT relname FROM pg_class t JOIN pg_constraint ON conrelid = t.oid
         WHERE t.oid = mirrored AND conname = '{MARK}' AND pg_table_is_visible(t.oid));
@@ -83,6 +122,10 @@ BEGIN
     ELSIF current_setting('transaction_isolation') <> 'read committed' THEN
         RAISE 'This transaction can''t see the mirror advance. Use READ COMMITTED.';
     END IF;
+    {_AWAIT_WORK}
+    began := clock_timestamp();
+    -- The mirror must advance, even if the app's clock is ahead.
+    needed := greatest(began, (SELECT as_of FROM {STATUS})) + interval '2 s';
     EXECUTE versions INTO earlier;
     WHILE NOT EXISTS (SELECT FROM {STATUS} WHERE as_of > needed) OR EXISTS (SELECT FROM {EDITS}) LOOP
         IF clock_timestamp() > began + timeout THEN
