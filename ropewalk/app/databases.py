@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from ropewalk.app.following.messages import followed_tables
 from ropewalk.app.registry import APP_CODE, Registry
+from ropewalk.app.transactions.link_gate import LinkLease
 from ropewalk.errors import Rejected, invalid
 from ropewalk.runtime.extensions import ADDED_LEADER_TASKS, START_CHECK, WHILE_OPEN, extend
 from ropewalk.runtime.service import Service
@@ -110,7 +111,7 @@ def _with_link(service: Service, address: str) -> Service:
 
 def _linked_machine(build: Callable[..., Any], *arguments: object) -> Any:
     machine = build(*arguments)
-    machine.has_link = True
+    machine.link_lease = LinkLease()
     return machine
 
 

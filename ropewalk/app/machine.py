@@ -58,7 +58,7 @@ from ropewalk.app.store.schema import (
 )
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import INBOX
-from ropewalk.app.transactions.link_gate import OUTDATED, begin_term, stored_gate
+from ropewalk.app.transactions.link_gate import OUTDATED, LinkLease, remove_gate, stored_gate
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.chain import Position
@@ -84,8 +84,8 @@ class AppMachine(AppState, ReportingMachine):
     tick_ns = 1
     """The time that `CommitClock` puts between ordered effects. It is 0 in `App.test`, whose time stands."""
 
-    has_link = False
-    """True on a node that was started with the app's link."""
+    link_lease: LinkLease | None = None
+    """Set on a node that was started with the app's link."""
 
     last_event_at_start: int | None = None
     """The number of the last event that earlier code may have published: see `background.event_deploys`."""
@@ -177,9 +177,11 @@ class AppMachine(AppState, ReportingMachine):
         if not evaluation.is_routine and not is_frozen:
             evaluation.migrate(self.schema, needed)
         is_paused |= time_ns < self.feed.readers.slowed_until_ns or self.held_ns is not None
-        if new_terms:
+        if new_terms and self.link_lease:
+            self.link_lease.begin_term()
+        elif new_terms and not self.is_draining:
             # An offline split has no link, but is a part of the outage.
-            begin_term(evaluation.store, time_ns, has_link=self.has_link or self.is_draining)
+            remove_gate(evaluation.store)
         evaluation.run_due(new_terms=new_terms, is_paused=self.is_draining or is_paused)
         return evaluation
 
@@ -188,7 +190,7 @@ class AppMachine(AppState, ReportingMachine):
     ) -> LeaderState:
         scheduler = QueueScheduler(self.store, self._queue_start, is_new_term=is_new_term, time_ns=time_ns)
         locking = None
-        if self.has_link:
+        if self.link_lease:
             execute = partial(_execute_if_current, execute)
         if self.place.partitions > 1:
             coordinator = LockCoordinator(self.store, self.placement, self._replica, self.contention)
@@ -207,7 +209,7 @@ class AppMachine(AppState, ReportingMachine):
             self.meter,
             self._default_timeout_s,
             self._reroutes,
-            self.has_link,
+            self.link_lease,
         )
 
     def discard_waiters(self) -> None:

@@ -143,11 +143,14 @@ class QueryRunner:
 
     def _may_be_renewed(self, expired_ns: dict[int, int], moment: Moment | None) -> bool:
         """Return True unless each log that could renew an expired row has passed the row's time."""
-        # A linked app's hold begins only with the first record after its outage.
-        linked_ns = stored_gate(self._state.store).time_ns
-        if linked_ns and any(linked_ns < until_ns <= self._state.time_ns for until_ns in expired_ns.values()):
-            return True
         states = {0: self._state} if moment is None else {each: moment.state_of(each) for each in moment.consulted}
+        # A linked app's hold begins only with the first record after its lease.
+        linked_ns = stored_gate(self._state.store).time_ns
+        for owner, until_ns in expired_ns.items() if linked_ns else ():
+            if linked_ns < until_ns <= self._state.time_ns:
+                return True
+            if isinstance(local := states.get(owner), AppState) and 0 < stored_gate(local.store).time_ns < until_ns:
+                return True
         return any(
             state is not None and (number == owner or state.has_waiters) and state.time_ns < until_ns
             for owner, until_ns in expired_ns.items()

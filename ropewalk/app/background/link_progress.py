@@ -30,15 +30,14 @@ class RelayProgress:
     def __init__(self) -> None:
         self.current_s, self.progressed_s = -math.inf, asyncio.get_running_loop().time()
 
-    @property
-    def stalls_at_s(self) -> float:
-        """The time from which deadlines no longer wait for the link, unless it progresses."""
-        return self.progressed_s + _STALLED_S
+    def note(self) -> None:
+        """Take note of progress."""
+        self.progressed_s = asyncio.get_running_loop().time()
 
     @property
     def has_stalled(self) -> bool:
         """True if deadlines no longer wait for the link."""
-        return asyncio.get_running_loop().time() >= self.stalls_at_s
+        return asyncio.get_running_loop().time() >= self.progressed_s + _STALLED_S
 
 
 _PROGRESS: Final = WeakKeyDictionary[LocalPartition, RelayProgress]()

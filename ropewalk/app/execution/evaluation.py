@@ -45,7 +45,7 @@ from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.history import record_versions
 from ropewalk.app.transactions.inbox import ORDERED
-from ropewalk.app.transactions.link_gate import pass_time
+from ropewalk.app.transactions.link_gate import LinkLease
 from ropewalk.app.transactions.queue import due_ns_of
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import CURRENT, Deferred, Transaction
@@ -177,7 +177,7 @@ class LeaderState(msgspec.Struct, frozen=True):
     meter: LoadMeter
     default_timeout_s: Callable[[], float]
     reroutes: Callable[[Call, int], bool]
-    has_link: bool = False
+    link_lease: LinkLease | None = None
 
 
 class AppEvaluation:
@@ -232,6 +232,8 @@ class AppEvaluation:
         # An enqueued command that ends the process can be found only if it runs after it was logged.
         if self.is_full or (self._queue_start and queue.due_ns_of(self._queue_start) <= time_ns):
             return False
+        if (lease := self._leader.link_lease) and time_ns > lease.until_ns:
+            return False
         self.time_ns = max(self.time_ns, time_ns)
         return True
 
@@ -262,8 +264,8 @@ class AppEvaluation:
     def run_due(self, *, new_terms: int, is_paused: bool) -> None:
         """Run the enqueued commands that the scheduler selects."""
         scheduler = self._leader.scheduler
-        if self._leader.has_link:
-            scheduler.held_ns = pass_time(self.store, self.time_ns)
+        if (lease := self._leader.link_lease) and not self._leader.applied.topology.is_dormant:
+            scheduler.held_ns = lease.pass_time(self.store, self.time_ns, ends_record=False)
         for task in scheduler.due(self, new_terms=new_terms, is_paused=is_paused):
             self.run_enqueued(task)
         if name := scheduler.crashed:
@@ -403,8 +405,8 @@ class AppEvaluation:
     def encoded(self) -> bytes:
         """Return the record's results. Raises as `check_reads` does."""
         self._runner.end_record()
-        if self._leader.has_link:
-            self._leader.scheduler.held_ns = pass_time(self.store, self.time_ns)
+        if (lease := self._leader.link_lease) and not self._leader.applied.topology.is_dormant:
+            self._leader.scheduler.held_ns = lease.pass_time(self.store, self.time_ns, ends_record=True)
         self._queue_start, sleeps = self._leader.scheduler.end_record(self, self._first_enqueued)
         self.is_routine &= not sleeps
         if self.with_history and self._leader.applied.expires_versions and self._leader.applied.held_ns is None:

@@ -203,7 +203,7 @@ class LinkReceiver:
         return InvalidEntry(f"An entry of the outbox for {name[:64]!r} was dropped. {problem}")
 
     async def _wait_for_commands(self) -> None:
-        if self._catch_up and self._catch_up.is_active:
+        if self._catch_up:
             await self._catch_up.wait_for_commands()
             return
         names = [name for name, each in self._code.commands.items() if not each.is_internal]
@@ -243,6 +243,8 @@ class LinkReceiver:
         call = Call(LINK_STEP, msgspec.json.encode(step))
         reply, _ = await send_built_in(self._node, call, NO_ID, None, self._node.partitions[0])
         self.state = msgspec.json.decode(reply, type=LinkState)
+        if self._catch_up:
+            self._catch_up.note_link(self.state.stored)
 
 
 async def end_link(node: Node) -> None:

@@ -32,7 +32,7 @@ from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.link.unfinished_work import report_unfinished_work
 from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import STALLED_S, Finding
-from ropewalk.errors import RopewalkError, sentence
+from ropewalk.errors import Rejected, RopewalkError, sentence
 from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.node import Node
 
@@ -49,16 +49,15 @@ async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) ->
     """Relay an app's outbox until this is cancelled."""
     relay = _OutboxRelay(node, tables)
     with node.cluster.attention.watching(relay.findings):
-        async with background_tasks(relay.catch_up.supervise(_CHECK_S)):
+        async with background_tasks(relay.catch_up.renew_leases(), relay.catch_up.confirm_calls()):
             while True:
                 try:
-                    await relay.begin_catch_up()
+                    await relay.catch_up.renew_all()
                     async with open_database(url) as database:
                         await relay.run(LinkOutbox(database, link_schema(node.name)))
                 except RopewalkError as error:
                     relay.note_failure(error)
-                    if isinstance(error, NotLinked):
-                        await relay.catch_up.end()
+                    relay.catch_up.has_stopped |= isinstance(error, NotLinked)
                 await asyncio.sleep(_CHECK_S)
 
 
@@ -103,6 +102,7 @@ class _OutboxRelay:
             if source.risk:
                 yield Finding.from_text("link", f"{self._app}/{name}", source.risk)
         yield from self._unfrozen.values()
+        yield from self.catch_up.findings()
 
     def note_failure(self, error: RopewalkError) -> None:
         if isinstance(error, NotLinked) and any(link.cursor.token for link in local_links(self._node)):
@@ -127,21 +127,18 @@ class _OutboxRelay:
             LOG.warning("%s", text)
             self._logged = text
 
-    async def begin_catch_up(self) -> None:
-        if self.catch_up.is_active:
-            # It refuses nodes that know no gate.
-            await self._receiver.read()
-            await self.catch_up.begin()
-
     async def run(self, outbox: LinkOutbox) -> None:
         await outbox.read()
-        await self._receiver.read()
+        try:
+            await self._receiver.read()
+        except Rejected:
+            self.catch_up.has_stopped = True
+            raise
         self._owes_batch |= bool(self._receiver.moved_sources)
         functions, are_stored = [capture_function(outbox.schema, each) for each in self._tables.values()], False
         while True:
             agrees = await self._agree(outbox)
-            if not agrees:
-                await self.catch_up.end()
+            self.catch_up.has_stopped = not agrees
             are_stored = agrees and (are_stored or await outbox.store_tables(functions, self._receiver.moved_sources))
             await self._check_freezes(outbox)
             if agrees and await self._check_tables(outbox):
@@ -240,9 +237,9 @@ class _OutboxRelay:
         clock = asyncio.get_running_loop().time
         ends_s = clock() + duration_s
         while clock() < ends_s and not self._receiver.state.uncopied:
-            asked_s, age_s = clock(), await outbox.oldest_age_s()
+            asked_s, asked_ns, age_s = clock(), self.catch_up.now_ns(), await outbox.oldest_age_s()
             if age_s is None or 0 < age_s < asked_s - self.catch_up.began_s:
-                await self.catch_up.run_timers_before(None)
+                await self.catch_up.advance(asked_ns - int((age_s or 0) * 1e9))
             self._progress.current_s = asked_s - (age_s or 0)
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
             # Even an empty batch exposes a later restore to a time before a copy or a move.
@@ -269,6 +266,7 @@ class _OutboxRelay:
             return False
         await self._receiver.deliver(outbox.head.batch, outbox.head.token, entries)
         await outbox.acknowledge()
+        self.catch_up.note_batch(entries)
         return True
 
     async def _has_catalog_changed(self, outbox: LinkOutbox) -> bool:

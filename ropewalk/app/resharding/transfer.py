@@ -18,7 +18,17 @@ import msgspec
 from ropewalk.app.locking.lock_messages import PART_BYTES
 from ropewalk.app.resharding.shares import ShareRule, Shares
 from ropewalk.app.store.keys import END
-from ropewalk.app.store.schema import COUNTS, NO_ROUTES, ORIGIN, PREFIX_BYTES, REWRITTEN, ROUTES, SCHEMA, TIMER_HOLD
+from ropewalk.app.store.schema import (
+    COUNTS,
+    LINK_GATE,
+    NO_ROUTES,
+    ORIGIN,
+    PREFIX_BYTES,
+    REWRITTEN,
+    ROUTES,
+    SCHEMA,
+    TIMER_HOLD,
+)
 from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.reply_store import ReplyStore
 
@@ -95,7 +105,8 @@ class ShareCopy(msgspec.Struct, array_like=True):
         if shares.before.partitions == 1:
             store.put(ROUTES, NO_ROUTES)
         counts = [COUNTS + prefix for prefix, rule in shares.rules.items() if rule is ShareRule.REPLICATED]
-        common = [(key, value) for key in (SCHEMA, ORIGIN, ROUTES, TIMER_HOLD, *counts) if (value := store.get(key))]
+        common_keys = SCHEMA, ORIGIN, ROUTES, TIMER_HOLD, LINK_GATE, *counts
+        common = [(key, value) for key in common_keys if (value := store.get(key))]
         for prefix, moved in self.moved.items():
             store.put(COUNTS + prefix, b"%d" % (int(store.get(COUNTS + prefix) or 0) - sum(moved.values())))
         for child in shares.children:

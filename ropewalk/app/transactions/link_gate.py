@@ -1,7 +1,8 @@
 """The gate through which a link's relay holds a partition's queue, or stops its commands.
 
-A new leader with a link holds the queue at the time of the last record, since calls from after it may wait in
-PostgreSQL. `link.catch_up` moves that time forward, and ends the hold. Without a relay, the hold lapses.
+A leader with a link runs its queue only up to the watermark of `link.catch_up`, since later calls may wait in
+PostgreSQL. It keeps that lease in memory, so a renewal writes nothing. Once the clock has passed the lease, records
+store a hold. A new leader holds at the time of the last record. Without a relay, the hold lapses.
 
 A row that has expired after the held time may yet be renewed by such a call. So enqueued commands still see it, and
 all other calls that meet it are deferred.
@@ -21,7 +22,10 @@ from ropewalk.app.transactions.seeds import time_of
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 
 SET_GATE: Final = "ropewalk.link_gate"
-HOLD_LEASE_S: Final = 30
+HOLD_NS: Final = 30 * 10**9
+
+_GAP_NS_MAX: Final = 2 * 10**9
+"""A held queue writes more often than this. A longer gap is the leader's own outage, and no wait for the relay."""
 
 OUTDATED: Final = (
     "Check the folder or URL in --engine, or restore the latest backup. To go on with this data and lose the later "
@@ -35,16 +39,16 @@ class LinkGate(msgspec.Struct, array_like=True):
     time_ns: int = 0
     held_until_ns: int = 0
     is_agreed: bool = False
-    """True once the relay has found all partitions held, and none at a later time."""
+    """True once the relay has set the time, so no partition is far ahead of it."""
     is_outdated: bool = False
     """True if a table has moved from PostgreSQL to newer data than this."""
+    overtaken_ns: int = 0
+    """The last time at which timers ran without waiting for the link."""
 
 
 class GateChange(msgspec.Struct, frozen=True):
-    """A request that ends a hold, or renews it and may move it to `time_ns`. It never begins one."""
+    """A request for a record, which stores the leader's lease. It may also stop or allow commands."""
 
-    holds: bool
-    time_ns: int = 0
     is_outdated: bool | None = None
 
 
@@ -56,35 +60,59 @@ def stored_gate(store: Readable) -> LinkGate:
     return _GATES.decode(stored) if (stored := store.get(LINK_GATE)) else LinkGate()
 
 
-def begin_term(store: Overlay, time_ns: int, *, has_link: bool) -> None:
-    """Hold the queue if the last leader had a link too. A leader without one removes the gate."""
-    if (gate := stored_gate(store)).time_ns:
-        # An agreed hold stays so: a crash loop is noticed only if its command runs in a term's first record.
-        gate.held_until_ns = 0 if store.get(TIMER_HOLD) else time_ns + HOLD_LEASE_S * 10**9
-        store.writes[LINK_GATE] = msgspec.msgpack.encode(gate) if has_link else b""
+class LinkLease:
+    """A leader's permission to run its queue up to `until_ns`."""
+
+    def __init__(self) -> None:
+        self.until_ns = self._overtaken_ns = self._waited_ns = self._passed_ns = 0
+
+    def renew(self, until_ns: int, overtaken_ns: int) -> None:
+        """Take the relay's watermark, and its `LinkGate.overtaken_ns`."""
+        self.until_ns, self._overtaken_ns = max(self.until_ns, until_ns), max(self._overtaken_ns, overtaken_ns)
+        self._waited_ns = 0
+
+    def begin_term(self) -> None:
+        """Hold the queue until the next renewal."""
+        self.until_ns = self._waited_ns = 0
+
+    def pass_time(self, store: Overlay, time_ns: int, *, ends_record: bool) -> int | None:
+        """Store the gate as of a record's time. Return the time at which the queue is held, if it is."""
+        gate = stored_gate(store)
+        # A crash loop is noticed only if its command runs in a term's first record. So a hold moves only at the end
+        # of a record, and stays agreed in the next term.
+        may_move = ends_record or not gate.held_until_ns
+        is_open = time_ns <= self.until_ns or not gate.time_ns or bool(store.get(TIMER_HOLD))
+        if not is_open:
+            self._waited_ns += min(max(time_ns - self._passed_ns, 0), _GAP_NS_MAX)
+            if is_open := self._waited_ns >= HOLD_NS:
+                self._overtaken_ns = time_ns
+        self._passed_ns = time_ns
+        if is_open and may_move:
+            gate.time_ns, gate.held_until_ns, gate.is_agreed = max(gate.time_ns, time_ns), 0, False
+        else:
+            gate.held_until_ns = time_ns + HOLD_NS
+            if self.until_ns and may_move:
+                gate.time_ns, gate.is_agreed = max(gate.time_ns, self.until_ns), True
+        gate.overtaken_ns = max(gate.overtaken_ns, self._overtaken_ns)
+        store.writes[LINK_GATE] = msgspec.msgpack.encode(gate)
+        return gate.time_ns if gate.held_until_ns else None
 
 
-def pass_time(store: Overlay, time_ns: int) -> int | None:
-    """Return the time at which the queue is held. If it isn't, store the record's time, and return None."""
-    if time_ns < (gate := stored_gate(store)).held_until_ns:
-        return gate.time_ns
-    store.writes[LINK_GATE] = msgspec.msgpack.encode(LinkGate(time_ns, is_outdated=gate.is_outdated))
-    return None
+def remove_gate(store: Overlay) -> None:
+    """Begin the term of a leader without a link."""
+    if store.get(LINK_GATE):
+        store.writes[LINK_GATE] = b""
 
 
 def set_gate(transaction: Transaction, json: bytes, _: bool) -> bytes:
-    """Run the command `SET_GATE`, and return the held time, or 0."""
+    """Run the command `SET_GATE`."""
     if transaction.caller is not None:
         raise Refuse("may_not", "Only the link holds the queue.", 403)
     change, gate = msgspec.json.decode(json, type=GateChange), stored_gate(transaction.store)
-    is_held = change.holds and transaction.time_ns < gate.held_until_ns
-    gate.held_until_ns = transaction.time_ns + HOLD_LEASE_S * 10**9 if is_held else 0
-    if is_held and change.time_ns:
-        gate.time_ns, gate.is_agreed = max(gate.time_ns, change.time_ns), True
     if change.is_outdated is not None:
         gate.is_outdated = change.is_outdated
     transaction.store.writes[LINK_GATE] = msgspec.msgpack.encode(gate)
-    return b"%d" % (gate.time_ns if is_held else 0)
+    return b"0"
 
 
 def queue_time_ns(transaction: Transaction) -> int:
@@ -99,7 +127,7 @@ def outlives(transaction: Transaction, until_ns: int) -> bool:
         return False
     if gate.is_agreed and time_of(transaction.seed):
         return True
-    raise Deferred("A row has expired during an outage, and earlier calls may still wait in PostgreSQL.")
+    raise Deferred("A row has expired while the link is behind, and earlier calls may still wait in PostgreSQL.")
 
 
 def _holding_gate(transaction: Transaction) -> LinkGate | None:

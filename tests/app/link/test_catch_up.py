@@ -1,23 +1,26 @@
-"""The order of linked commands, timers and expiry after an outage."""
+"""The order of linked commands, timers and expiry when the link falls behind."""
 
 import asyncio
 import time
-from contextlib import suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from datetime import datetime, timedelta
 
 import msgspec
+import psycopg
 import pytest
 
 from ropewalk import App
 from ropewalk.app.background import event_delivery, link_progress
 from ropewalk.app.cross_partition import queries
+from ropewalk.app.link import catch_up
 from ropewalk.app.link.start_checks import local_links
+from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import LINK_GATE
-from ropewalk.app.transactions.link_gate import LinkGate, stored_gate
+from ropewalk.app.transactions.link_gate import LinkGate, LinkLease, stored_gate
 from ropewalk.app.transactions.transaction import Deferred
-from ropewalk.errors import Bug, RopewalkError
+from ropewalk.errors import Bug, NotAccepted, RopewalkError
 from ropewalk.runtime.online_split import SPLITTER, SplitRequest
-from ropewalk.storage.memory import MemoryEngine
+from ropewalk.storage.memory import MemoryEngine, MemoryLog
 from tests.app.link.rentals import Customer
 from tests.app.test_export import run
 from tests.waiting import until
@@ -87,24 +90,67 @@ def shop(team):
     return team
 
 
+class Clock:
+    minutes = 0
+
+    def __call__(self):
+        return time.time_ns() + self.minutes * 60 * 10**9
+
+
+async def hold_seats(node, split_into=0):
+    """Make holds that end after 10 to 40 minutes."""
+    await until(lambda: any(link.cursor.batch for link in local_links(node)))
+    for seat in range(1, 5):
+        await hold.call(seat)
+    if split_into:
+        await SPLITTER.of(node.service)(node).begin(SplitRequest(split_into), None)
+        await until(lambda: [each.resharder.is_active for each in machines(node)] == [False] * split_into)
+
+
+def pay_seats(team):
+    with team.connection.transaction():
+        for order, seat, minute in ("a", 1, 5), ("b", 2, 25), ("c", 3, 26):
+            pay.enqueue_in(team.connection, order, seat)
+            # A deletion waits for the earlier commands.
+            team(f"DELETE FROM customer WHERE id = {seat}")
+            later = f"created_at = now() + '{minute} min' WHERE created_at <= clock_timestamp()"
+            team(f"UPDATE ropewalk_link_seats.outbox SET {later}")
+
+
+def machines(node):
+    return [each.partition.machine for each in node.replicas]
+
+
+def is_held(node):
+    return all(stored_gate(each.store).held_until_ns for each in machines(node))
+
+
+def problems(node):
+    return " ".join(f"{each.problem} {each.reason}" for each in node.cluster.attention.entries())
+
+
 async def outage(team, partitions, *, splits=False, engine=None):
-    """Stop the app with holds that end after 10 to 40 minutes, pay some, and return how to reopen it in an hour."""
+    """Stop the app with holds, pay some, and return how to reopen it, by default in an hour."""
     engine = engine or MemoryEngine()
     async with app.open(engine, link=team.url, partitions=1 if splits else partitions) as node:
-        await until(lambda: any(link.cursor.batch for link in local_links(node)))
-        for seat in range(1, 5):
-            await hold.call(seat)
-        if splits:
-            await SPLITTER.of(node.service)(node).begin(SplitRequest(partitions), None)
-            await until(
-                lambda: [each.partition.machine.resharder.is_active for each in node.replicas] == [False] * partitions
-            )
-    for order, seat, minute in ("a", 1, 5), ("b", 2, 25), ("c", 3, 26):
-        pay.enqueue_in(team.connection, order, seat)
-        # A deletion waits for the earlier commands.
-        team(f"DELETE FROM customer WHERE id = {seat}")
-        team(f"UPDATE ropewalk_link_seats.outbox SET created_at = now() + '{minute} min' WHERE created_at < now()")
-    return lambda link: app.open(engine, link=link, clock_ns=lambda: time.time_ns() + 3_600 * 10**9)
+        await hold_seats(node, splits * partitions)
+    pay_seats(team)
+    return lambda link, clock=lambda: time.time_ns() + 3_600 * 10**9: app.open(engine, link=link, clock_ns=clock)
+
+
+@contextmanager
+def migration(team):
+    with psycopg.connect(team.url) as connection:
+        connection.execute("LOCK ropewalk_link_seats.state IN EXCLUSIVE MODE")
+        yield
+
+
+@contextmanager
+def database_down(team):
+    team.server.run(f"ALTER DATABASE {team.name} ALLOW_CONNECTIONS false")
+    team("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = user AND pid <> pg_backend_pid()")
+    yield
+    team.server.run(f"ALTER DATABASE {team.name} ALLOW_CONNECTIONS true")
 
 
 async def history_of(count):
@@ -121,6 +167,88 @@ async def test_calls_timers_and_expiry_keep_their_order_after_an_outage(shop, pa
     async with reopen(shop.url):
         assert await history_of(7) == IN_ORDER
         assert await held.call() == [1, 3]
+
+
+@pytest.mark.parametrize("cause", [nullcontext, migration, database_down], ids=["frozen", "migration", "down"])
+@pytest.mark.parametrize("split_into", [0, 4])
+async def test_a_running_app_keeps_the_order_when_its_link_falls_behind(shop, cause, split_into):
+    async with app.open(MemoryEngine(), link=shop.url, clock_ns=(clock := Clock())) as node:
+        await hold_seats(node, split_into)
+        with cause(shop):
+            pay_seats(shop)
+            clock.minutes = 60
+            await until(lambda: cause is nullcontext or is_held(node))
+        assert await history_of(7) == IN_ORDER
+        assert "overtaken" not in problems(node)
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+async def test_a_start_just_before_the_deadlines_keeps_the_order(shop, partitions):
+    reopen = await outage(shop, partitions)
+    with ExitStack() as backlog:
+        backlog.enter_context(migration(shop))
+        async with reopen(shop.url, clock := Clock()) as node:
+            await until(lambda: all(each.link_lease.until_ns for each in machines(node)))
+            clock.minutes = 60
+            await until(lambda: is_held(node))
+            backlog.close()
+            assert await history_of(7) == IN_ORDER
+
+
+@pytest.mark.parametrize(("partitions", "failing"), [(1, [0]), (4, [1, 2])])
+async def test_partitions_that_cannot_write_for_a_time_keep_the_order(shop, monkeypatch, partitions, failing):
+    async def append(log, payload):
+        if log in full:
+            refused.add(log)
+            raise NotAccepted("The disk is full.")
+        return await write(log, payload)
+
+    engine, write, full, refused = MemoryEngine(), MemoryLog.append, set(), set()
+    monkeypatch.setattr(MemoryLog, "append", append)
+    async with app.open(engine, link=shop.url, partitions=partitions, clock_ns=(clock := Clock())) as node:
+        await hold_seats(node)
+        full.update([(await engine.open("seats", each)).log for each in failing])
+        pay_seats(shop)
+        clock.minutes = 60
+        await until(lambda: refused == full)
+        full.clear()
+        assert await history_of(7) == IN_ORDER
+
+
+@pytest.mark.parametrize("bound", [(link_progress, "_STALLED_S"), (catch_up, "_OVERLOADED_S")])
+async def test_overtaken_calls_are_reported_even_after_a_restart(shop, monkeypatch, caplog, bound):
+    reopen = await outage(shop, 2)
+    [[first]] = shop("SELECT min(created_at) AT TIME ZONE 'UTC' FROM ropewalk_link_seats.outbox")
+    with monkeypatch.context() as patch:
+        patch.setattr(*bound, 0)
+        async with reopen(f"{shop.url}_missing") as node:
+            assert await history_of(4) == ["release"] * 4
+            await until(lambda: "no longer wait" in problems(node))
+    async with reopen(shop.url) as node:
+        await until(lambda: "overtaken" in problems(node))
+        for text in problems(node), caplog.text:
+            assert f"overtaken 3 of the linked calls of seats. The calls are from {first:%F %T} to" in text
+
+
+async def test_a_lease_lapses_into_a_hold_which_lapses_without_a_relay():
+    lease, store = LinkLease(), Overlay({})
+    lease.renew(10, 0)
+    times = 5, 10, *(second * 10**9 for second in range(3_600, 3_629))
+    assert [lease.pass_time(store, each, ends_record=True) for each in times] == [None, None, *[10] * 28, None]
+    assert stored_gate(store).overtaken_ns == times[-1]
+
+
+async def test_renewals_write_no_records(shop, monkeypatch):
+    # A slow machine must not let a lease lapse.
+    monkeypatch.setattr(catch_up, "TOLERANCE_NS", 300 * 10**9)
+    async with app.open(MemoryEngine(), link=shop.url) as node:
+        await hold_seats(node)
+        await until(lambda: not is_held(node))
+        await hold.call(9)
+        [machine] = machines(node)
+        gate, until_ns = stored_gate(machine.store), machine.link_lease.until_ns
+        await until(lambda: machine.link_lease.until_ns > until_ns + 4 * 10**8)
+        assert stored_gate(machine.store) == gate
 
 
 async def test_an_offline_split_during_the_outage_keeps_the_order(shop, tmp_path):
@@ -142,7 +270,7 @@ async def test_the_first_query_does_not_miss_a_row_that_a_waiting_call_renews(sh
 async def test_no_caller_takes_a_held_seat_while_the_database_is_awaited(shop, partitions):
     reopen = await outage(shop, partitions)
     async with reopen(f"{shop.url}_missing") as node:
-        await until(lambda: all(stored_gate(each.partition.machine.store).held_until_ns for each in node.replicas))
+        await until(lambda: is_held(node))
         await hold.call(9)
         for call in hold.using(deadline_s=0.2).call(1), held.using(deadline_s=0.2).call():
             with pytest.raises(RopewalkError):
@@ -190,3 +318,4 @@ async def test_a_fatal_call_that_reads_an_expired_row_becomes_a_dead_letter(shop
 
 async def test_a_stored_gate_is_read():
     assert stored_gate({LINK_GATE: b"\x94\x07\x09\xc2\xc3"}) == LinkGate(7, 9, is_agreed=False, is_outdated=True)
+    assert stored_gate({LINK_GATE: b"\x95\x07\x00\xc2\xc2\x05"}) == LinkGate(7, overtaken_ns=5)
