@@ -82,6 +82,8 @@ def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
         connection.execute(SEATS.insert(), [vars(Seat(tier, *values)) for tier in Tier])
     team("SET TimeZone = 'Asia/Tokyo'")
     with (app := team.link(tickets("seats")[0])).open(f"sqlite:{tmp_path}", link=team.url, partitions=2):
+        # The first batch follows the copy.
+        until_sync(lambda: team("SELECT batch FROM ropewalk_link_tickets.state") != [[0]], every_s=0.05)
         until_sync(lambda: not status(team, app).problems, every_s=0.05)
     app, sell = tickets(None)
     with app.open(f"sqlite:{tmp_path}", link=team.url, mirror=team.url):
