@@ -17,9 +17,9 @@ from tests.app.shop import APP, shop
 from tests.cli.running import running
 
 
-def rows(text, *, renamed=None, ignored=(), **notation):
+def rows(text, *, renamed=None, ignored=(), warn=lambda _: None, **notation):
     schema = _described(APP.code)["commands"]["register"]
-    reader = RowReader(schema, {}, renamed=renamed or {}, ignored=ignored, notation=Notation(**notation))
+    reader = RowReader(schema, {}, renamed=renamed or {}, ignored=ignored, notation=Notation(**notation), warn=warn)
     return list(reader.rows(text.splitlines(keepends=True)))
 
 
@@ -113,6 +113,13 @@ def test_a_malformed_array_is_refused():
 def test_a_row_that_is_cut_off_is_refused():
     assert "cut off" in rows("id,name,visits\na,Ada,1\nb,Be")[1].problem
     assert not any(row.problem for row in rows("id,name,visits\na,Ada\nb,Ben"))
+
+
+def test_short_rows_are_named():
+    warnings = []
+    rows("id,name,visits\na,Ada,1\n" + "b,Ben\n" * 11 + "c,Cy,\n", warn=warnings.append)
+    assert warnings[0].startswith("Line 3 has 2 of 3 cells.")
+    assert warnings[10:] == ["In all, 11 rows have too few cells."]
 
 
 def test_a_markdown_fence_is_not_a_row():

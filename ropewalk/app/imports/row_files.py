@@ -38,7 +38,7 @@ from ropewalk.errors import Rejected, abridged
 _HEADER_WITHIN: Final = 50
 """The most lines of titles and comments above the header of a CSV file."""
 
-_MERGES_SHOWN: Final = 10
+_LINES_SHOWN: Final = 10
 _DELIMITERS: Final = ",;\t|"
 _SPREADSHEETS: Final = ("PK\x03\x04", "ÐÏ\x11à")
 _TOTAL: Final = re.compile(r"(?i)(?:grand |sub-?)?(?:totals?|totale|totaal|sum|summe|gesamt):?")
@@ -250,12 +250,12 @@ class RowReader:
         )
         [dialect] = {each.dialect for each in notations.values()}
         is_exported = dialect == "export" or self._is_unmarked_export(header)
-        is_ragged, merges = False, 0
+        is_ragged, merges, short_rows = False, 0, 0
         for record in records(is_verbatim=dialect != "spreadsheet"):
             problem, is_short = record.problem, len(record.cells) <= max(columns)
             if dialect != "export" and (last := merged_through(record, given.delimiter, len(header))):
                 merges += 1
-                if merges <= _MERGES_SHOWN:
+                if merges <= _LINES_SHOWN:
                     self._warn(
                         f"Reading lines {record.line} to {last} as one row, but they look like several. If a quote "
                         'there is part of a value, put its cell in quotes, and write it twice ("").'
@@ -281,11 +281,19 @@ class RowReader:
                     yield Row(record.line, problem=problem)
                 else:
                     members = self._csv_members(record, header, names, notations)
+                    short_rows += is_short and is_ragged
+                    if is_short and is_ragged and short_rows <= _LINES_SHOWN:
+                        self._warn(
+                            f"Line {record.line} has {len(record.cells)} of {len(header)} cells. Reading the missing "
+                            "ones as empty."
+                        )
                     yield self._row(record.line, members, is_exported, is_verbatim_csv=dialect != "spreadsheet")
             except ValueError as error:
                 yield Row(record.line, problem=str(error))
-        if merges > _MERGES_SHOWN:
+        if merges > _LINES_SHOWN:
             self._warn(f"In all, {merges:,} rows look like several.")
+        if short_rows > _LINES_SHOWN:
+            self._warn(f"In all, {short_rows:,} rows have too few cells.")
 
     def _csv_members(
         self, record: CsvRecord, header: list[str], names: list[str | None], notations: Mapping[int, Notation]
