@@ -92,14 +92,16 @@ class PendingWork(msgspec.Struct):
         for runs in self.workflows:
             counts = ", ".join(f"{count:,} {state}" for state, count in runs.states.items())
             yield f"  {runs.service}, runs of {runs.workflow}: {counts}"
-        if not self.jobs and not self.webhooks:
+        # An empty queue that is paused must be resumed too.
+        jobs = [each for each in self.jobs if self.paused or each.running or each.waiting or each.delayed]
+        if not jobs and not self.webhooks:
             return
         yield (
             "These are paused. Their work may have been done after that time. Check it, then resume them:"
             if self.paused
             else "These run at the start, even if they ran after that time. --paused prevents that."
         )
-        for each in self.jobs:
+        for each in jobs:
             counts = f"{each.running:,} running, {each.waiting:,} waiting, {each.delayed:,} delayed"
             yield f"  {each.service}, jobs of {each.queue}: {counts}"
             if self.paused:

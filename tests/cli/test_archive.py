@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
+from ropewalk.cli.restored_work import PendingJobs, PendingWork
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.cli.archived_app import add, app, numbers
@@ -135,3 +136,8 @@ def test_a_checkpoint_file_is_stored_once_and_outlives_its_first_base(tmp_path):
 def test_a_wrong_option_is_refused(words, message, tmp_path):
     assert message in run(*words, "--engine", f"sqlite:{tmp_path}/new", code=2)
     assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.parametrize("is_paused", [True, False])
+def test_a_restore_lists_an_empty_queue_only_if_it_is_paused(is_paused):
+    assert any(PendingWork(is_paused, [PendingJobs("shop", "mail", 0, 0, 0)]).lines()) == is_paused
