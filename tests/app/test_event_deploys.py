@@ -57,6 +57,7 @@ async def run_both(code, engine, *, source_first=True, **options):
         (STATE, STATE.PAID, SWAPPED, "PAID in `data` would be read as NEW"),
         (AB, AB(1, 2), BA, "has moved"),
         (CHARGE, CHARGE(5), REFUND | CHARGE, "would be read as Refund"),
+        (FEE, FEE(1, 5), RENAMED_FEE, "`x` would be ignored"),
         (STATE, STATE.SENT, SWAPPED, ""),
         (STATE, STATE.PAID, GROWN, ""),
     ],

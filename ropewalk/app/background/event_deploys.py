@@ -3,8 +3,8 @@
 An event is JSON without types. So the stored parameters of its handler say how it was to be read.
 Nor does it say which upgrades its rows have had. So they are checked before their source stores a new one.
 
-Promise:    events are read only if a handler has a renumbered enum, a moved field or a wider union, or takes
-            rows that the deploy migrates.
+Promise:    events are read only if a handler has a renumbered enum, a moved or renamed field or a wider union,
+            or takes rows that the deploy migrates.
 Not given:  a check of sources that are not apps on this node, or of events that older nodes publish later.
 Checked by: tests/app/test_event_deploys.py
 """
@@ -163,12 +163,12 @@ def _misreadings(inbox: AppMachine, publisher: Partition) -> Iterator[tuple[str,
                 )
                 continue
             try:
-                values = handler.arguments_in(arguments)
+                handler.arguments_in(arguments)
             except Refuse:
                 # It becomes a dead letter, as it may have with the old code.
                 continue
             try:
-                changes.check(values)
+                changes.check_stored(handler.arguments, arguments)
             except Refuse as refusal:
                 yield handler.name, refusal.detail
 

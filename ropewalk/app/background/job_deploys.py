@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.app.calls.type_stamps import stamped_paths, table_stamps
+from ropewalk.app.calls.type_stamps import table_stamps
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
@@ -318,7 +318,7 @@ def _first_misfit(
         if problem := function.arguments.rows.problem(arguments, schema):
             return checked, problem
         try:
-            changes.check(function.arguments_in(arguments), stamped_paths(arguments))
+            changes.check_stored(function.arguments, arguments)
         except Refuse as refusal:
             return checked, refusal.detail
         checked += 1

@@ -22,10 +22,11 @@ from typing import Any, Final, cast, get_type_hints
 import msgspec
 
 from ropewalk.app.calls.functions import Command, Function, Options
+from ropewalk.app.calls.renamed_fields import rename_problem
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
 from ropewalk.app.calls.stored_results import stamped_result
-from ropewalk.app.calls.type_stamps import check_answer, migrated_answer
+from ropewalk.app.calls.type_stamps import check_answer, migrated_answer, renames_since
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import KEY_REUSED, RESULT_OUTDATED, value_in
@@ -46,7 +47,7 @@ from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
 from ropewalk.coordination.workflows.flow import Call, Child, Flow, GaveUp, this_step
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
-from ropewalk.core.json_layouts import Layout, spellings
+from ropewalk.core.json_layouts import Layout, decode_exactly, spellings
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
 
@@ -144,6 +145,10 @@ class _AppFlow(Flow):
                 check_answer(run.answer_types[name], value, upgraded, code)
             except Refuse as refusal:
                 raise run.misread(f"{unreadable} {refusal.detail}") from None
+            if problem := _lost_answer_field(
+                codec, code, run.answer_types[name], msgspec.Raw(json) if json else answer
+            ):
+                raise run.misread(f"{unreadable} {problem}")
             if (self.id, name) in TYPED_ANSWERS.copy() and _has_untyped_parts(codec) and is_json_data(value):
                 warn_once(
                     f"`flow.wait` ({user_line()}) returns its answer as JSON data, such as text for a Decimal. Pass "
@@ -152,6 +157,13 @@ class _AppFlow(Flow):
             return value
 
         return read
+
+
+def _lost_answer_field(codec: Codec, code: Registry, stamp: bytes, answer: object) -> str:
+    if not (renames := renames_since(stamp, codec)):
+        return ""
+    data, rows = decode_exactly(to_json(answer)), {each.row_type for each in code.tables.values()}
+    return rename_problem(data, lambda each: codec.load(to_json(each)), layout_of(codec.type), renames, rows)
 
 
 def _as_step(function: Any, run: replay.Replay) -> Any:

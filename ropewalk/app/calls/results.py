@@ -16,9 +16,10 @@ from uuid import UUID
 
 import msgspec
 
-from ropewalk.app.calls.type_stamps import TypeStamp
-from ropewalk.app.rows.codec import MARK, TAG_BYTES
-from ropewalk.app.rows.codecs import INVALID, Codec
+from ropewalk.app.calls.renamed_fields import rename_problem, renames_in
+from ropewalk.app.calls.type_stamps import TypeStamp, renames_since
+from ropewalk.app.rows.codec import MARK, TAG_BYTES, RowCodec
+from ropewalk.app.rows.codecs import INVALID, Codec, to_json
 from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, same
 from ropewalk.app.rows.ignored import deque_bounds, warn_once
 from ropewalk.app.rows.layouts import layout_of, rewritten
@@ -112,6 +113,32 @@ class ResultCodec:
         """Return the value of `encode_whole`."""
         return self.codec.exact.load(self._rows.renamed(json)) if json.endswith(MARK) else self.decode(json)
 
+    def lost_field(
+        self, json: bytes, value: Any, stamp: bytes = b"", decode: Callable[[bytes], Any] | None = None
+    ) -> str:
+        """Return why the `value` of a stored result lacks a field that was renamed since, or an empty text."""
+        if not self.other_classes:
+            return ""
+        mark, read = MARK * json.endswith(MARK), decode or self.decode_whole
+        # The app's serializers may raise anything.
+        with suppress(Exception):
+            if (current := (self.codec.exact.dump_stored if mark else self.codec.dump_public)(value)) == json:
+                return ""
+            data, names = decode_exactly(json), {name for node in self._layout for name in node.fields}
+            if renames := renames_in(data, decode_exactly(current), names) | renames_since(stamp, self.codec):
+                rows = {each.row_type for each in self._code.tables.values()}
+                return rename_problem(data, lambda each: read(to_json(each) + mark), self._layout, renames, rows)
+        return ""
+
+    def decode_validated(self, json: bytes) -> Any:
+        """Do as `decode_whole` does, with the validators and aliases, which may accept a field's former name."""
+        return self.codec.load(RowCodec.plain(self._rows.renamed(json)))
+
+    @cached_property
+    def other_classes(self) -> set[type]:
+        """The classes in a result that are not rows of the app's tables."""
+        return {*self.codec.classes} - {each.row_type for each in self._code.tables.values()}
+
     @cached_property
     def has_rows(self) -> bool:
         """True if a result may hold rows of the app's tables."""
@@ -122,7 +149,7 @@ class ResultCodec:
     @cached_property
     def types(self) -> TypeStamp:
         """The stamp of the return type."""
-        return TypeStamp({"result": self.codec})
+        return TypeStamp({"result": self.codec}, [*filter(_omits_fields, self.other_classes)])
 
     @cached_property
     def _row_encoder(self) -> Callable[[Any], bytes] | None:
@@ -141,6 +168,15 @@ class ResultCodec:
     @cached_property
     def _layout(self) -> Layout:
         return layout_of(self.codec.type)
+
+
+def _omits_fields(cls: Any) -> bool:
+    if issubclass(cls, msgspec.Struct):
+        return cls.__struct_config__.omit_defaults or any(each is msgspec.UNSET for each in cls.__struct_defaults__)
+    # `__optional_keys__` misses a `NotRequired` in a postponed annotation.
+    return issubclass(cls, dict) and (
+        bool(getattr(cls, "__optional_keys__", ())) or "NotRequired" in str(cls.__annotations__)
+    )
 
 
 def _set_fields(value: Any) -> list[set[str] | None]:

@@ -11,7 +11,7 @@ import msgspec
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.type_stamps import split_result
 from ropewalk.app.errors import Refuse
-from ropewalk.app.rows.codec import MARK
+from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.forms import same
 from ropewalk.app.transactions.row_copies import UPGRADES
@@ -61,6 +61,8 @@ def read_recorded(results: ResultCodec, json: bytes) -> tuple[Any, bool]:
     json, stamp = split_result(json)
     json, is_upgraded = upgraded(results, json)
     value = results.decode_whole(json)
+    if problem := results.lost_field(json, value, stamp):
+        value = _revalidated(results, json, stamp, problem)
     if stamp:
         converted = [each.row_type for each in results._code.tables.values() if is_upgraded and each.upgrade]
         try:
@@ -68,6 +70,25 @@ def read_recorded(results: ResultCodec, json: bytes) -> tuple[Any, bool]:
         except Refuse as refusal:
             raise ValueError(refusal.detail) from None
     return value, is_upgraded
+
+
+def _revalidated(results: ResultCodec, json: bytes, stamp: bytes, problem: str) -> Any:
+    """Return a result whose validators accept its former fields and change no other. Raises ValueError."""
+    with suppress(*INVALID):
+        value = results.decode_validated(json)
+        stored, current = map(msgspec.json.decode, (RowCodec.plain(json), results.codec.dump_plain(value)))
+        if _agree(stored, current) and not results.lost_field(json, value, stamp, results.decode_validated):
+            return value
+    raise ValueError(problem)
+
+
+def _agree(one: Any, other: Any) -> bool:
+    """Return True if JSON values are equal in the members that both have."""
+    if type(one) is type(other) is dict:
+        return all(_agree(one[key], other[key]) for key in one.keys() & other.keys())
+    if type(one) is type(other) is list:
+        return len(one) == len(other) and all(map(_agree, one, other))
+    return bool(one == other)
 
 
 def is_stamped(json: bytes) -> bool:

@@ -10,6 +10,7 @@ Checked by: tests/app/test_stored_results.py
 
 import logging
 from collections.abc import Mapping
+from contextlib import suppress
 
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped
@@ -35,6 +36,8 @@ def marked_reply(results: ResultCodec, reply: bytes, last_upgrades: Mapping[str,
 
 def current_reply(results: ResultCodec, reply: bytes, stored: Schema) -> bytes:
     """Return a stored reply for this code. A step's stamped rows are left to its workflow."""
+    if reply.startswith(RESULT) and _loses_field(results, reply[1:].rstrip(UPGRADE_MARK)):
+        return RESULT_OUTDATED
     if not (results.has_rows and reply.startswith(RESULT)) or is_stamped(reply):
         return reply
     json, missed = reply[1:].rstrip(UPGRADE_MARK), {}
@@ -57,10 +60,22 @@ def stamped_result(results: ResultCodec, json: bytes) -> bytes:
 def current_result(results: ResultCodec, stored: bytes, ended_ns: int) -> bytes | None:
     """Return a finished run's result for this code, or None if its rows can't be migrated."""
     json, stamp = split_result(stored)
+    if _loses_field(results, json):
+        return None
     if not results.has_rows or is_stamped(json):
         return json
     rows = results._rows
     return _migrated(results, json, rows.upgrades_since(ended_ns) | rows.upgrades_after(table_stamps(stamp)))
+
+
+def _loses_field(results: ResultCodec, json: bytes) -> bool:
+    if results.other_classes and not is_stamped(json):
+        # The caller's own decoding reports a result that doesn't fit.
+        with suppress(Exception):
+            if problem := results.lost_field(json, results.decode(json)):
+                LOG.warning("A stored result of type %s can't be read: %s", results.codec.type, problem)
+                return True
+    return False
 
 
 def _migrated(results: ResultCodec, json: bytes, missed: Mapping[str, list[str]]) -> bytes | None:

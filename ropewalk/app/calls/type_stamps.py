@@ -1,7 +1,8 @@
 """The enum numbers and field positions under which a waiting call, a step's result or an answer was written.
 
 No deploy check sees the work that other nodes hold or add later. So the work carries a stamp, and code that would
-misread it fails instead. Types without numbered enums and arrays have none.
+misread it fails instead. Types without numbered enums and arrays have none, except where `renamed_fields` needs
+the names of fields: in an answer, and in a result whose JSON may omit some.
 
 Release 0.4.0 must ignore a stamp. In arguments it is therefore the entry `$types` of `$upgrades`. A result may be a
 bare number, so its stamp follows it as whitespace, two bits a character.
@@ -16,6 +17,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from enum import Enum, Flag
+from functools import lru_cache
 from itertools import product
 from typing import Any, Final
 
@@ -23,9 +25,10 @@ import msgspec
 
 from ropewalk.app.calls.guessed_rows import guessed_rows
 from ropewalk.app.calls.misreadings import Misreadings
+from ropewalk.app.calls.renamed_fields import Renames, renames_between
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import INVALID, Codec, to_json
-from ropewalk.app.rows.fingerprints import field_order, parameter_types
+from ropewalk.app.rows.fingerprints import field_order, fields_by_class, parameter_types
 from ropewalk.app.rows.forms import contents
 from ropewalk.app.store.schema import ParameterTypes
 from ropewalk.app.transactions.row_copies import UPGRADES, AppTables, RowCopies, SentStamp, sent_stamps
@@ -50,15 +53,16 @@ class _StoredTypes(msgspec.Struct, frozen=True, omit_defaults=True):
     """Only for answers and the results of runs."""
     is_guess: bool = False
     """True for an answer in plain JSON. Its paths then stand only for the classes in tables."""
+    fields: list[tuple[str, list[str]]] = []
 
 
 class TypeStamp:
     """This code's stamp for some named values. Its `json` is empty if they need none."""
 
-    def __init__(self, codecs: Mapping[str, Codec]) -> None:
+    def __init__(self, codecs: Mapping[str, Codec], sparse_classes: Collection[type] = ()) -> None:
         self._types = types = parameter_types(codecs)
-        stored = _stored(types)
-        self.json = msgspec.json.encode(stored) if stored.enums or stored.positions else b""
+        stored = msgspec.structs.replace(_stored(types), fields=[*fields_by_class(sparse_classes).items()])
+        self.json = msgspec.json.encode(stored) if stored.enums or stored.positions or stored.fields else b""
         self.last_member = b"," + msgspec.json.encode({UPGRADES: {_TYPES: stored}})[1:]
         """The end of an object of arguments that has no other stamp."""
         self._trailer = _trailer_of(self.json)
@@ -126,8 +130,16 @@ def stamp_of_plain_answer(value: object, code: AppTables) -> bytes:
 def stamp_of_answer(value: object, code: AppTables) -> bytes:
     """Return the stamp of an answer, or no bytes if it needs none."""
     parts = _parts(value)
-    stored = msgspec.structs.replace(_stored(_types_of(parts)), tables=sent_stamps(parts, code))
-    return msgspec.json.encode(stored) if stored.enums or stored.positions or stored.tables else b""
+    classes = {*map(type, _parts(value, {each.row_type for each in code.tables.values()}))}
+    fields = [*fields_by_class(classes).items()]
+    stored = msgspec.structs.replace(_stored(_types_of(parts)), tables=sent_stamps(parts, code), fields=fields)
+    return msgspec.json.encode(stored) if stored.enums or stored.positions or stored.tables or fields else b""
+
+
+@lru_cache(256)
+def renames_since(stamp: bytes, codec: Codec) -> Renames:
+    """Return the fields that a type's classes may have renamed since a stamp, which may be empty."""
+    return renames_between(_decoded(stamp or b"{}"), ParameterTypes(fields=fields_by_class(codec.classes)))
 
 
 def table_stamps(stamp: bytes) -> dict[str, SentStamp]:
@@ -212,4 +224,5 @@ def _decoded(stamp: bytes) -> ParameterTypes:
     return ParameterTypes(
         enums={path: dict(each) for path, each in stored.enums},
         positions={path: dict(each) for path, each in stored.positions},
+        fields=dict(stored.fields),
     )

@@ -8,11 +8,11 @@ Checked by: tests/app/test_migrations.py, test_deploys.py
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
+from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.calls.type_stamps import stamped_paths
 from ropewalk.app.deploys.field_names import keeps_key, misnamed_fields
 from ropewalk.app.deploys.migrations import (
     STOPPING,
@@ -37,7 +37,7 @@ from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
 from ropewalk.app.rows.encodings import ENCODED, ENCODED_TAGS, EncodingError
 from ropewalk.app.rows.fingerprints import moved_fields, positions_of
-from ropewalk.app.rows.forms import TAG
+from ropewalk.app.rows.forms import TAG, without_tags
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Readable, scan
 from ropewalk.app.store.schema import PREFIX_BYTES, QUEUE, QUEUE_END, Schema, TableSchema, prefix_of
@@ -285,7 +285,7 @@ def first_misfit(
 ) -> str:
     """Return why the code can't read a stored row of a table, or an empty text if it can read all.
 
-    The `retyped` fields must keep all their members. If it `validates`, rows must also pass the validators.
+    The `retyped` fields must keep their members and digits. If it `validates`, rows must also pass the validators.
     """
     definition = table.definition
     for stored_key, stored in _without_obstacles(table, store):
@@ -296,6 +296,9 @@ def first_misfit(
                 for path in lost_paths({name: each for name, each in old.items() if name in retyped}, new, ""):
                     if not _is_within(path, definition.dropped):
                         raise ValueError(f"`{path}` would be lost")
+                for name in sorted(old.keys() & new.keys() & {*retyped}):
+                    if _is_rounded(without_tags(old[name]), without_tags(new[name])):
+                        raise ValueError(f"a number in `{name}` would be rounded")
             if validates:
                 definition.codec.check(row)
         except STOPPING:
@@ -329,6 +332,26 @@ def lost_paths(before: Any, after: Any, prefix: str) -> Iterator[str]:
     elif type(before) is type(after) is list:
         for pair in zip(before, after, strict=False):
             yield from lost_paths(*pair, prefix)
+
+
+def _is_rounded(before: Any, after: Any) -> bool:
+    """Return True if an exact number in JSON data has become a float that neither equals it nor prints as it."""
+    if type(before) is type(after) is dict:
+        return any(_is_rounded(each, after.get(name)) for name, each in before.items())
+    if type(before) is type(after) is list:
+        # A set may have another order.
+        floats = [each for each in after if type(each) is float]
+        is_flat = len(floats) == len(after) > 0
+        return any(map(_exceeds_float, before) if is_flat else map(_is_rounded, before, after))
+    return type(after) is float and _exceeds_float(before)
+
+
+def _exceeds_float(data: object) -> bool:
+    with suppress(ValueError, ArithmeticError):
+        if isinstance(data, str | int):
+            nearest = float(exact := Decimal(data))
+            return exact not in (Decimal.from_float(nearest), Decimal(repr(nearest)))
+    return False
 
 
 def _moved(by_path: Mapping[str, Any], definition: TableDefinition) -> dict[str, Any]:
@@ -366,9 +389,7 @@ def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]
             found[call.name] = f"{code.commands[call.name].line}: Enqueued runs of {call.name} wait. {problem}"
             continue
         try:
-            changes[call.name].check(
-                code.commands[call.name].arguments_in(call.arguments), stamped_paths(call.arguments)
-            )
+            changes[call.name].check_stored(code.commands[call.name].arguments, call.arguments)
         except Refuse as refusal:
             where = code.commands[call.name].line
             found[call.name] = (

@@ -383,7 +383,7 @@ class AppEvaluation:
     def repeated(self, command: bytes, reply: bytes) -> bytes:
         """Return a stored reply after the migrations that its rows have missed."""
         function = self.code.commands.get(messages.CALLS.decode(command).name)
-        if function is None or function.is_internal or not function.results.has_rows:
+        if function is None or function.is_internal or not function.results.codec.classes:
             return reply
         with suppress(Interrupted):
             watch = Watch(function.name, function.timeout_s or self.timeout_s)

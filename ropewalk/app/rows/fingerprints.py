@@ -3,7 +3,7 @@
 Checked by: tests/app/test_deploys.py
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any, Literal, NamedTuple
 
@@ -12,6 +12,7 @@ from ropewalk.app.rows.codecs import Codec, to_json
 from ropewalk.app.rows.encodings import ENCODED
 from ropewalk.app.rows.forms import ChoiceForm, OptionalForm, TextBytesForm
 from ropewalk.app.rows.records import RecordForm, UnionForm
+from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.schema import ParameterTypes, Positions
 
 
@@ -83,9 +84,23 @@ def moved_fields(before: Positions, now: Positions) -> Iterator[tuple[str, str, 
                         yield path, name, field
 
 
+def fields_by_class(classes: Iterable[type]) -> dict[str, list[str]]:
+    """Return the keys that the JSON objects of classes may have. Classes that share a name count as one."""
+    keys: dict[str, set[str]] = {}
+    for cls in classes:
+        names = cls.__annotations__ if hasattr(cls, "__required_keys__") else field_names(cls)
+        if names and not field_order(cls):
+            aliases = (each.validation_alias for each in getattr(cls, "__pydantic_fields__", {}).values())
+            own = keys.setdefault(cls.__name__, set())
+            own.update(
+                getattr(cls, "__struct_encode_fields__", names), (each for each in aliases if type(each) is str)
+            )
+    return {name: sorted(each) for name, each in sorted(keys.items())}
+
+
 def parameter_types(codecs: Mapping[str, Codec]) -> ParameterTypes:
     """Describe the enums and classes of parameters, by dotted paths that begin with their names."""
-    types = ParameterTypes()
+    types = ParameterTypes(fields=fields_by_class(cls for each in codecs.values() for cls in each.classes))
     for name, codec in codecs.items():
         # Some types can be arguments, but have no stored form.
         with suppress(TypeError):

@@ -269,6 +269,8 @@ class ParameterTypes(msgspec.Struct, frozen=True):
     enums: dict[str, dict[str, str]] = {}
     classes: dict[str, list[str]] = {}
     positions: Positions = {}
+    fields: dict[str, list[str]] = {}
+    """By the name of a class: its fields in JSON, and their aliases."""
 
 
 class Schema(msgspec.Struct, frozen=True):
