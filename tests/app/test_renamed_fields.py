@@ -10,11 +10,14 @@ from uuid import UUID, uuid4
 
 import msgspec
 import pytest
-from pydantic import BaseModel, Field, create_model, model_validator
+from pydantic import BaseModel, Field, create_model, model_serializer, model_validator
 
 from ropewalk import App, Flow, Refuse
+from ropewalk.app.calls.renamed_fields import renames_between
 from ropewalk.app.calls.type_stamps import renames_since
 from ropewalk.app.rows.codecs import Codec
+from ropewalk.app.rows.fingerprints import parameter_types
+from ropewalk.app.store.schema import decode_schema
 from ropewalk.coordination.workflows.replay import WorkflowUsageError
 from ropewalk.errors import Failed, Rejected
 from tests.app.test_deploys import taking
@@ -162,6 +165,28 @@ def test_a_kept_result_that_would_lose_a_field_is_outdated(name):
         assert refusal.value.code == "result_outdated"
 
 
+def test_a_retry_gets_a_reply_whose_serializer_chose_the_keys():
+    class Outcome(BaseModel):
+        reason: str = ""
+        cents: int = 0
+
+        @model_serializer
+        def public(self):
+            return {"error": self.reason} if self.reason else {"cents": self.cents}
+
+    code = shop(Outcome, Outcome(reason="declined"))
+    with code.app.test():
+        assert code.command.using(key="k").call_sync() == code.command.using(key="k").call_sync()
+
+
+def test_a_stored_schema_names_former_fields():
+    stored = decode_schema(
+        b"\x81\xaaparameters\x81\xa3pay\x84\xa5enums\x80\xa7classes\x80\xa9positions\x80"
+        b"\xa6fields\x81\xa6Refund\x92\xa6amount\xa3fee"
+    )
+    assert renames_between(stored.parameters["pay"], parameter_types({"x": Codec(Refund)})) == {("amount", "cents")}
+
+
 def test_a_stored_stamp_names_former_fields():
     assert renames_since(b'{"fields":[["Refund",["amount","fee"]]]}', Codec(Refund)) == {("amount", "cents")}
 
@@ -174,9 +199,13 @@ def test_a_stored_stamp_names_former_fields():
         (dict[str, list[int]], {"a": [1, 10**30 + 1]}, dict[str, list[float]], True),
         (Decimal, Decimal("19.90"), float, False),
         (int, 2**60, float, False),
+        (list[int], [2, 1, 2], set[int], True),
+        (dict[str, list[list[str]]], {"a": [["x", "x"]]}, dict[str, list[frozenset[str]]], True),
+        (list[tuple[int, ...]], [(2, 2), (2,), (1, 1), (1,)], set[tuple[int, ...]], False),
+        (list[int], [1, 1], tuple[int, ...], False),
     ],
 )
-def test_a_start_is_refused_only_if_a_new_type_would_round_a_row(old, value, new, is_lossy):
+def test_a_start_is_refused_only_if_a_new_type_would_lose_digits_or_items(old, value, new, is_lossy):
     first, second = App("shop"), App("shop")
     rows = first.table(row := create_model("Row", id=(int, ...), price=(old, ...)))
     second.table(create_model("Row", id=(int, ...), price=(new, ...)))
@@ -187,5 +216,5 @@ def test_a_start_is_refused_only_if_a_new_type_would_round_a_row(old, value, new
 
     with first.test() as test:
         add.call_sync()
-        with pytest.raises(Rejected, match="`price` would be rounded") if is_lossy else nullcontext():
+        with pytest.raises(Rejected, match=r"`price` would be (rounded|lost)") if is_lossy else nullcontext():
             test.restart(second)

@@ -126,8 +126,9 @@ class ResultCodec:
                 return ""
             data, names = decode_exactly(json), {name for node in self._layout for name in node.fields}
             if renames := renames_in(data, decode_exactly(current), names) | renames_since(stamp, self.codec):
-                rows = {each.row_type for each in self._code.tables.values()}
-                return rename_problem(data, lambda each: read(to_json(each) + mark), self._layout, renames, rows)
+                skipped = {each.row_type for each in self._code.tables.values()}
+                skipped.update(() if mark else filter(_chooses_keys, self.other_classes))
+                return rename_problem(data, lambda each: read(to_json(each) + mark), self._layout, renames, skipped)
         return ""
 
     def decode_validated(self, json: bytes) -> Any:
@@ -168,6 +169,12 @@ class ResultCodec:
     @cached_property
     def _layout(self) -> Layout:
         return layout_of(self.codec.type)
+
+
+def _chooses_keys(cls: Any) -> bool:
+    """Return True if a model's own serializer writes its JSON, whose keys then say nothing about its fields."""
+    serializers = getattr(getattr(cls, "__pydantic_decorators__", None), "model_serializers", {})
+    return any(each.info.mode == "plain" for each in serializers.values())
 
 
 def _omits_fields(cls: Any) -> bool:

@@ -297,8 +297,11 @@ def first_misfit(
                     if not _is_within(path, definition.dropped):
                         raise ValueError(f"`{path}` would be lost")
                 for name in sorted(old.keys() & new.keys() & {*retyped}):
-                    if _is_rounded(without_tags(old[name]), without_tags(new[name])):
+                    before, after = without_tags(old[name]), without_tags(new[name])
+                    if _is_rounded(before, after):
                         raise ValueError(f"a number in `{name}` would be rounded")
+                    if _is_deduplicated(before, after):
+                        raise ValueError(f"duplicates in `{name}` would be lost")
             if validates:
                 definition.codec.check(row)
         except STOPPING:
@@ -332,6 +335,18 @@ def lost_paths(before: Any, after: Any, prefix: str) -> Iterator[str]:
     elif type(before) is type(after) is list:
         for pair in zip(before, after, strict=False):
             yield from lost_paths(*pair, prefix)
+
+
+def _is_deduplicated(before: Any, after: Any) -> bool:
+    """Return True if an array in JSON data has lost its repeated items."""
+    if type(before) is type(after) is dict:
+        return any(_is_deduplicated(each, after.get(name)) for name, each in before.items())
+    if not (type(before) is type(after) is list):
+        return False
+    if len(before) != len(after):
+        return len({*map(repr, before)}) == len(after)
+    # A set may have another order.
+    return sorted(map(repr, before)) != sorted(map(repr, after)) and any(map(_is_deduplicated, before, after))
 
 
 def _is_rounded(before: Any, after: Any) -> bool:
