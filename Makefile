@@ -27,7 +27,7 @@ test: .venv/collected  ## every test; as root with apt-get, first install the ou
 	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(BIN)/python tests/programs.py || true; fi
 	@$(call compile,$(BIN))
 	@$(COMPILE_LEDGER)
-	$(BIN)/python -m pytest -q -n 4 --dist worksteal $(TEST)
+	$(BIN)/python -m pytest -q -n 4 --dist worksteal --durations 40 --durations-min 20 $(TEST)
 	$(if $(TEST),,@$(MAKE) --no-print-directory uncompiled)
 
 uncompiled: .venv/ready  ## the tests of the compiled modules, with their source instead
@@ -87,7 +87,7 @@ newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14
 
 NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --no-compile
 
-# Every second seed has five partitions, so these are 2,000 of them; about two and a half hours on two cores.
+# Every second seed has five partitions, so these are 2,000 of them; about three hours on two cores.
 prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove payments --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove coordination --seeds $(or $(SEEDS),4000)
@@ -99,7 +99,7 @@ prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m tests.generated --seeds $(or $(SEEDS),200)
 
 # Fifteen minutes each. A fault needs hosts with networks of their own: Linux with `ip`, and root or user namespaces.
-prove-cluster: compile  ## 90 minutes of faults on real nodes: make prove-cluster SECONDS=60
+prove-cluster: compile  ## two hours of faults on real nodes: make prove-cluster SECONDS=60
 	for system in payments coordination commerce logistics; do \
 		$(BIN)/python -m ropewalk prove $$system --nodes 3 --for $(or $(SECONDS),900) --faults kill,stop,cut,clock,disk \
 			--html prove-$$system.html || exit 1; \
