@@ -8,6 +8,7 @@ from typing import Final
 
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.schema_history import earlier_version, order_problems, way_back
+from ropewalk.app.deploys.type_changes import renames_in_effect
 from ropewalk.app.execution.evaluation import Tables, tables_under
 from ropewalk.app.partitions.agreement import needed_schema
 from ropewalk.app.registry import Registry
@@ -37,7 +38,15 @@ class Deployment:
         """Take note of a new stored schema."""
         self._needed = None
         if self._accepted is not None:
-            self.code.stored_schemas[self._state.place.log_name] = self._state.schema
+            self._share_schema()
+
+    def _share_schema(self) -> None:
+        log, schema = self._state.place.log_name, self._state.schema
+        self.code.stored_schemas[log] = schema
+        if renames := renames_in_effect(schema, self.code):
+            self.code.renames[log] = renames
+        else:
+            self.code.renames.pop(log, None)
 
     def note_rows(self) -> None:
         """Take note of changed rows, which decide what work the code needs until its schema is stored."""
@@ -82,7 +91,8 @@ class Deployment:
             raise IncompatibleCode(f"Newer code has changed the table {changed}. Deploy that code on this node too.")
         elif found := list(order_problems(state.schema, self.code)):
             raise IncompatibleCode(" ".join(found))
-        self._accepted = self.code.accepted_schema = self.code.stored_schemas[state.place.log_name] = state.schema
+        self._accepted = self.code.accepted_schema = state.schema
+        self._share_schema()
 
     def _changed_by_others(self, accepted: Schema) -> str:
         """Return a table that another node has changed so that it is neither as it was nor as this code has it."""

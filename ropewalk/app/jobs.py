@@ -250,7 +250,7 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
     def arguments_of_run(self, json: bytes) -> Mapping[str, Any]:
         """Return a stored job's arguments. A misfit fails the attempt, so that the job stays for other code."""
         try:
-            return self.arguments_in(json)
+            return self.arguments.decode_stored(json)
         except Refuse as refusal:
             raise ValueError(f"The stored arguments no longer fit. {refusal.detail}") from None
 
@@ -353,7 +353,7 @@ class Job(QueuedFunction[P, R]):
         if (size := len(arguments)) > JOB_DATA_BYTES_MAX:
             detail = f"The arguments of {self.name} have {size} bytes, over the limit of {JOB_DATA_BYTES_MAX}."
             raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
-        if self.arguments.types.json:
+        if self.arguments.types.json or self.code.renames:
             arguments = self.arguments.with_types(arguments, JOB_DATA_BYTES_MAX - 1)
         if options.key is not None and size < JOB_DATA_BYTES_MAX:
             arguments = self.arguments.with_given_nulls(arguments)

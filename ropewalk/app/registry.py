@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
+from ropewalk.app.calls.renamed_fields import Renames
 from ropewalk.app.frameworks.job_hooks import JobHooks
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
 from ropewalk.app.rows.behaviors import behavior_of
@@ -59,6 +60,8 @@ class Registry:
         """The last stored schema that a replica in this process found to fit this code."""
         self.stored_schemas: dict[str, Schema] = {}
         """The current schema of each replica in this process, by its log."""
+        self.renames: dict[str, dict[str, Renames]] = {}
+        """The renamed fields that stored calls may have, by log and function. Only logs with some are listed."""
         self.contention = defaultdict[int, Counter[tuple[str, str, str]]](Counter)
         """This process's `Contention` by partition. It outlives replicas."""
 

@@ -203,7 +203,7 @@ class Workflow(QueuedFunction[P, R]):
         """Return a call's arguments as a run's input. Raises Refuse if they can't be stored."""
         json = self.arguments.with_exact_decimals(self.arguments.stamped(call.arguments))
         layout = self.arguments.layout
-        if self.arguments.types.json:
+        if self.arguments.types.json or self.code.renames:
             # Arguments that fit only without their types do without them.
             with suppress(Refuse):
                 return self._storable(with_order(msgspec.json.decode(self.arguments.with_types(json)), layout))

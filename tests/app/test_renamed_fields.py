@@ -14,14 +14,22 @@ from pydantic import BaseModel, Field, create_model, model_serializer, model_val
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app.calls.renamed_fields import renames_between
-from ropewalk.app.calls.type_stamps import renames_since
+from ropewalk.app.calls.type_stamps import ignored_fields, renames_since
+from ropewalk.app.deploys.type_changes import RENAMES_MAX
 from ropewalk.app.rows.codecs import Codec
 from ropewalk.app.rows.fingerprints import parameter_types
 from ropewalk.app.store.schema import decode_schema
+from ropewalk.coordination.jobs.client import submit
+from ropewalk.coordination.jobs.messages import RetryJobs
+from ropewalk.coordination.workflows.client import retry
 from ropewalk.coordination.workflows.replay import WorkflowUsageError
 from ropewalk.errors import Failed, Rejected
+from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual
 from tests.app.test_deploys import taking
-from tests.app.test_type_stamps import returning
+from tests.app.test_type_stamps import deploy_unchecked, returning
+from tests.runtime.partition.test_leader import seconds_pass
 
 pytestmark = pytest.mark.slow
 
@@ -109,6 +117,98 @@ def test_a_start_is_refused_only_if_a_waiting_call_would_lose_a_field(kind, old,
             test.restart(second.app)
             test.advance(days=1)
             check_arrival(second.seen, new)
+
+
+@in_turns("job", "workflow", "command")
+def test_a_call_that_no_start_saw_fails_only_if_it_would_lose_a_field(kind, old, value, new, is_lossy):
+    first, second = taking(old, kind, value), taking(new, kind, None)
+    with first.app.test() as test:
+        first.later.call_sync()
+        deploy_unchecked(test, second.app)
+        with refused((Refuse, ValueError), is_lossy):
+            test.advance(days=1)
+            check_arrival(second.seen, new)
+
+
+def refunding(kind, hint, *, is_broken=False):
+    app, seen = App("shop"), []
+
+    def note(value: hint) -> None:
+        assert not is_broken
+        seen.append(value.model_dump())
+
+    async def job(value: hint) -> None:
+        note(value)
+
+    async def workflow(flow: Flow, value: hint) -> None:
+        note(value)
+
+    function = (
+        app.job(tries=1)(job)
+        if kind == "job"
+        else app.workflow(workflow)
+        if kind == "workflow"
+        else app.command(note)
+    )
+
+    @app.command
+    def later() -> str:
+        return function.enqueue({"amount": 5000})
+
+    return SimpleNamespace(**locals())
+
+
+@pytest.mark.parametrize("kind", ["command", "job", "workflow"])
+def test_failed_work_is_retried_in_vain_until_its_field_is_back(kind):
+    first, engine = refunding(kind, OLD, is_broken=True), MemoryEngine()
+
+    async def main():
+        async with first.app.open(engine):
+            id_ = await first.later.call()
+            await seconds_pass(10)
+        for names in ["cents"], ["cents"], ["minor"], ["amount", "minor"]:
+            code = refunding(kind, model(*names))
+            async with code.app.open(engine) as node:
+                if kind == "command":
+                    assert (await retry_aside(node, RetryAside())).tried == 1
+                else:
+                    await (submit(node, RetryJobs([id_], "ada")) if kind == "job" else retry(node, id_, who="ada"))
+                await seconds_pass(10)
+            assert code.seen == ([{"amount": 5000, "minor": 0}] if "amount" in names else [])
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("kind", ["command", "job", "workflow"])
+def test_a_new_call_may_have_a_former_field(kind):
+    first, second = taking(OLD, kind, OLD()), taking(model("note"), kind, {"amount": 1})
+    with first.app.test() as test:
+        first.later.call_sync()
+        test.advance(days=1)
+        if kind != "command":
+            first.function.using(key="old").call_sync({"amount": 1})
+        test.restart(second.app)
+        second.later.call_sync()
+        test.deliver_json(msgspec.json.encode({"name": second.function.name, "arguments": {"value": {"amount": 1}}}))
+        for key in ["new", "new"] if kind == "command" else ["new", "new", "old"]:
+            second.function.using(key=key).call_sync({"amount": 1})
+        test.advance(days=1)
+    assert [each.note for each in second.seen] == [0, 0, 0]
+
+
+def test_a_schema_remembers_a_bounded_number_of_renames():
+    first, second = (taking(model(*(f"{each}{n}" for n in range(20))), "command", {}) for each in "ab")
+    with first.app.test() as test:
+        first.later.call_sync()
+        test.restart(second.app)
+        second.later.call_sync()
+        [schema] = second.function.code.stored_schemas.values()
+    assert len(schema.renames["note"]) == RENAMES_MAX
+
+
+def test_stored_renames_and_ignored_fields_are_read():
+    assert decode_schema(b"\x81\xa7renames\x81\xa3pay\x91\x92\xa1a\xa1b").renames == {"pay": [("a", "b")]}
+    assert ignored_fields(b'{"value":{"a":1},"$upgrades":{"$types":{"ignored":["a"]}}}') == ["a"]
 
 
 @in_turns("job", "plain", "child")

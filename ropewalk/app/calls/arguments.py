@@ -13,7 +13,7 @@ Checked by: tests/app/test_arguments.py, test_equal_calls.py
 import inspect
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import cached_property
 from typing import Any, Final, Literal, get_args, get_origin
@@ -23,10 +23,11 @@ from msgspec import Raw
 
 from ropewalk.app.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.calls.member_order import ORDER, in_order
-from ropewalk.app.calls.type_stamps import TypeStamp, stamp_in
+from ropewalk.app.calls.renamed_fields import Renames, rename_problem
+from ropewalk.app.calls.type_stamps import TypeStamp, ignored_fields, stamp_in
 from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import NESTING_MAX
-from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of
+from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
 from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows, marks_of
@@ -138,6 +139,29 @@ class Arguments:
             self.types.check(stamp, values, upgraded)
         return values
 
+    def decode_stored(self, json: bytes) -> dict[str, Any]:
+        """Do as `decode` does for a call that earlier code may have stored, with fields that are renamed since."""
+        values = self.decode(json)
+        if self._code.renames and (renames := self._renames_in(json)):
+            ignored, tables = ignored_fields(json), self._code.tables.values()
+            if renames := {(old, new) for old, new in renames if old not in ignored}:
+                migrated = {each.row_type for each in tables if each.renamed or each.dropped or each.upgrade}
+                self.check_renames(json, renames, migrated)
+        return values
+
+    def check_renames(self, json: bytes, renames: Renames, skipped: Collection[type]) -> None:
+        """Raise Refuse if `decode` loses the value of a renamed field, outside the `skipped` classes."""
+        whole = in_order(decode_exactly(json))
+        # It shares its objects with `whole`, which so has the changes that `rename_problem` tries.
+        data = whole | {name: each for name, each in whole.get(VALIDATED, {}).items() if each is not None}
+        if problem := rename_problem(data, lambda _: self.decode(to_json(whole)), self.layout, renames, skipped):
+            raise Refuse("invalid_argument", problem)
+
+    def _renames_in(self, json: bytes) -> Renames:
+        """Return the function's renames whose old name may be in an object."""
+        renames = {pair for each in [*self._code.renames.values()] for pair in each.get(self._function_name, ())}
+        return {(old, new) for old, new in renames if b'"%b"' % old.encode() in json or b"\\u" in json}
+
     def accept(self, json: bytes, *, is_stored: bool) -> tuple[bytes, dict[str, Any]]:
         """Validate a caller's JSON. Return the object and its values. It `is_stored` if the function runs later."""
         given, exact = self._members(json), self._current(json)
@@ -189,12 +213,14 @@ class Arguments:
 
     def with_types(self, json: bytes, bytes_max: float = math.inf) -> bytes:
         """Return an object for a later run with its `types`, if they fit and release 0.3.0 need not read it."""
-        if not self.types.json:
+        ignored = {old for old, _ in self._renames_in(json)} if self._code.renames else ()
+        if not (self.types.json or ignored):
             return json
-        schema = self._code.accepted_schema
+        # Without its stamp, a call with a former field would fail.
+        schema = None if ignored else self._code.accepted_schema
         if schema and any(each.omits_stamps or not schema.history for each in schema.tables.values()):
             return json
-        if len(stamped := self.types.add_to_arguments(json)) > bytes_max:
+        if len(stamped := self.types.add_to_arguments(json, ignored)) > bytes_max:
             return json
         if (enqueuer := CURRENT.get()) is not None:
             enqueuer.inherited_bytes += len(stamped) - len(json)

@@ -453,7 +453,7 @@ class Function(Generic[P, R]):
         """Run the function in its transaction, commit a command's, and return the result as JSON."""
         arguments = None if is_enqueued else self._pending.pop(json, None)
         if arguments is None:
-            arguments = self.arguments_in(json)
+            arguments = self.arguments.decode_stored(json) if is_enqueued else self.arguments_in(json)
         if transaction.caller is not None and self._unguarded_rows and not is_enqueued:
             self._check_unguarded_rows(transaction.caller, arguments)
         codec, is_command = self.results.codec, transaction.id is not None
@@ -706,7 +706,7 @@ class Command(EnqueuableFunction[P, R]):
             self._check_options("`enqueue`", "key", "after", "at")
         call = self._call_of(args, kwargs, is_enqueued=True)
         seed = next_seed(transaction, self.app_name, call, self.arguments) if transaction.seed else b""
-        if self.arguments.types.json:
+        if self.arguments.types.json or self.code.renames:
             call = Call(call.name, self.arguments.with_types(call.arguments), call.partition_key)
         if self.app_name not in ("", transaction.place.service):
             call = Call(call.name, call.arguments, call.partition_key or self.routing_rule.key_of(call.arguments))

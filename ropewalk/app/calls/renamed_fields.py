@@ -124,7 +124,8 @@ def _objects(
         inner = [(data[key], value.get(key, item), layout[node.values]) for key, item in pairs]
     else:
         yield data, value, node
-        fields, named = _fields(value), {node.aliases.get(key, key): each for key, each in data.items()}
+        members: dict[str, Any] = data
+        fields, named = _fields(value), {node.aliases.get(key, key): each for key, each in members.items()}
         inner = [(each, fields[key], layout[node.fields.get(key, 0)]) for key, each in named.items() if key in fields]
     for each in inner:
         yield from _objects(*each, layout, skipped)

@@ -2,7 +2,7 @@
 
 No deploy check sees the work that other nodes hold or add later. So the work carries a stamp, and code that would
 misread it fails instead. Types without numbered enums and arrays have none, except where `renamed_fields` needs
-the names of fields: in an answer, and in a result whose JSON may omit some.
+the names of fields: in an answer, in a result whose JSON may omit some, and in a new call with a former field.
 
 Release 0.4.0 must ignore a stamp. In arguments it is therefore the entry `$types` of `$upgrades`. A result may be a
 bare number, so its stamp follows it as whitespace, two bits a character.
@@ -54,6 +54,8 @@ class _StoredTypes(msgspec.Struct, frozen=True, omit_defaults=True):
     is_guess: bool = False
     """True for an answer in plain JSON. Its paths then stand only for the classes in tables."""
     fields: list[tuple[str, list[str]]] = []
+    ignored: list[str] = []
+    """The former fields in a call that were already unknown keys to the code that accepted it."""
 
 
 class TypeStamp:
@@ -67,12 +69,15 @@ class TypeStamp:
         """The end of an object of arguments that has no other stamp."""
         self._trailer = _trailer_of(self.json)
 
-    def add_to_arguments(self, json: bytes) -> bytes:
+    def add_to_arguments(self, json: bytes, ignored: Collection[str] = ()) -> bytes:
         """Return an object of arguments with the stamp."""
-        if UPGRADES.encode() not in json:
+        stamp = self.json
+        if ignored:
+            stamp = msgspec.json.encode(msgspec.structs.replace(_stored(self._types), ignored=sorted(ignored)))
+        elif UPGRADES.encode() not in json:
             return json if json == b"{}" else json[:-1] + self.last_member
         members = _OBJECT.decode(json)
-        stamps = {_TYPES: msgspec.Raw(self.json), **_OBJECT.decode(members.get(UPGRADES, b"{}"))}
+        stamps = {_TYPES: msgspec.Raw(stamp), **_OBJECT.decode(members.get(UPGRADES, b"{}"))}
         return msgspec.json.encode({**members, UPGRADES: stamps})
 
     def add_to_result(self, json: bytes) -> bytes:
@@ -96,6 +101,11 @@ def stamped_paths(arguments: bytes) -> set[str]:
     """Return the paths whose former types an object of arguments names itself."""
     types = _decoded(stamp_in(arguments) or b"{}")
     return {*types.enums, *types.positions}
+
+
+def ignored_fields(arguments: bytes) -> list[str]:
+    """Return the former fields that an object of arguments got after their removal."""
+    return msgspec.json.decode(stamp_in(arguments) or b"{}", type=_StoredTypes).ignored
 
 
 def split_result(json: bytes) -> tuple[bytes, bytes]:

@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from ropewalk.app.deploys.earlier_rows import undecided_fields
 from ropewalk.app.deploys.index_build import IndexBatch, note_if_refused
 from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
+from ropewalk.app.deploys.type_changes import remembered_renames
 from ropewalk.app.limits import (
     BACKFILL_RETRY_S,
     BACKFILL_ROWS,
@@ -115,6 +116,7 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
         history,
         code.parameter_types,
         reports=stored.reports,
+        renames=remembered_renames(stored, code),
     )
 
 

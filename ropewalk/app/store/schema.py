@@ -290,6 +290,8 @@ class Schema(msgspec.Struct, frozen=True):
     reports: dict[int, SchemaReport] = {}
     """The last report of each partition, including this one."""
     has_new_reports: bool = False
+    renames: dict[str, list[tuple[str, str]]] = {}
+    """By function: the fields that deploys may have renamed in its parameters, as old and new name, oldest first."""
 
     @property
     def next_upgrade(self) -> UpgradeStart:

@@ -42,6 +42,7 @@ class AppTables(Protocol):
     tables: dict[str, TableDefinition]
     accepted_schema: Schema | None
     stored_schemas: dict[str, Schema]
+    renames: dict[str, dict[str, set[tuple[str, str]]]]
 
     def __hash__(self) -> int: ...
 
