@@ -37,6 +37,7 @@ from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.calls.outbox_writers import insert_call, run_in_test
 from ropewalk.app.calls.refusals import declared_codes, warn_if_undeclared
 from ropewalk.app.calls.results import ResultCodec
+from ropewalk.app.calls.sender_stamps import sender_stamp
 from ropewalk.app.calls.step_results import recorded
 from ropewalk.app.calls.watchers import Updates, resubscribing
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, line_that_raised
@@ -650,12 +651,14 @@ class EnqueuableFunction(Function[P, R]):
         call, options, test = self._call_of(args, kwargs), self._options, self._running_test()
         self._check_linked_call(call)
         at = options.at if options.after is None else (test.now if test else datetime.now(UTC)) + options.after
+        arguments = self.arguments.for_server(call.arguments)
         members = {
             "name": self.name,
-            "arguments": msgspec.Raw(self.arguments.for_server(call.arguments)),
+            "arguments": msgspec.Raw(arguments),
             "key": None if options.key is None else key_text(options.key),
             "at": at and at.astimezone(UTC).isoformat(),
             "priority": options.job_priority,
+            "sender": sender_stamp(self.arguments, self.codecs, self.code, arguments),
         }
         json = msgspec.json.encode({name: value for name, value in members.items() if value is not None})
         if len(json) > LINK_ENTRY_BYTES_MAX:

@@ -13,6 +13,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from ropewalk.app.calls.functions import Command
+from ropewalk.app.calls.sender_stamps import UNKNOWN_VERSION, SenderStamp, accept_stamped, missed_by_sender
 from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import (
     LINK_LETTER,
@@ -85,7 +86,7 @@ def run_link_letter(code: Registry, transaction: Transaction, json: bytes, _: bo
     letter = msgspec.json.decode(json, type=_Letter)
     if not isinstance(letter.entry, LinkedCall):
         raise Refuse("invalid_entry", letter.reason, 422)
-    _enqueue(code, transaction, letter.entry, b"")
+    _enqueue(code, transaction, letter.entry, b"", was_unknown=letter.reason == UNKNOWN_VERSION)
     return b"null"
 
 
@@ -257,14 +258,22 @@ class _StepRun:
                 yield key
 
 
-def _enqueue(code: Registry, transaction: Transaction, entry: LinkedCall, row_key: bytes) -> None:
+def _enqueue(
+    code: Registry, transaction: Transaction, entry: LinkedCall, row_key: bytes, *, was_unknown: bool = False
+) -> None:
     """Validate a call as that of a remote caller, and enqueue it. It writes nothing if it raises."""
     function = code.commands.get(entry.name) or code.jobs.get(entry.name) or code.workflows.get(entry.name)
     if function is None or (isinstance(function, Command) and function.is_internal):
         detail = f"The app has no command, job or workflow {entry.name[:64]!r} that callers may send."
         raise Refuse("no_command", detail, 404)
     arguments, json = function.arguments, bytes(entry.arguments)
-    json, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=True)
+    if bytes(entry.sender) == b"null":
+        json, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=True)
+    else:
+        stamp = msgspec.json.decode(entry.sender, type=SenderStamp)
+        sent_ns = queue.nanoseconds(entry.created_at - queue.EPOCH) if entry.created_at else None
+        missed = missed_by_sender(stamp, code, transaction, sent_ns, was_unknown=was_unknown)
+        json, values = accept_stamped(arguments, function.codecs, json, stamp, missed)
     if not isinstance(function, Command):
         function = function.using(key=entry.key, at=entry.at, priority=entry.priority)
         function.enqueue_call(transaction, Call(entry.name, json))

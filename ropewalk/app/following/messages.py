@@ -38,6 +38,8 @@ class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
     at: datetime | None = None
     priority: int | None = None
     origin: str = ""
+    sender: Raw = _NULL
+    """The `SenderStamp` of `enqueue_in`, if the arguments need one."""
 
     @property
     def created_at(self) -> datetime | None:

@@ -247,7 +247,7 @@ class RowCopies:
                 return data
             if missed[table.name] != [table.upgrade_name]:
                 raise ValueError(f"Its rows of {table.name} still need upgrade={missed[table.name][0]}")
-            if not _is_sent_as_stored(row := table.codec.load(bytes(_upgraded_row(data, table))), table):
+            if not is_sent_as_stored(row := table.codec.load(bytes(_upgraded_row(data, table))), table):
                 raise ValueError(f"No upgrade reaches its rows of {table.name}, which have a serializer")
             return msgspec.Raw(to_json(row))
 
@@ -341,12 +341,13 @@ def sent_stamps(parts: Collection[object], code: AppTables) -> dict[str, SentSta
     stamps, classes = {}, {type(each) for each in parts}
     for name, table in code.tables.items():
         if table.row_type in classes and (stamp := own_stamp(code, name)):
-            is_stored_form = all(_is_sent_as_stored(each, table) for each in parts if type(each) is table.row_type)
+            is_stored_form = all(is_sent_as_stored(each, table) for each in parts if type(each) is table.row_type)
             stamps[name] = SentStamp(stamp.applied, stamp.outdated_rules, is_stored_form)
     return stamps
 
 
-def _is_sent_as_stored(row: object, table: TableDefinition) -> bool:
+def is_sent_as_stored(row: object, table: TableDefinition) -> bool:
+    """Return True if a row's JSON for callers equals its stored form."""
     with suppress(AttributeError, *INVALID):
         stored = msgspec.json.decode(table.codec.dump(row), type=dict[str, Any])
         stored.pop("$unset", None)
