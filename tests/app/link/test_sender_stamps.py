@@ -121,3 +121,14 @@ def test_calls_that_would_be_misread_do_not_run(team, deploy):
 def test_a_call_without_rows_has_no_stamp(app, team):
     app.rent.enqueue_in(team.connection, "a")
     assert team(f"SELECT data FROM {OUTBOX}") == [['{"name":"rent","arguments":{"note":"a"}}']]
+
+
+def test_a_stored_stamp_is_read(team, deploy):
+    stored = (
+        '{"name":"add","arguments":{"seat":{"id":1}},"sender":{"id":"0","number":1,"rules":"0",'
+        '"tables":{"Seat":{"upgrade":"to_cents"}},"complete":{"seat":{"id":1,"price":2000}}}}'
+    )
+    deploy(shop())
+    deploy(shop(to_cents))
+    team(f"INSERT INTO {OUTBOX} (data) VALUES ('{stored}')")
+    assert deploy(shop(with_fee), 1) == {1: 2001}
