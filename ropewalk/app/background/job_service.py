@@ -26,6 +26,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.app.background.delivery_barrier import wait_for_answers, wait_for_cancellations
+from ropewalk.app.background.escaped_refusals import checking_refusals
 from ropewalk.app.calls.functions import Command, Options
 from ropewalk.app.calls.step_results import recorded, with_stamp_request, with_types
 from ropewalk.app.calls.stored_results import stamped_result
@@ -197,22 +198,23 @@ async def run_job(
     STEP.set(Step(leased.id, cast(ServiceHandle, node), leased.id))
     work = partial(job.function, **job.arguments_of_run(leased.arguments))
     hooks = cast(Registry, job.code).job_hooks
-    if job.is_async:
-        result = await hooks.run_in_task(partial(_awaited, work))
-    else:
-        ids = [] if threads is None else threads
+    with checking_refusals(job.name, is_step=not is_job_id(leased.id)):
+        if job.is_async:
+            result = await hooks.run_in_task(partial(_awaited, work))
+        else:
+            ids = [] if threads is None else threads
 
-        async def in_thread() -> object:
-            ids.append(leased.id)
-            try:
-                return await _in_thread(job.name, partial(hooks.run_in_thread, work))
-            finally:
-                ids.remove(leased.id)
+            async def in_thread() -> object:
+                ids.append(leased.id)
+                try:
+                    return await _in_thread(job.name, partial(hooks.run_in_thread, work))
+                finally:
+                    ids.remove(leased.id)
 
-        result = returned = await hooks.run_in_task(in_thread, with_plain=False)
-        # A decorator may have hidden that the function is async.
-        if inspect.isawaitable(returned):
-            result = await hooks.run_in_task(lambda: returned)
+            result = returned = await hooks.run_in_task(in_thread, with_plain=False)
+            # A decorator may have hidden that the function is async.
+            if inspect.isawaitable(returned):
+                result = await hooks.run_in_task(lambda: returned)
     encoded = job.encoded_result(result)
     if is_job_id(leased.id):
         return stamped_result(job.results, encoded)

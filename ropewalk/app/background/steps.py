@@ -21,6 +21,7 @@ from typing import Any, Final, cast, get_type_hints
 
 import msgspec
 
+from ropewalk.app.background.escaped_refusals import checking_refusals
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.renamed_fields import rename_problem
 from ropewalk.app.calls.results import ResultCodec
@@ -244,7 +245,8 @@ class _PlainStep:
     ) -> bytes:
         args, kwargs = copy_of(arguments)
         try:
-            result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))
+            with checking_refusals(self._function.__name__, is_step=True):
+                result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))
             json = _encoded(codec.encode_whole, result, self._function)
             if _has_untyped_parts(codec.codec) and not same(codec.decode_whole(json), result):
                 warn_once(

@@ -694,9 +694,16 @@ class Command(EnqueuableFunction[P, R]):
 
     def _check_call_options(self) -> None:
         self._check_options("a command's call", "key", "priority", "deadline_s", "caller")
-        if self.is_internal and self.is_run_by_jobs:
-            # The machine can't refuse it, since it admits the calls of those jobs.
-            raise Rejected(f"The app has no command {self.name!r} that callers may send.")
+        if self.is_internal:
+            from ropewalk.coordination.workflows.flow import STEP
+
+            # The machine admits a command that its own jobs run, and can't explain a refusal to strangers.
+            if self.is_run_by_jobs or STEP.get(None) is not None:
+                raise Rejected(
+                    f"The app has no command {self.name!r} that callers may send. It is internal, and jobs and steps "
+                    f"are callers too. Use `flow.do({self.name}, …)` in a workflow, or remove `internal`, which "
+                    "gives it a route, and restrict it with `needs`."
+                )
 
     def enqueue(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Run the command later, once, and only if the calling command counts. Return an id for `App.cancel`.

@@ -1,0 +1,98 @@
+"""Refusals that escape from the calls of a job or a workflow's step."""
+
+import pytest
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.app import AppUsageError
+from ropewalk.app.rows.ignored import warn_once
+from ropewalk.errors import Failed, Rejected
+from tests.app.test_jobs import served
+
+
+def refunds():
+    app = App("refunds")
+
+    @app.command(internal=True)
+    def mark() -> None: ...
+
+    @app.command
+    def book(amount: int) -> None: ...
+
+    @app.job
+    async def decline() -> None:
+        raise Rejected("Declined.")
+
+    @app.job(tries=1)
+    def refund(how: str) -> None:
+        if how == "internal":
+            mark.call_sync()
+        elif how == "invalid":
+            book.call_sync("secret")
+        elif how == "nested":
+            decline.call_sync()
+        raise Refuse("own")
+
+    return app, mark, refund
+
+
+def test_a_test_raises_for_a_job_that_calls_an_internal_command():
+    app, _, refund = refunds()
+    with app.test(), pytest.raises(AppUsageError, match="It is internal"):
+        refund.start_sync("internal")
+
+
+@pytest.mark.slow
+def test_a_job_that_calls_an_internal_command_becomes_a_dead_letter():
+    app, _, refund = refunds()
+    with app.open("memory:"), pytest.raises(Failed, match="dead letter"):
+        refund.call_sync("internal")
+
+
+@pytest.mark.slow
+def test_a_job_that_calls_a_command_that_the_server_lacks_becomes_a_dead_letter():
+    app, newer = App("caller"), refunds()[0]
+
+    @newer.command
+    def added() -> None: ...
+
+    @app.job(tries=1)
+    async def use() -> None:
+        await added.call()
+
+    with served(refunds()[0]) as url, newer.connect(url), app.open("memory:"), pytest.raises(Failed, match="dead"):
+        use.call_sync()
+
+
+@pytest.mark.parametrize(
+    ("how", "text", "warnings"),
+    [("own", "^own$", 0), ("invalid", "^invalid_argument", 1), ("nested", "^Declined", 1)],
+)
+def test_a_refusal_reaches_the_caller_and_is_logged_once_unless_it_is_the_jobs_own(how, text, warnings, caplog):
+    app, _, refund = refunds()
+    warn_once.cache_clear()
+    with app.test():
+        for _ in range(2):
+            with pytest.raises(Rejected, match=text):
+                refund.call_sync(how)
+    assert caplog.text.count("without a retry") == warnings
+    assert "secret" not in caplog.text
+
+
+@pytest.mark.slow
+def test_a_step_whose_call_is_rejected_is_undone():
+    (app, mark, _), effects = refunds(), []
+
+    async def charge() -> None:
+        effects.append("charged")
+        await mark.call()
+
+    async def repay() -> None:
+        effects.append("repaid")
+
+    @app.workflow
+    async def buy(flow: Flow) -> None:
+        await flow.do(charge, undo=repay, tries=1)
+
+    with app.open("memory:"), pytest.raises(Rejected, match="used its tries"):
+        buy.call_sync()
+    assert effects == ["charged", "repaid"]
