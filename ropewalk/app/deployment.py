@@ -3,6 +3,7 @@
 Checked by: tests/app/test_deploys.py, tests/app/test_migrations.py
 """
 
+import logging
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,6 +21,8 @@ from ropewalk.app.store.schema import (
 )
 from ropewalk.core.machine import IncompatibleCode
 from ropewalk.errors import Rejected, invariant
+
+LOG = logging.getLogger("ropewalk")
 
 _DORMANT: Final = Schema()
 
@@ -87,6 +90,8 @@ class Deployment:
         elif is_starting or self._accepted is None:
             if found := deploy_checks.problems(state.schema, self.code, state.store, state.place):
                 raise Rejected(f"{state.name} can't start on its stored data. Nothing was changed. {' '.join(found)}")
+            for warning in deploy_checks.upgrade_warnings(state.schema, self.code):
+                LOG.warning("%s: %s", state.place.log_name, warning)
         elif changed := self._changed_by_others(self._accepted):
             raise IncompatibleCode(f"Newer code has changed the table {changed}. Deploy that code on this node too.")
         elif found := list(order_problems(state.schema, self.code)):

@@ -2,7 +2,7 @@
 
 A start, `AppTest.restart` and `ropewalk schema check` all use `problems`, and so give the same verdict.
 
-Checked by: tests/app/test_migrations.py, test_deploys.py
+Checked by: tests/app/test_migrations.py, test_deploys.py, test_changed_upgrades.py
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -92,6 +92,27 @@ def problems(
     if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
         found += queue_problems(code, store, stored)
     return found or list(order_problems(stored, code)) or list(_skipped_upgrades(stored, code, place))
+
+
+def upgrade_warnings(stored: Schema, code: Registry) -> Iterator[str]:
+    """Yield a warning for each upgrade that was edited or renamed. Either may be meant, so neither is refused."""
+    for name, definition in code.tables.items():
+        table, own = stored.tables.get(name), definition.upgrade_name
+        if not (own and table and table.upgrade_checksum):
+            continue
+        last, is_same = table.upgrades[-1], table.upgrade_checksum == definition.upgrade_checksum
+        if own == last and not is_same:
+            yield (
+                f"{definition.line}: The upgrade {own} of {name} has changed since it was deployed. Upgraded rows "
+                "stay as they are, but rows that still need it, as in waiting jobs, get only the new code. Unless "
+                "it gives the same results, restore it, and deploy the change later under a new name."
+            )
+        elif own not in table.upgrades and is_same:
+            yield (
+                f"{definition.line}: The upgrade {own} of {name} has the same code as {last}, and its new name "
+                f"applies it to all rows again. If that is a mistake, keep the name {last}, or, once it has "
+                "started, deploy its inverse or restore a backup."
+            )
 
 
 def _incomplete_moves(stored: Schema, code: Registry, store: Readable) -> Iterator[str]:

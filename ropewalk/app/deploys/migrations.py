@@ -175,12 +175,14 @@ def _reconciled_table(
         backfill = Backfill()
     if not has_rows:
         backfill, indexes = None, _finished(indexes, ())
+    is_unseen = bool(upgrade) or (not before.upgrade_checksum and definition.upgrade_name in before.upgrades[-1:])
     return replace(
         before,
         key=list(definition.key),
         fields=definition.fields,
         generation=(before.generation + migrates) % 2**16,
         upgrades=[*before.upgrades, *upgrade],
+        upgrade_checksum=definition.upgrade_checksum if is_unseen else before.upgrade_checksum,
         expects_upgrade=definition.has_fields_of(before)
         if upgrade
         else before.expects_upgrade and bool(definition.upgrade),

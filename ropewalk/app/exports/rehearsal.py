@@ -56,6 +56,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     schemas = [migrations.reconciled(each.schema, code, each.store) for each in copy.machines]
     overwritten = [each for table in code.tables.values() for each in _overwritten_fields(copy, table, schemas)]
     for machine, needed in zip(copy.machines, schemas, strict=True):
+        changes += (f"Warning: {each}" for each in deploy_checks.upgrade_warnings(machine.schema, code))
         changes += _changes(machine, needed)
         problems += _problems(machine, needed, code, _WithReferencedRows(machine, copy, needed))
         changes += _unreadable_versions(machine, needed)

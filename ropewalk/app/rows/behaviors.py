@@ -3,14 +3,17 @@
 Checked by: tests/app/test_deploys.py
 """
 
+import ast
 import inspect
 import re
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import date, time, timedelta, tzinfo
 from decimal import Decimal
 from enum import Enum
 from functools import cached_property, partial
 from operator import attrgetter, itemgetter, methodcaller
+from textwrap import dedent
 from types import CodeType, ModuleType
 from typing import Any, Final, NamedTuple
 from uuid import UUID
@@ -32,9 +35,12 @@ class Behavior(NamedTuple):
     words: frozenset[str]
 
 
-def behavior_of(functions: Iterable[object], row_type: type = object, *, with_mutable: bool = True) -> Behavior:
+def behavior_of(
+    functions: Iterable[object], row_type: type = object, *, with_mutable: bool = True, only_bodies: bool = False
+) -> Behavior:
     """Describe functions with the constants, helper functions and methods of `row_type` that they name."""
     seen: set[int] = set()
+    text_of = _body_of if only_bodies else source_of
 
     def describe(value: Any, names: list[str], folder: str) -> Any:
         if value is None or isinstance(value, _CONSTANTS + _GETTERS):
@@ -65,7 +71,7 @@ def behavior_of(functions: Iterable[object], row_type: type = object, *, with_mu
         names = sorted(set(_names_in(code)))
         cells = [each.cell_contents for each in function.__closure__ or () if each != type(each)()]
         used = (*cells, function.__defaults__, row_type, *(function.__globals__.get(name) for name in names))
-        return [source_of(function), names, describe(used, names, folder or code.co_filename.rpartition("/")[0])]
+        return [text_of(function), names, describe(used, names, folder or code.co_filename.rpartition("/")[0])]
 
     text = msgspec.json.encode([describe(each, [], "") for each in functions])
     return Behavior(checksum(text).hex(), frozenset(re.findall(r"\w+", text.decode())))
@@ -89,6 +95,15 @@ def source_of(function: Callable[..., object] | None) -> str:
             return getattr(function, "__qualname__", type(function).__qualname__)
         constants = [each for each in code.co_consts if isinstance(each, str | int | float)]
         return repr((code.co_code, code.co_names, constants))
+
+
+def _body_of(function: Callable[..., object]) -> str:
+    """Return a function's statements without comments, docstring and formatting, or else its `source_of`."""
+    with suppress(OSError, TypeError, SyntaxError):
+        match ast.parse(dedent(inspect.getsource(function))).body:
+            case [ast.FunctionDef(body=body) as node]:
+                return "\n".join(map(ast.unparse, body if ast.get_docstring(node) is None else body[1:]))
+    return source_of(function)
 
 
 def _names_in(code: CodeType) -> Iterator[str]:

@@ -200,6 +200,14 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
         return "" if self.upgrade is None else self.upgrade.__name__
 
     @cached_property
+    def upgrade_checksum(self) -> str:
+        """A checksum of the upgrade's body, with the constants and functions that it uses, if it has one."""
+        behavior = behavior_of(
+            [getattr(self.upgrade, "__func__", self.upgrade)], with_mutable=False, only_bodies=True
+        )
+        return behavior.checksum if behavior.words else ""
+
+    @cached_property
     def _behaviors(self) -> dict[IndexDefinition, Behavior]:
         return {}
 

@@ -223,6 +223,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """The fields that upgrades have removed, and whose values the history may hold until they are `dropped`."""
     upgrade_starts: dict[str, UpgradeStart] = {}
     """By name, except for the upgrades that came with the table or before release 0.5.0."""
+    upgrade_checksum: str = ""
+    """Of the last upgrade's body as first seen, if known. It may differ for equivalent code, so it only warns."""
 
     @property
     def epochs(self) -> dict[str, int]:
