@@ -24,9 +24,10 @@ from ropewalk.app.deployment import Deployment
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import line_of
 from ropewalk.app.execution.evaluation import AppEvaluation, Execute, LeaderState, Tables
+from ropewalk.app.execution.imports import IMPORT
 from ropewalk.app.execution.local_runner import LocalRunner
 from ropewalk.app.execution.mirror_reports import mirror_findings
-from ropewalk.app.execution.repairs import built_in
+from ropewalk.app.execution.repairs import REPAIR, built_in
 from ropewalk.app.execution.scheduler import QueueScheduler
 from ropewalk.app.findings import hold_finding, split_findings, timer_findings
 from ropewalk.app.following.messages import LINK_LETTER
@@ -58,7 +59,7 @@ from ropewalk.app.store.schema import (
 )
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import INBOX
-from ropewalk.app.transactions.link_gate import OUTDATED, LinkLease, remove_gate, stored_gate
+from ropewalk.app.transactions.link_gate import OUTDATED, LinkLease, check_closed_tables, remove_gate, stored_gate
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.chain import Position
@@ -191,7 +192,7 @@ class AppMachine(AppState, ReportingMachine):
         scheduler = QueueScheduler(self.store, self._queue_start, is_new_term=is_new_term, time_ns=time_ns)
         locking = None
         if self.link_lease:
-            execute = partial(_execute_if_current, execute)
+            execute = partial(_execute_if_current, execute, self.link_lease)
         if self.place.partitions > 1:
             coordinator = LockCoordinator(self.store, self.placement, self._replica, self.contention)
             coordinator.participant.rules = RuleHistory(self.store, self.code.commands, self.place)
@@ -383,8 +384,22 @@ class AppMachine(AppState, ReportingMachine):
 
 
 def _execute_if_current(
-    execute: Execute, record: AppEvaluation, transaction: Transaction, call: messages.Call, is_enqueued: bool
+    execute: Execute,
+    lease: LinkLease,
+    record: AppEvaluation,
+    transaction: Transaction,
+    call: messages.Call,
+    is_enqueued: bool,
 ) -> tuple[bytes, int]:
-    if call.name in record.code.commands and stored_gate(record.store).is_outdated:
+    is_command = call.name in record.code.commands
+    if not is_command and call.name not in (REPAIR, IMPORT):
+        return execute(record, transaction, call, is_enqueued)
+    gate = stored_gate(record.store)
+    if is_command and gate.is_outdated:
         raise Deferred(f"A table has moved from PostgreSQL to newer data of this app, so no command runs. {OUTDATED}")
-    return execute(record, transaction, call, is_enqueued)
+    outcome = execute(record, transaction, call, is_enqueued)
+    if gate.closed_tables:
+        check_closed_tables(gate, transaction, is_enqueued=is_enqueued)
+    if transaction.store.writes:
+        lease.written_ns = record.time_ns
+    return outcome

@@ -71,6 +71,7 @@ class _GatedQueue(NamedTuple):
     now_ns: int
     due_ns: int
     partitions: int
+    written_ns: int = 0
 
 
 class _OvertakenCalls(NamedTuple):
@@ -91,6 +92,7 @@ class LinkCatchUp:
         self.began_s = self._renewed_s = self._now_s()
         self.has_stopped, self._held_since_s = False, math.inf
         self._is_outdated: bool | None = None
+        self._closed_tables: dict[str, bool] | None = None
         self._queues: dict[int, _GatedQueue] = {}
         self._watermark_ns = self._due_ns = self._step_ns = self._logged_ns = 0
         self._delivered_ns = self._confirmed_ns = 0
@@ -102,6 +104,11 @@ class LinkCatchUp:
     def now_ns(self) -> int:
         """Return this node's time, or that of a log which is ahead of it."""
         return max(self._node.cluster.attention.now_ns(), self._logged_ns)
+
+    @property
+    def last_writes(self) -> dict[int, int]:
+        """The `LinkLease.written_ns` of each partition that has one."""
+        return {number: each.written_ns for number, each in self._queues.items() if each.written_ns}
 
     # The relay's progress.
 
@@ -182,6 +189,18 @@ class LinkCatchUp:
             self._is_outdated = is_outdated
             await self.renew_all()
 
+    async def close_tables(self, tables: dict[str, bool]) -> None:
+        """Replace `LinkGate.closed_tables`."""
+        if tables != self._closed_tables:
+            self._closed_tables = tables
+            await self.renew_all()
+
+    async def has_closed_tables(self) -> bool:
+        """Return True if all partitions have stored the last `close_tables`. Raises NotAccepted."""
+        partitions = self._node.partitions[: count_of(self._node.partitioning)]
+        reports = [await _LEASE.of(each, (0, 0), on_leader=True) for each in partitions]
+        return all(each.gate.closed_tables == self._closed_tables for each in reports)
+
     async def renew_all(self) -> None:
         """Give the watermark to all leaders that answer, and move it by their reports."""
         await ask_each(self._node.partitions[: count_of(self._node.partitioning)], self._renew)
@@ -213,8 +232,10 @@ class LinkCatchUp:
             else:
                 # Queries know only of a stored hold.
                 is_stale = 0 < gate.time_ns <= time_ns < report.now_ns
-            if (time_ns and is_stale) or self._is_outdated not in (None, gate.is_outdated):
-                call = Call(SET_GATE, msgspec.json.encode(GateChange(self._is_outdated)))
+            has_changed = self._is_outdated not in (None, gate.is_outdated)
+            has_changed |= self._closed_tables not in (None, gate.closed_tables)
+            if (time_ns and is_stale) or has_changed:
+                call = Call(SET_GATE, msgspec.json.encode(GateChange(self._is_outdated, self._closed_tables)))
                 await send_built_in(self._node, call, NO_ID, None, partition)
 
     def _move_watermark(self) -> None:
@@ -295,7 +316,8 @@ async def _renew_lease(replica: LocalPartition, times_ns: tuple[int, int]) -> _G
     start = QUEUE + (max(gate.time_ns, times_ns[0]) + 1).to_bytes(8)
     later = machine.store.page(start, QUEUE_END, limit=1) if machine.held_ns is None else []
     due_ns = queue.due_ns_of(later[0][0]) if later else _NEVER_NS
-    return _GatedQueue(gate, replica.partition.time_ns, due_ns, machine.place.partitions)
+    written_ns = machine.link_lease.written_ns if machine.link_lease else 0
+    return _GatedQueue(gate, replica.partition.time_ns, due_ns, machine.place.partitions, written_ns)
 
 
 _LEASE: Final = Inspection("app.link_lease", _renew_lease, question=tuple[int, int], result=_GatedQueue)

@@ -7,6 +7,9 @@ order, since each takes its id under the row's lock.
 A long transaction also keeps deleted entries from being vacuumed. So that no poll has to pass them all, it looks only
 at what the last poll left, and at the transactions that have ended since.
 
+A heartbeat is an empty batch that only tells the app's data from an older copy. Its token begins with that of the
+last other batch, which shows when a failover has lost nothing but heartbeats.
+
 Promise:    a claimed entry keeps its position. Each write compares the last token, so relays need no lock.
 Checked by: tests/app/link/test_relay.py
 """
@@ -155,6 +158,13 @@ class LinkOutbox:
         """Make the oldest entries the next batch."""
         await self._update(_CLAIM, next_token=new_token(), **self._poll._asdict())
 
+    async def claim_heartbeat(self) -> None:
+        """Make a heartbeat the next batch."""
+        await self._update(
+            "batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARRAY[]::bigint[]",
+            next_token=f"{_base_of(self.head.token)}.{new_token()}",
+        )
+
     async def entries(self) -> tuple[list[LinkEntry], set[str]]:
         """Return the pending batch: its entries for the app, and the tables whose triggers ask for a copy."""
         if not (rows := await self._run(_ENTRIES, token=self.head.token)):
@@ -243,9 +253,18 @@ def divergence_of(head: OutboxHead, app: LinkState) -> str:
         return "The database was restored, or its outbox was created again."
     if app.is_restored:
         return "The app was restored."
-    if _is_in_step(head, app):
+    if _is_in_step(head, app) or lacks_only_heartbeats(head, app):
         return ""
     return f"One side was restored or replaced: the app is at batch {app.batch}, and the database at {head.batch}."
+
+
+def lacks_only_heartbeats(head: OutboxHead, app: LinkState) -> bool:
+    """Return True if the app is ahead of the database, but only by heartbeats."""
+    return app.batch > head.batch and _base_of(app.token) == _base_of(head.token)
+
+
+def _base_of(token: str) -> str:
+    return token.partition(".")[0]
 
 
 def _is_in_step(head: OutboxHead, app: LinkState) -> bool:

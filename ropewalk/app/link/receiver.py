@@ -84,9 +84,13 @@ class LinkReceiver:
     @property
     def moved_sources(self) -> list[str]:
         """The sources of the tables that the app has taken over, unless another table follows them."""
+        return sorted({*self.moved_tables.values()} - self._decoders.keys())
+
+    @property
+    def moved_tables(self) -> dict[str, str]:
+        """The source of each table that the app has taken over."""
         owned = {name for name, each in self._code.tables.items() if not each.follows}
-        sources = {each.source for name, each in self.state.stored.tables.items() if name in owned}
-        return sorted(sources - self._decoders.keys())
+        return {name: each.source for name, each in self.state.stored.tables.items() if name in owned}
 
     async def read(self) -> LinkState:
         """Return the stored state. Raises Rejected while a node runs a release without links."""

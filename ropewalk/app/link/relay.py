@@ -6,6 +6,7 @@
 
 After any crash the app is at the last claimed batch, or just before it while that is pending. Any other position
 means that one side has lost history, or that this app is not the linked one. The relay then waits for an operator.
+Only lost heartbeats need none: see `link.outbox`.
 
 Promise:    each committed entry reaches the app once, even with two relays at a time.
             A call waits while a followed table may lack a change from before its commit.
@@ -25,11 +26,12 @@ from ropewalk.app.link.catch_up import LinkCatchUp
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.ddl import capture_function
 from ropewalk.app.link.freeze import writable_tables
-from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, new_token
+from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, lacks_only_heartbeats, new_token
 from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
 from ropewalk.app.link.start_checks import local_links
-from ropewalk.app.link.unfinished_work import report_unfinished_work
+from ropewalk.app.link.take_back import closed_tables
+from ropewalk.app.link.unfinished_work import report_unfinished_work, work_request_time
 from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import Rejected, RopewalkError, sentence
@@ -43,6 +45,9 @@ _CHECK_S: Final = 1.0
 """The time between two looks at the catalog, and before a retry."""
 
 _FAILURE_PATIENCE_S: Final = 3
+
+_HEARTBEATS: Final = 2
+"""Heartbeats after the last write. A partition reports a write before it is logged, so the first may precede it."""
 
 
 async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) -> None:
@@ -84,7 +89,9 @@ class _OutboxRelay:
         self._sources: dict[str, SourceTable] = {}
         self._outage: Finding | None = None
         self._logged = self._catalog = ""
-        self._owes_batch = False
+        self._owes_batch = self._is_taking_back = False
+        self._last_writes: dict[int, int] = {}
+        self._owed_heartbeats, self._next_heartbeat_s = 0, 0.0
         self._unfit: Mapping[str, int] | None = None
         self._unfrozen: dict[str, Finding] = {}
 
@@ -141,11 +148,12 @@ class _OutboxRelay:
             self.catch_up.has_stopped = not agrees
             are_stored = agrees and (are_stored or await outbox.store_tables(functions, self._receiver.moved_sources))
             await self._check_freezes(outbox)
+            await self._check_take_backs(outbox)
             if agrees and await self._check_tables(outbox):
                 await self._report_unfit(outbox)
                 await self._relay_for(outbox, _CHECK_S)
                 if self._receiver.moved_sources:
-                    await report_unfinished_work(self._node, outbox)
+                    await self._answer_take_back(outbox)
             else:
                 await asyncio.sleep(_CHECK_S)
             before = outbox.head
@@ -183,6 +191,10 @@ class _OutboxRelay:
             action = "If this is the right app, run `ropewalk link --resume`, which copies the followed tables again."
             self._note_outage("has stopped.", f"{divergence} Calls may be lost or repeated.", action)
             return False
+        elif lacks_only_heartbeats(head, app):
+            if head.is_pending:
+                await outbox.acknowledge()
+            await outbox.restart(app.batch, app.token)
         return True
 
     async def _check_tables(self, outbox: LinkOutbox, requested: Collection[str] = ()) -> bool:
@@ -219,6 +231,18 @@ class _OutboxRelay:
             LOG.warning("%s", unfrozen[name].text)
         self._unfrozen = unfrozen
 
+    async def _check_take_backs(self, outbox: LinkOutbox) -> None:
+        closed = await closed_tables(outbox.database, self._app, self._receiver.moved_tables)
+        self._is_taking_back = not all(closed.values())
+        await self.catch_up.close_tables(closed)
+
+    async def _answer_take_back(self, outbox: LinkOutbox) -> None:
+        """Report the unfinished work, which also confirms that the tables locked before the request are closed."""
+        if asked_at := await work_request_time(outbox):
+            await self._check_take_backs(outbox)
+            if await self.catch_up.has_closed_tables():
+                await report_unfinished_work(self._node, outbox, asked_at)
+
     async def _report_unfit(self, outbox: LinkOutbox) -> None:
         """Log a table's first unfit rows, without the reasons, which may quote values."""
         if (unfit := self._receiver.state.unfit_rows) == self._unfit:
@@ -242,16 +266,27 @@ class _OutboxRelay:
                 await self.catch_up.advance(asked_ns - int((age_s or 0) * 1e9))
             self._progress.current_s = asked_s - (age_s or 0)
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
+            # During a take-back, calls stay in the outbox: it may yet roll back.
+            may_claim = not outbox.head.is_pending and not self._is_taking_back
             # Even an empty batch exposes a later restore to a time before a copy or a move.
-            if (age_s is not None or self._owes_batch) and not outbox.head.is_pending:
+            if (age_s is not None or self._owes_batch) and may_claim:
                 await outbox.claim()
                 self._owes_batch = False
+            elif may_claim:
+                await self._claim_due_heartbeat(outbox, clock())
             if not outbox.head.is_pending:
                 await asyncio.sleep(_POLL_S)
             elif not await self._deliver(outbox):
                 await asyncio.sleep(_CHECK_S)
                 return
             self._outage, self._logged, self._progress.progressed_s = None, "", clock()
+
+    async def _claim_due_heartbeat(self, outbox: LinkOutbox, now_s: float) -> None:
+        if (writes := self.catch_up.last_writes) != self._last_writes and self._receiver.moved_sources:
+            self._last_writes, self._owed_heartbeats = writes, _HEARTBEATS
+        if self._owed_heartbeats and now_s >= self._next_heartbeat_s:
+            await outbox.claim_heartbeat()
+            self._owed_heartbeats, self._next_heartbeat_s = self._owed_heartbeats - 1, now_s + _CHECK_S
 
     async def _deliver(self, outbox: LinkOutbox) -> bool:
         """Deliver the pending batch. Return False if it must wait for a table."""

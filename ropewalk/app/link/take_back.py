@@ -1,12 +1,18 @@
 """The records of tables that users took back from a mirror, and the check that the app has not changed them since.
 
+A take-back holds an advisory lock for its table, and commits a record. Either closes the table to commands.
+
 Not given:  changes that never reached the mirror, and mirrors that the link's role can't read.
 Checked by: tests/app/sql/test_write_guard.py, tests/app/link/test_take_back.py
 """
 
+from collections.abc import Mapping
 from typing import Final
 
+from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.link.database import LinkedDatabase
+from ropewalk.app.link.freeze import writable_tables
+from ropewalk.app.sql.target import MARK
 from ropewalk.app.sql.write_guard import ROW_VERSIONS, TAKEN
 from ropewalk.errors import Rejected
 
@@ -15,6 +21,32 @@ _IS_READABLE: Final = (
 )
 _NAME: Final = "concat(relnamespace::regnamespace, '.', quote_ident(relname))"
 _RECORDS: Final = f"SELECT {_NAME} FROM pg_class WHERE relname = '{TAKEN}' AND {_IS_READABLE}"
+
+_LOCKED: Final = """
+SELECT name FROM unnest(%(names)s::text[]) AS name
+WHERE NOT pg_try_advisory_xact_lock_shared(hashtext(%(link)s), hashtext(name))"""
+
+_PERHAPS_TAKEN: Final = f"""
+SELECT relname FROM pg_class t JOIN pg_constraint ON conrelid = t.oid AND conname = '{MARK}'
+WHERE relnamespace IN (SELECT relnamespace FROM pg_class WHERE relname = '{TAKEN}' AND NOT ({_IS_READABLE}))"""
+"""The tables of the mirrors whose records this role can't read."""
+
+
+async def closed_tables(database: LinkedDatabase, app: str, moved: Mapping[str, str]) -> dict[str, bool]:
+    """Return `LinkGate.closed_tables`, given the source of each moved table."""
+    # PostgreSQL folds only ASCII letters.
+    names = {name.encode().lower().decode(): name for name in moved}
+    # In this order: a commit is visible before its locks are released.
+    locked = await database.run(_LOCKED, names=[*names], link=link_schema(app)) if moved else []
+    closed = {names[name]: False for [name] in locked}
+    # A check that left the freeze in place was only a rehearsal.
+    if writable := await writable_tables(database, moved.values()):
+        taken = {name for [name] in await database.run(_PERHAPS_TAKEN)}
+        for [records] in await database.run(_RECORDS):
+            rows = await database.run(f"SELECT app, relname FROM {records} JOIN pg_class ON oid = relation")
+            taken.update(name for owner, name in rows if owner == app)
+        closed |= {name: True for folded, name in names.items() if folded in taken and moved[name] in writable}
+    return closed
 
 
 async def has_taken_tables(database: LinkedDatabase, app: str) -> bool:

@@ -34,17 +34,22 @@ from ropewalk.storage.read_levels import STRONG
 _TIMERS_MAX: Final = 10_000
 
 
-async def report_unfinished_work(node: Node, outbox: LinkOutbox) -> None:
-    """Store a description of the app's unfinished work, if a take-back waits for it."""
+async def work_request_time(outbox: LinkOutbox) -> str | None:
+    """Return the database's time if a take-back waits for a report."""
     lock = f"{WORK_LOCK}, hashtext('{outbox.schema}')"
-    if asked := await outbox.database.run(f"SELECT now()::text WHERE NOT pg_try_advisory_xact_lock({lock})"):
-        # One pass can miss a job or timer that another starts as it ends.
-        work = await _count_work(node) or await _count_work(node)
-        await outbox.database.run(
-            f"UPDATE {outbox.schema}.state SET unfinished_work = %(work)s, work_counted_at = %(time)s",
-            work=", ".join(f"{kind}: {count}" for kind, count in sorted(work.items())),
-            time=asked[0][0],
-        )
+    asked = await outbox.database.run(f"SELECT now()::text WHERE NOT pg_try_advisory_xact_lock({lock})")
+    return asked[0][0] if asked else None
+
+
+async def report_unfinished_work(node: Node, outbox: LinkOutbox, asked_at: str) -> None:
+    """Store a description of the app's unfinished work."""
+    # One pass can miss a job or timer that another starts as it ends.
+    work = await _count_work(node) or await _count_work(node)
+    await outbox.database.run(
+        f"UPDATE {outbox.schema}.state SET unfinished_work = %(work)s, work_counted_at = %(time)s",
+        work=", ".join(f"{kind}: {count}" for kind, count in sorted(work.items())),
+        time=asked_at,
+    )
 
 
 async def _count_work(node: Node) -> Counter[str]:

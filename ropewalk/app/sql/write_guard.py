@@ -78,21 +78,35 @@ DECLARE
     asked timestamptz := clock_timestamp();
     override text := 'To abandon the work, or to keep the app running for it, begin the transaction with: '
         'SET LOCAL ropewalk.unfinished_work = ''ignore''';
+    ignores_work boolean := current_setting('ropewalk.unfinished_work', true) IS NOT DISTINCT FROM 'ignore';
+    is_locked boolean := false;
     unfinished text;
     calls bigint;
 BEGIN
-    WHILE link IS NOT NULL AND current_setting('ropewalk.unfinished_work', true) IS DISTINCT FROM 'ignore' LOOP
+    WHILE link IS NOT NULL LOOP
+        IF NOT is_locked AND (ignores_work OR unfinished = '') THEN
+            PERFORM pg_advisory_xact_lock(hashtext(link), hashtext(own_name));
+            is_locked := true;
+            asked := clock_timestamp();
+            deadline := asked + timeout;
+        END IF;
         EXECUTE format('SELECT CASE WHEN coalesce(cardinality(moved_sources), 0) = 0 THEN '''' '
             'WHEN work_counted_at > $1 THEN unfinished_work END, '
             '(SELECT count(*) FROM %1$I.outbox WHERE kind = ''call'') FROM %1$I.state', link)
         INTO unfinished, calls USING asked;
-        IF calls > 0 THEN
+        EXIT WHEN ignores_work AND unfinished IS NOT NULL;
+        IF calls > 0 AND NOT ignores_work THEN
             unfinished := 'calls in the outbox: ' || calls;
             asked := clock_timestamp();
         END IF;
-        EXIT WHEN unfinished = '';
+        EXIT WHEN unfinished = '' AND is_locked;
+        CONTINUE WHEN unfinished = '';
         IF clock_timestamp() > deadline THEN
-            IF unfinished IS NULL THEN
+            IF ignores_work THEN
+                RAISE WARNING 'The link of % is stopped or behind, so commands may still change %.',
+                    app_name, mirrored;
+                EXIT;
+            ELSIF unfinished IS NULL THEN
                 RAISE 'The link of % is stopped or behind, so the app may have unfinished work.', app_name
                 USING HINT = 'Run the app with its link and mirror, check its /health, and try again. ' || override;
             END IF;
@@ -104,7 +118,10 @@ BEGIN
     END LOOP;
 END;
 """
-"""The block that waits until the app has no unfinished work. It finds the schema that `link_schema` names."""
+"""The block that waits until the app has no unfinished work, locks the table for `link.take_back`, and waits again.
+
+It finds the schema that `link_schema` names.
+"""
 
 ASSERT_COMPLETE_BODY: Final = f"""
 DECLARE

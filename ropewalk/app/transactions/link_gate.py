@@ -8,7 +8,7 @@ A row that has expired after the held time may yet be renewed by such a call. So
 all other calls that meet it are deferred.
 
 Promise:    the held time never goes back. Commands get the real time all the same.
-Checked by: tests/app/link/test_catch_up.py, tests/app/link/test_starts.py
+Checked by: tests/app/link/test_catch_up.py, tests/app/link/test_starts.py, tests/app/link/test_take_back.py
 """
 
 from typing import Final
@@ -44,12 +44,15 @@ class LinkGate(msgspec.Struct, array_like=True):
     """True if a table has moved from PostgreSQL to newer data than this."""
     overtaken_ns: int = 0
     """The last time at which timers ran without waiting for the link."""
+    closed_tables: dict[str, bool] = {}
+    """The tables that PostgreSQL takes back, each with True once that has committed."""
 
 
 class GateChange(msgspec.Struct, frozen=True):
     """A request for a record, which stores the leader's lease. It may also stop or allow commands."""
 
     is_outdated: bool | None = None
+    closed_tables: dict[str, bool] | None = None
 
 
 _GATES: Final = msgspec.msgpack.Decoder(LinkGate)
@@ -65,6 +68,8 @@ class LinkLease:
 
     def __init__(self) -> None:
         self.until_ns = self._overtaken_ns = self._waited_ns = self._passed_ns = 0
+        self.written_ns = 0
+        """The time of the last command that changed the app's data."""
 
     def renew(self, until_ns: int, overtaken_ns: int) -> None:
         """Take the relay's watermark, and its `LinkGate.overtaken_ns`."""
@@ -111,8 +116,30 @@ def set_gate(transaction: Transaction, json: bytes, _: bool) -> bytes:
     change, gate = msgspec.json.decode(json, type=GateChange), stored_gate(transaction.store)
     if change.is_outdated is not None:
         gate.is_outdated = change.is_outdated
+    if change.closed_tables is not None:
+        gate.closed_tables = change.closed_tables
     transaction.store.writes[LINK_GATE] = msgspec.msgpack.encode(gate)
     return b"0"
+
+
+def check_closed_tables(gate: LinkGate, transaction: Transaction, *, is_enqueued: bool) -> None:
+    """Raise Deferred or Refuse if a command has changed a table that PostgreSQL takes back.
+
+    An enqueued command is never deferred, since the relay that reopens the table may wait for it. It runs until the
+    take-back commits, which counts it as unfinished work.
+    """
+    for definition, table in transaction.tables.items():
+        is_taken = gate.closed_tables.get(definition.name)
+        if is_taken is None or not any(key.startswith(table.prefix) for key in transaction.store.writes):
+            continue
+        reason = (
+            f"{definition.name} {'was' if is_taken else 'is being'} taken back to PostgreSQL, so no command changes "
+            "it. To keep the app's own copy after `ropewalk link --remove`, start with --link off."
+        )
+        if not is_enqueued:
+            raise Deferred(reason)
+        if is_taken:
+            raise Refuse("taken_back", reason)
 
 
 def queue_time_ns(transaction: Transaction) -> int:

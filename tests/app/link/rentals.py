@@ -23,6 +23,14 @@ def rentals(name="rentals", follows="customer", row=Customer, key="id", version=
     def rent(note: str, customer: int = 0) -> None:
         notes.add(Rental(len(notes), note + (customers[customer].name if customer else "")))
 
+    if not follows:
+
+        @app.command
+        def rename(id: int, name: str) -> None:
+            customers[id].name = name
+
+        app.rename = rename
+
     @app.job
     def remind(note: str) -> None:
         rent.using(key=note).call_sync(note)

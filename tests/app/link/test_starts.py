@@ -9,10 +9,11 @@ import psycopg
 import pytest
 
 from ropewalk import App
-from ropewalk.app.following.messages import followed_tables, stored_link
+from ropewalk.app.following.messages import LinkCursor, LinkState, StoredLink, followed_tables, stored_link
 from ropewalk.app.link.administration import freeze, install, read_status, remove, resume
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.freeze import writable_tables
+from ropewalk.app.link.outbox import OutboxHead, divergence_of
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.sql.target import MARK
 from ropewalk.errors import Rejected, RopewalkError
@@ -123,6 +124,38 @@ def test_older_or_empty_data_does_not_start_after_a_move_until_it_is_chosen(team
     catch_up(team, team.link(moved, resume), f"sqlite:{tmp_path}/after")
     with pytest.raises(Rejected, match="older copy"), moved.open(f"sqlite:{tmp_path}/data", link=team.url):
         pass
+
+
+def test_direct_commands_advance_the_link_and_a_failover_may_lose_that(team, moved, engine, caplog):
+    state = "ropewalk_link_rentals.state"
+
+    def head_after(condition):
+        query = f"SELECT batch, token FROM {state} WHERE claimed IS NULL AND {condition}"
+        return until_sync(lambda: team(query), every_s=0.02)[0]
+
+    with moved.open(engine, link=team.url):
+        team(f"INSERT INTO {OUTBOX} (kind, source) VALUES ('truncate', 'unknown')")
+        batch, _ = head_after(f"NOT EXISTS (TABLE {OUTBOX})")
+        moved.rename.call_sync(1, "eve")
+        later, token = head_after(f"batch > {batch} AND token LIKE '%.%'")
+    # The failover also loses the acknowledgement of the last call.
+    moved.rent.enqueue_in(team.connection, "delivered before")
+    team(f"UPDATE {state} SET batch = {batch}, token = '{token[:32]}', claimed = ARRAY(SELECT id FROM {OUTBOX})")
+    with moved.open(engine, link=team.url):
+        moved.rent.enqueue_in(team.connection, "after the failover")
+        until_sync(lambda: "after the failover" in moved.rented(), every_s=0.02)
+        assert "delivered before" not in moved.rented()
+        head_after(f"batch > {later}")
+    assert "has stopped" not in caplog.text
+
+
+def test_only_the_database_may_lack_heartbeats():
+    def agrees(batch, token):
+        head = OutboxHead(5, "a.1", "a", False, False, False, {})
+        return not divergence_of(head, LinkState(StoredLink(LinkCursor(batch, token))))
+
+    assert agrees(7, "a.3")
+    assert not any(agrees(*each) for each in [(4, "a"), (5, "a.2"), (6, "b"), (7, "b.1")])
 
 
 def test_an_older_copy_that_starts_without_the_database_stops_when_it_answers(team, moved, tmp_path, caplog):
