@@ -24,7 +24,13 @@ _RECORDS: Final = f"SELECT {_NAME} FROM pg_class WHERE relname = '{TAKEN}' AND {
 
 _LOCKED: Final = """
 SELECT name FROM unnest(%(names)s::text[]) AS name
-WHERE NOT pg_try_advisory_xact_lock_shared(hashtext(%(link)s), hashtext(name))"""
+WHERE CASE WHEN NOT pg_try_advisory_xact_lock_shared(hashtext(%(link)s), hashtext(name)) THEN EXISTS (
+    SELECT FROM pg_locks advisory JOIN pg_locks reader USING (virtualtransaction, database)
+    WHERE advisory.locktype = 'advisory' AND advisory.mode = 'ExclusiveLock' AND advisory.granted
+        AND advisory.classid = hashtext(%(link)s)::oid AND advisory.objid = hashtext(name)::oid
+        AND reader.relation = to_regclass(%(link)s || '.state')
+        AND database = (SELECT oid FROM pg_database WHERE datname = current_database())) END"""
+"""Any role can take an advisory lock, so its holder must also have read the link's state. CASE spares `pg_locks`."""
 
 _PERHAPS_TAKEN: Final = f"""
 SELECT relname FROM pg_class t JOIN pg_constraint ON conrelid = t.oid AND conname = '{MARK}'

@@ -127,3 +127,18 @@ def test_a_record_closes_only_an_unfrozen_table_even_if_it_is_unreadable(team):
     assert asyncio.run(closed()) == {"Client": True}
     team(FREEZE)
     assert asyncio.run(closed()) == {}
+
+
+def test_an_advisory_lock_closes_a_table_only_if_its_holder_has_read_the_link(team, app):
+    async def closed():
+        async with open_database(team.url) as database:
+            return await closed_tables(database, app.name, dict.fromkeys("ABCDE", "customer"))
+
+    with psycopg.connect(team.url) as holder, psycopg.connect(team.url) as reader:
+        # Their hashes have both signs.
+        for name in "abcd":
+            holder.execute(f"SELECT pg_advisory_xact_lock(hashtext('ropewalk_link_rentals'), hashtext('{name}'))")
+        reader.execute("TABLE ropewalk_link_rentals.state")
+        assert asyncio.run(closed()) == {}
+        holder.execute("TABLE ropewalk_link_rentals.state")
+        assert asyncio.run(closed()) == dict.fromkeys("ABCD", False)
