@@ -7,6 +7,7 @@ import msgspec
 import numpy as np
 import pytest
 
+from ropewalk.systems.payments.banks.accounts import Party
 from ropewalk.systems.payments.cards import completions, reversals
 from ropewalk.systems.payments.cards.commands import Answer
 from ropewalk.systems.payments.cards.reasons import Reason
@@ -19,6 +20,7 @@ from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from ropewalk.systems.payments.processing import cross_shard_entries, cross_shard_files, processing
 from ropewalk.systems.payments.processing.cross_shard_messages import FileDecided, FilePlaced, PartTaken, Settled
 from ropewalk.systems.payments.processing.cross_shard_state import DividedFiles
+from ropewalk.systems.payments.processing.postings import pay_leg
 from ropewalk.systems.payments.workloads.ach_files import Files
 from ropewalk.systems.payments.workloads.banks import Banks, Trade
 from ropewalk.systems.payments.workloads.cards import Authorisations
@@ -113,6 +115,28 @@ def test_a_receiver_who_is_paid_though_the_entry_is_returned(monkeypatch: pytest
 
     monkeypatch.setattr(processing, "settle_there", refuse_after_all)
     assert "net positions over all shards sum to zero" in claim_found(Files)
+
+
+def test_a_return_that_the_suspense_account_pays_is_no_violation(monkeypatch: pytest.MonkeyPatch) -> None:
+    def pay_from_suspense(ledger: Any, entry: Any, party: Party, **more: Any) -> None:
+        paid.append(more["amount"])
+        pay_leg(ledger, entry, Party(-1, party.institution), **more)
+
+    paid: list[int] = []
+    monkeypatch.setattr("ropewalk.systems.payments.processing.returns.pay_leg", pay_from_suspense)
+    assert claim_found(Files) == "nothing was found"
+    assert paid
+
+
+def test_an_entry_that_is_posted_to_another_customer(monkeypatch: pytest.MonkeyPatch) -> None:
+    post_receivers = cross_shard_entries.post_receivers
+
+    def post_to_the_first(ledger: Any, legs: Any, **more: Any) -> Any:
+        legs.rows["receiver"] = 0
+        return post_receivers(ledger, legs, **more)
+
+    monkeypatch.setattr(cross_shard_entries, "post_receivers", post_to_the_first)
+    assert "an account has what has moved" in claim_found(Files)
 
 
 def test_a_file_that_a_shard_objects_to_and_all_take_in(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -24,10 +24,7 @@ _PARTITIONED: Final[Sequence[Callable[[], PartitionedWorkload]]] = (
     lambda: Banks(Instants(), Authorisations()),
     lambda: Banks(Instants(), Authorisations(), Files()),
 )
-"""The multi-partition payments workloads, used in rotation.
-
-ACH movements are checked per bank, so there is also a workload without ACH that checks each account.
-"""
+"""The multi-partition payments workloads, used in rotation."""
 
 SIMULATIONS: Final = Simulations(
     single=lambda seed: LedgerWorkload() if seed % 4 else Settlement(),

@@ -18,6 +18,8 @@ from ropewalk.systems.payments.ach.builder import BatchBuilder, build, header, r
 from ropewalk.systems.payments.ach.codes import return_code_of
 from ropewalk.systems.payments.ach.reader import read, write
 from ropewalk.systems.payments.ach.samples import OPERATOR
+from ropewalk.systems.payments.banks.accounts import Move, high_word, of_shard
+from ropewalk.systems.payments.ledger.layout import ids_of
 from ropewalk.systems.payments.machine import PaymentsMachine
 from ropewalk.systems.payments.processing import messages
 from ropewalk.systems.payments.processing.clearing_house import HOUSE
@@ -74,14 +76,14 @@ class Files:
         return banks.any_bank(random), encode_query(query)
 
     def moved(self, machines: Sequence[PaymentsMachine]) -> Iterator[Moved]:
-        """Yield the money that ACH entries have moved between banks."""
+        """Yield the money that ACH entries have moved between accounts."""
         _check_windows(machines)
-        for shard, machine in enumerate(machines):
+        for machine in machines:
             files = banks.ask(machine, encode_query(messages.ListFiles()), type=list[FileView])
             self._files += files
             for file in files:
                 entries = banks.ask(machine, encode_query(messages.ListEntries(file.file)), type=list[EntryView])
-                yield from (moved for entry in entries for moved in _moved(shard, entry))
+                yield from (moved for entry in entries for moved in _moved(machines, file, entry))
 
     def check_told(self, told: Sequence[Told]) -> None:
         """Check that each file was accepted once and whole, with one number per shard, or not at all."""
@@ -112,14 +114,24 @@ class Files:
         )
 
 
-def _moved(shard: int, entry: EntryView) -> Iterator[Moved]:
-    """Yield the money that an entry moved: none if it was returned or rejected."""
+def _moved(machines: Sequence[PaymentsMachine], file: FileView, entry: EntryView) -> Iterator[Moved]:
+    """Yield the money that a forward entry moved. A return undoes it, unless a suspense account took a leg."""
+    number, home = divmod(file.file, len(SHARDS))
     has_ended = entry.state in ("posted", "returned", "rejected")
-    invariant(has_ended, "every entry has ended at rest", shard=shard, entry=entry)
-    if entry.kind == "forward" and entry.state == "posted":
-        cents = entry.amount_cents if entry.side == "credit" else -entry.amount_cents
-        yield Moved(shard, banks.SOME_CUSTOMER, -cents)
-        yield Moved(BANKS.index(entry.rdfi), banks.SOME_CUSTOMER, cents)
+    invariant(has_ended, "every entry has ended at rest", shard=home, entry=entry)
+    if entry.kind != "forward" or entry.state == "rejected" or entry.account == _NOBODY:
+        return
+    cents = entry.amount_cents if entry.side == "credit" else -entry.amount_cents
+    for shard, account, received in (home, NUMBERS[0], -cents), (BANKS.index(entry.rdfi), entry.account, cents):
+        purpose = Move.RETURN_PAYS_FROM_SUSPENSE if received > 0 else Move.RETURN_BRINGS_TO_SUSPENSE
+        high = int(high_word(purpose)) | (number if shard == home else of_shard(number, home))
+        # The id that `postings.pay_leg` gives an entry's second move.
+        leg = high << 64 | 1 << 32 | entry.row
+        is_suspended = machines[shard].accounting.ledger.lookup_transfers(ids_of([leg])).size > 0
+        if entry.state == "posted" or is_suspended:
+            yield Moved(shard, banks.DEPOSITS[NUMBERS.index(account)], received)
+        if is_suspended:
+            yield Moved(shard, banks.SUSPENSE, -received)
 
 
 def _check_windows(machines: Sequence[PaymentsMachine]) -> None:

@@ -44,7 +44,7 @@ SOME_CUSTOMER: Final = 0
 """A placeholder for an unknown customer account."""
 
 _RESTRICTIONS: Final = ("none", "none", "none", "closed", "frozen", "credits_refused")
-_SETTLEMENT, _CLEARING, *_OTHERS = (
+_SETTLEMENT, _CLEARING, SUSPENSE, _CARDS = (
     account_id(holder, 0) for holder in (Holder.SETTLEMENT, Holder.CLEARING, Holder.SUSPENSE, Holder.CARDS)
 )
 DEPOSITS: Final = [account_id(Holder.DEPOSIT, slot) for slot in range(len(NUMBERS))]
@@ -219,7 +219,7 @@ def _check_accounts(machine: PaymentsMachine, shard: int, moved: Sequence[Moved]
     # What customers and their bank have of one another sums to nothing, so it has what all of them have got.
     cents[_SETTLEMENT] = -sum(cents.values())
     is_known = SOME_CUSTOMER not in cents
-    for account in (_SETTLEMENT, _CLEARING, *_OTHERS, *DEPOSITS):
+    for account in (_SETTLEMENT, _CLEARING, SUSPENSE, _CARDS, *DEPOSITS):
         has, pending = _standing(machine, account)
         where = {"shard": shard, "account": account, "has": has, "pending": pending}
         invariant(pending == held[account], "what is pending is held for something", held=held[account], **where)
