@@ -58,7 +58,8 @@ class AppMistake(Broken):
 class CommandRun(msgspec.Struct):
     """A leader's run of a command. `timer` is its key in the queue, and `cause` is as in `Results`.
 
-    It has begun after `follows` commits, and is in a record with the time `committed_ns`.
+    It has begun after `follows` commits, and is in a record with the time `committed_ns`. An enqueued command that
+    `is_blamed` for its leaders' crashes has become a dead letter without running.
     """
 
     call: Call
@@ -72,6 +73,7 @@ class CommandRun(msgspec.Struct):
     reply: bytes = b""
     follows: int = 0
     committed_ns: int = 0
+    is_blamed: bool = False
 
 
 class Replayed(msgspec.Struct, frozen=True):
@@ -189,7 +191,7 @@ class SerialRun:
                 raise Broken(f"an enqueued command runs once, unless it is cancelled [{_shown(function, run.call)}]")
         # Limits of size and time are not part of the serial run.
         is_over_limit = run.id is not None and run.reply.startswith((b'!["too_large"', b'!["timeout"'))
-        reply = run.reply if is_over_limit else _reply(function, transaction, run)
+        reply = run.reply if is_over_limit or run.is_blamed else _reply(function, transaction, run)
         effects = transaction if reply.startswith(messages.RESULT) else undone
         used = frozenset(
             (table.definition.name, key) for table, keys in transaction.used_rows.items() for key in keys

@@ -10,7 +10,7 @@ Checked by: tests/app/partitions/test_faults.py, tests/testing/canaries/test_app
 """
 
 import asyncio
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
@@ -22,6 +22,7 @@ import msgspec
 from ropewalk.app import messages
 from ropewalk.app.application import App
 from ropewalk.app.cross_partition.queries import QueryCoordinator
+from ropewalk.app.limits import CRASHES_MAX
 from ropewalk.app.locking.lock_messages import MAIL_TAG
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.machine import AppMachine
@@ -74,6 +75,9 @@ class AppSimulation(Harness):
         self.down: set[int] = set()
         self.replies: dict[bytes, bytes] = {}
         self.failures: list[Failure] = []
+        self.blamed: set[bytes] = set()
+        """The queue keys of the commands that became dead letters because their leaders kept crashing."""
+        self._terms = Counter[int]()
         self._commits = 0
         self.recording = Recording(lambda: self._commits)
         self._machine_type = recording_machine(self.recording, seed)
@@ -238,6 +242,7 @@ class AppSimulation(Harness):
         await asyncio.sleep(self.random.choice(_DOWN_S) if partition.has_led and not self.is_calm else 0)
         skew_ns = self.skew_max_ns and self.random.randint(-self.skew_max_ns, self.skew_max_ns)
         self._skews_ns[site.shelf] = skew_ns
+        self._terms[partition.place.partition] += 1
         self._logs.append(log := partition.network(site, self.odds))
         with suppress(NotAccepted, OutcomeUnknown):
             async with partition.leading(site, log, skew_ns=skew_ns, transport=self.links) as leader:
@@ -283,6 +288,10 @@ class AppSimulation(Harness):
             self.note(f"#{len(self.serial.story) - 1} at {run.time_ns % 10**12 / 1e9:.4f}  {self.serial.story[-1]}")
             events += transaction.events
             sent += transaction.sent
+            if run.is_blamed:
+                if self._terms[run.place.partition] <= CRASHES_MAX:
+                    raise Broken(f"a command is blamed only after {CRASHES_MAX} crashes [{run.call.name}]")
+                self.blamed.add(run.timer)
             if run.cause:
                 if (id_ := requests[run.cause - 1].id) in self.replies:
                     raise Broken(f"a request takes effect once [{run.call.name}]")

@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from ropewalk.app import messages
-from ropewalk.app.errors import Refuse
+from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.execution.evaluation import AnsweredElsewhere, AppEvaluation, CommandRunner, LeaderState, MustWait
 from ropewalk.app.execution.scheduler import QueueTask
 from ropewalk.app.limits import COMMAND_TIMEOUT_S
@@ -86,7 +86,15 @@ class _RecordingRunner:
         return self._recorded(lambda: self.inner.run(call, cause, caller, waiter, request_id), waiter, cause, b"")
 
     def run_enqueued(self, task: QueueTask) -> bytes:
-        return self._recorded(lambda: self.inner.run_enqueued(task), task.waiter, 0, task.key)
+        def run() -> bytes:
+            try:
+                return self.inner.run_enqueued(task)
+            except AppUsageError:
+                if task.is_fatal:
+                    self._last = CommandRun(task.call, self._record.place, 0, 0, is_blamed=True)
+                raise
+
+        return self._recorded(run, task.waiter, 0, task.key)
 
     def _recorded(self, run: Callable[[], bytes], waiter: Waiter | None, cause: int, timer: bytes) -> bytes:
         self._last = self._kept.pop(waiter, None)

@@ -21,6 +21,8 @@ from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import LINK_STEP, FillTable, LinkStep
 from ropewalk.app.messages import Call, value_in
+from ropewalk.app.transactions.queue import TRANSFERS
+from ropewalk.core.machine import Step
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.testing.checkers.history import Broken
@@ -184,4 +186,6 @@ class _ConcurrentCalls(RetryingCallers):
     async def check(self) -> None:
         await super().check()
         for failure in self.failures:
-            raise AppMistake(f"An enqueued command has become a dead letter: {failure.error}")
+            # Injected crashes can hit one command several times in a row, which is no mistake of the app's.
+            if failure.step is not Step.TIMER or TRANSFERS.decode(failure.command).key not in self.blamed:
+                raise AppMistake(f"An enqueued command has become a dead letter: {failure.error}")

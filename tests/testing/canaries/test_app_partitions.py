@@ -8,6 +8,7 @@ import pytest
 
 from ropewalk import App
 from ropewalk.app.execution import evaluation
+from ropewalk.app.execution.scheduler import QueueScheduler
 from ropewalk.app.locking import lock_table
 from ropewalk.app.locking.leases import Leases
 from ropewalk.app.locking.lock_messages import Mode, Release, Reset
@@ -16,6 +17,7 @@ from ropewalk.app.partitions import query_view
 from ropewalk.app.partitions.coordinator import LockCoordinator
 from ropewalk.app.partitions.participant import LockParticipant
 from ropewalk.host.watchdog import Watch
+from ropewalk.testing.simulation import app_partitions
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed, Violation
 from tests.app.partitions import contended
@@ -146,3 +148,31 @@ def test_a_stall_in_real_time_does_not_end_a_simulated_query(monkeypatch):
     monkeypatch.setattr(evaluation, "Watch", stalled)
 
     assert isinstance(run_concurrently(contended.app, 108, partitions=4), Passed)
+
+
+def blame_each_enqueued_command(monkeypatch):
+    """Fail enqueued commands as if they had crashed their leaders, and return the list of their keys."""
+    begin, keys = QueueScheduler._begin, []
+
+    def blame(*given):
+        if (task := begin(*given)) is not None:
+            task.is_fatal = True
+            keys.append(task.key)
+        return task
+
+    monkeypatch.setattr(QueueScheduler, "_begin", blame)
+    return keys
+
+
+def test_a_command_that_is_blamed_for_injected_crashes_is_no_violation(monkeypatch):
+    keys = blame_each_enqueued_command(monkeypatch)
+    monkeypatch.setattr(app_partitions, "CRASHES_MAX", 0)
+
+    assert isinstance(run_concurrently(contended.app, 1, partitions=4), Passed)
+    assert keys
+
+
+def test_a_command_that_is_blamed_without_crashes(monkeypatch):
+    blame_each_enqueued_command(monkeypatch)
+
+    assert "a command is blamed only after 3 crashes" in claim_found(contended.app)
