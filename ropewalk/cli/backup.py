@@ -6,6 +6,7 @@ Checked by: tests/cli/test_backup.py
 
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import IO
 
@@ -19,7 +20,7 @@ from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console
 from ropewalk.errors import Damaged, Rejected, reason_of, sentence
 from ropewalk.runtime.operations import BYTES
-from ropewalk.storage.backup_format import Content, Head, Part, read_frames
+from ropewalk.storage.backup_format import MAGIC, Content, Head, Part, read_frames
 
 
 class BackedUp(msgspec.Struct, frozen=True):
@@ -40,8 +41,11 @@ def backup(*, file: Path, url: str, as_json: bool) -> None:
     """Write all data of a running service to FILE.
 
     The service continues meanwhile. FILE shows one moment, for the service and all others on its port. An earlier
-    FILE is replaced only when the new one is complete. Anyone who can read FILE can read all data.
+    backup in FILE is replaced only when the new one is complete, and another kind of file never. Anyone who can read
+    FILE can read all data.
     """
+    if _is_other_file(file):
+        raise click.ClickException(f"{file} exists, and is not a Ropewalk backup. Choose another name, or delete it.")
     try:
         with open_command_client(url) as client, client.download("/backup", media=BYTES) as pieces:
             done = _write(file, pieces, url=url, quiet=as_json)
@@ -82,6 +86,15 @@ def read_whole(pieces: Iterator[bytes], *, where: str, quiet: bool) -> Head:
             in_parts |= isinstance(frame, Part)
             progress.advance(bar, isinstance(frame, Part if in_parts else Content))
     return head
+
+
+def _is_other_file(file: Path) -> bool:
+    """Return True if a file has content that doesn't begin as a backup does."""
+    with suppress(OSError):
+        if file.is_file():
+            with file.open("rb") as stream:
+                return not MAGIC.startswith(stream.read(len(MAGIC)))
+    return False
 
 
 def _write(file: Path, pieces: Iterator[bytes], *, url: str, quiet: bool) -> BackedUp:

@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
+from ropewalk.storage.backup_format import MAGIC
 from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import asked, ropewalk, running
@@ -164,14 +165,24 @@ def answering(content: bytes, *, size: int) -> type[BaseHTTPRequestHandler]:
     return Handler
 
 
+@pytest.mark.parametrize(("earlier", "is_replaced"), [(b"", True), (MAGIC + b"old", True), (b"PGDMP", False)])
+def test_a_backup_replaces_no_other_kind_of_file(taken: Path, tmp_path: Path, earlier, is_replaced) -> None:
+    file, content = tmp_path / "precious.dump", taken.read_bytes()
+    file.write_bytes(earlier)
+    with serving(answering(content, size=len(content))) as url:
+        result = CliRunner().invoke(main, ["backup", str(file), "--url", url])
+    assert (result.exit_code, file.read_bytes()) == ((0, content) if is_replaced else (1, earlier)), result.output
+    assert ("is not a Ropewalk backup" in result.output) != is_replaced
+
+
 def test_a_backup_that_breaks_off_leaves_the_earlier_one(taken: Path, tmp_path: Path) -> None:
     file, content = tmp_path / "town.backup", taken.read_bytes()
-    file.write_bytes(b"the earlier one")
+    file.write_bytes(MAGIC + b"the earlier one")
     for size, why in ((len(content) - 5, "is cut off"), (len(content), "broke before the answer came")):
         with serving(answering(content[:-5], size=size)) as url:
             result = CliRunner().invoke(main, ["backup", str(file), "--url", url])
         assert (result.exit_code, why in result.output) == (75, True), result.output
-        assert file.read_bytes() == b"the earlier one"
+        assert file.read_bytes() == MAGIC + b"the earlier one"
         assert [path.name for path in tmp_path.iterdir()] == ["town.backup"]
     # Nobody is there any more.
     result = CliRunner().invoke(main, ["backup", str(file), "--url", url])
