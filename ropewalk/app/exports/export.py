@@ -237,10 +237,16 @@ def json_types(schema: str) -> list[str]:
 
 def choice_types(table: TableSchema, name: str) -> set[type]:
     """Return the types of the values of an enum or a Literal, which msgspec lists without them."""
+    is_choice = table.types.get(name) in (["enum"], ["Literal"])
+    return {type(each) for each in choices_of(table, name) or [""] if each is not None} if is_choice else set()
+
+
+def choices_of(table: TableSchema, name: str) -> list[Any]:
+    """Return the values of an enum or a Literal, or none for another type or one that doesn't list them."""
     if table.types.get(name) not in (["enum"], ["Literal"]):
-        return set()
-    choices, _ = JSONDecoder().raw_decode(table.fields.get(name, "").partition('"enum": ')[2] or '[""]')
-    return {type(each) for each in choices if each is not None}
+        return []
+    choices: list[Any] = JSONDecoder().raw_decode(table.fields.get(name, "").partition('"enum": ')[2] or "[]")[0]
+    return choices
 
 
 def _csv_cell(value: object, kind: str) -> str | None:

@@ -44,6 +44,7 @@ class MirrorColumn(NamedTuple):
     key: tuple[str, ...] = ()
     has_originals: bool = False
     has_zones: bool = False
+    choices: tuple[str, ...] = ()
 
     @property
     def is_time(self) -> bool:
@@ -174,5 +175,6 @@ def _mirrored(database: sqlite3.Connection, schema: str) -> Iterator[MirrorColum
         notes = tables.notes.get(table, ValueNotes())
         for name, kind in layout.columns.items():
             has_zones = notes.has_zones.get(name, False)
-            held = WIDE_TYPES.get(kind, kind)
-            yield MirrorColumn(schema, table, name, held, tuple(layout.key), name in notes.with_originals, has_zones)
+            held, has_originals = WIDE_TYPES.get(kind, kind), name in notes.with_originals
+            choices = tuple(layout.choices.get(name, ()))
+            yield MirrorColumn(schema, table, name, held, tuple(layout.key), has_originals, has_zones, choices)

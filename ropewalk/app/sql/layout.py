@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from ropewalk.app.exports.export import choice_types, json_types
+from ropewalk.app.exports.export import choice_types, choices_of, json_types
 from ropewalk.app.following.messages import SourceColumns
 from ropewalk.app.store.schema import TableSchema
 
@@ -100,6 +100,8 @@ class SqlLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     indexes: dict[str, IndexColumns]
     enum_names: dict[str, dict[str, str]] = {}
     """For the columns that have an enum's names: each name by its value as JSON."""
+    choices: dict[str, list[str]] = {}
+    """For the columns of an enum or a Literal: the values that they can have, as text."""
 
     @property
     def other_columns(self) -> list[str]:
@@ -107,8 +109,8 @@ class SqlLayout(msgspec.Struct, frozen=True, omit_defaults=True):
         return [column for column in self.columns if column not in self.key]
 
     def has_columns_of(self, other: "SqlLayout") -> bool:
-        """Return True if at most the indexes differ."""
-        return msgspec.structs.replace(self, indexes=other.indexes) == other
+        """Return True if at most the indexes and choices differ."""
+        return msgspec.structs.replace(self, indexes=other.indexes, choices=other.choices) == other
 
 
 _VALUES_KEY: Final = ["table_name", "column_name", "row_key"]
@@ -162,7 +164,9 @@ def layout_of(
         if fields and f"index {name}" not in widenings
         if all(columns.get(names.get(field, "")) not in (None, ColumnType.JSON) for field, _ in fields)
     }
-    return SqlLayout(columns, key, omitted, indexes, enum_names)
+    values = {name: [str(each) for each in choices_of(table, name) if each is not None] for name in columns}
+    choices = {name: [*enum_names.get(name, {}).values()] or each for name, each in values.items() if each}
+    return SqlLayout(columns, key, omitted, indexes, enum_names, choices)
 
 
 def _source_type(source: SourceColumns, field: str, declared: ColumnType) -> ColumnType:

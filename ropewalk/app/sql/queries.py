@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from decimal import Decimal
-from itertools import chain
+from itertools import chain, islice
 from operator import call
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -19,9 +19,9 @@ from ropewalk.app.sql.columns import MirrorColumn, StatementColumns
 from ropewalk.app.sql.decimals import EXACT_WAYS, ExactArithmetic
 from ropewalk.app.sql.layout import ColumnType
 from ropewalk.app.sql.originals import copy_with, number_reader, short_decimals, time_reader
-from ropewalk.app.sql.rewriting import RewrittenStatement, compare_moments
+from ropewalk.app.sql.rewriting import RewrittenStatement, compare_moments, comparisons
 from ropewalk.app.sql.stand_ins import StandIns
-from ropewalk.app.sql.tokens import flattened, parse
+from ropewalk.app.sql.tokens import flattened, levels, parse
 from ropewalk.errors import Rejected, sentence
 
 _PRAGMAS: Final = (
@@ -38,6 +38,8 @@ _PROGRESS_STEPS: Final = 100_000
 
 _TRIALS: Final = 3
 """Runs that find the sums of long decimals. Each may select other rows, or add the sums of the one before."""
+
+_CHOICES_SHOWN: Final = 20
 
 _QUOTED: Final = re.compile(r"""'[^']*'|(?:"[^"]*")+|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 _FRAME_WITHOUT_ROW: Final = re.compile(
@@ -181,6 +183,7 @@ class _Query(ExitStack):
 
     def _warnings(self, mirror: sqlite3.Connection, columns: StatementColumns) -> Iterator[str]:
         yield _quoting_warning(mirror, self._statement)
+        yield from dict.fromkeys(_choice_warnings(columns))
         if self._is_unsafe and self._has_sum:
             yield "With this window frame or FILTER, sum() adds in floating point. Round it."
         if names := ", ".join(columns.rounded()):
@@ -219,6 +222,19 @@ def _quoting_warning(database: sqlite3.Connection, statement: str) -> str:
     except sqlite3.Error as error:
         return f"Warning: {error}. SQLite reads it as text. Correct the name, or put text in single quotes."
     return ""
+
+
+def _choice_warnings(columns: StatementColumns) -> Iterator[str]:
+    """Yield a warning for each text that is compared with an enum's column, but is not one of its values."""
+    for operands in chain.from_iterable(map(comparisons, levels(columns.tokens))):
+        compared = [column for each in operands for column in columns.plain(each)]
+        if not compared or not all(each.choices for each in compared):
+            continue
+        choices = dict.fromkeys(choice for each in compared for choice in each.choices)
+        shown = [*map(_literal, islice(choices, _CHOICES_SHOWN)), *"…" * (len(choices) > _CHOICES_SHOWN)]
+        for text in (each[0].value for each in operands if len(each) == 1 and each[0].kind == "text"):
+            if text not in choices:
+                yield f"Warning: {compared[0].name} is never {_literal(text)}. Its values are {', '.join(shown)}."
 
 
 def _attach(database: sqlite3.Connection, urls: Mapping[str, str]) -> None:

@@ -69,7 +69,7 @@ class RewrittenStatement:
         has_long = any(each.is_long for each in columns.read)
         for level in levels(tokens):
             self._wrap_decimals(level)
-            for operands in _comparisons(level):
+            for operands in comparisons(level):
                 self._compare_moments(operands)
                 if has_long:
                     self._compare_decimals(operands)
@@ -165,7 +165,7 @@ def _is_constant(operand: Tokens) -> bool:
     )
 
 
-def _comparisons(level: Tokens) -> Iterator[list[Tokens]]:
+def comparisons(level: Tokens) -> Iterator[list[Tokens]]:
     """Yield the operands of each comparison. The first one decides the collation."""
     for at, token in enumerate(level):
         function, operands = call_of(level[at : at + 2])

@@ -12,7 +12,10 @@ from ropewalk import App
 from ropewalk.app.following.messages import FollowState, SourceColumns
 from ropewalk.app.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.sql.mirror import _State
+from ropewalk.app.sql.queries import open_answer
 from tests.app.link.test_starts import status
+from tests.app.sql.conftest import Billing, Target
+from tests.cli.running import running
 from tests.waiting import until_sync
 
 pytestmark = pytest.mark.slow
@@ -75,6 +78,9 @@ def tickets(follows):
     return app, sell
 
 
+TICKETS, _ = tickets(None)
+
+
 def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
     with sa.create_engine(team.url.replace("://", "+psycopg://"), poolclass=sa.NullPool).begin() as connection:
         SEATS.metadata.create_all(connection)
@@ -99,6 +105,29 @@ def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
     assert {*news.split("`")[1::2]} == {"tier", "native", "by_value", "several", "extra", "unused"}
 
 
+@pytest.mark.parametrize(
+    ("condition", "warning"),
+    [
+        ("native = 'SOLD'", "Warning: native is never 'SOLD'. Its values are 'free', 'verkäuflich nicht'."),
+        ("s.plain not in ('free', 'FREE')", "Warning: plain is never 'FREE'."),
+        ("case unused when 'SOLD' then 1 end", "Warning: unused is never 'SOLD'."),
+        ("'LOW' = tier", "Warning: tier is never 'LOW'. Its values are '1', '2'."),
+        ("native = 'free' and tier in (1, '2') and code = 'x' and coalesce(unused, '') = ''", ""),
+    ],
+)
+def test_sql_warns_of_a_text_that_an_enum_cannot_have(condition, warning, own_seats):
+    with open_answer(own_seats, f"select count(*) from seat s where {condition}") as answer:
+        assert (answer.warning.startswith(warning), bool(answer.warning)) == (True, bool(warning)), answer.warning
+
+
+@pytest.fixture(scope="module")
+def own_seats(tmp_path_factory):
+    with Billing(folder := tmp_path_factory.mktemp("seats")) as app:
+        app.url = app.enter_context(running("serve", f"{__name__}:TICKETS", "--engine", f"sqlite:{folder}/d")).url
+        app.mirror(target := Target(folder / "mirror.db"))
+    return target.place
+
+
 def test_the_stored_form_of_a_source_is_read():
     stored = (
         b"\x83\xa6source\xa1s\xa6prefix\xc4\x00\xa7columns\x82\xa5types\x81\xa1a\xa4text\xa9has_names\x81\xa1a\xc3"
@@ -112,4 +141,6 @@ def test_the_stored_forms_of_a_mirror_are_read():
     stored = b'{"columns":{"b":"padded text"},"key":["b"],"omitted":[],"indexes":{},"enum_names":{"a":{"1":"LOW"}}}'
     layout = msgspec.json.decode(stored, type=SqlLayout)
     assert (layout.columns, layout.enum_names) == ({"b": ColumnType.PADDED_TEXT}, {"a": {"1": "LOW"}})
+    stored = b'{"columns":{"a":"text"},"key":["a"],"omitted":[],"indexes":{},"choices":{"a":["free"]}}'
+    assert msgspec.json.decode(stored, type=SqlLayout).choices == {"a": ["free"]}
     assert [*map(ColumnType, ["real", "32-bit integer"])] == [ColumnType.REAL, ColumnType.INTEGER_32]
