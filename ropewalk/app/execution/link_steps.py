@@ -50,7 +50,7 @@ from ropewalk.app.rows.origins import remember
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
-from ropewalk.app.transactions.inbox import ORDERED
+from ropewalk.app.transactions.inbox import ORDERED, keep_linked_key, linked_checksums
 from ropewalk.app.transactions.link_gate import queue_time_ns
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import Transaction
@@ -286,11 +286,25 @@ def _enqueue(
     seed = transaction.seed
     if created := entry.created_at:
         seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))
-    queue.enqueue(
-        transaction,
-        Call(entry.name, arguments.with_types(arguments.stamped(json)), home),
-        key=entry.key,
-        when=entry.at,
-        row_key=b"" if entry.at else row_key,
-        seed=seed,
-    )
+    call = Call(entry.name, arguments.with_types(arguments.stamped(json)), home)
+    # As sent and as accepted: a default may be random, and JSON has several spellings.
+    checksums = [] if entry.key is None else [checksum(bytes(entry.arguments)), checksum(json)]
+    if entry.key is not None and _is_retry(transaction, call, entry.key, checksums):
+        return
+    queue.enqueue(transaction, call, key=entry.key, when=entry.at, row_key=b"" if entry.at else row_key, seed=seed)
+    if entry.key is not None and entry.at is None:
+        keep_linked_key(transaction, entry.name, entry.key, checksums)
+
+
+def _is_retry(transaction: Transaction, call: Call, key: str, checksums: list[bytes]) -> bool:
+    """Return True if an equal command has the key. Raises Refuse if one with other arguments has it."""
+    if earlier := linked_checksums(transaction, call.name, key):
+        is_equal = any(each in earlier for each in checksums)
+    elif waiting := queue.find_by_key(transaction, call.name, key):
+        is_equal = waiting[1].arguments == call.arguments
+    else:
+        return False
+    if not is_equal:
+        detail = f"A call of {call.name} with other arguments has the key {key[:64]!r}. Give each call its own key."
+        raise Refuse("key_reused", detail, 422)
+    return True

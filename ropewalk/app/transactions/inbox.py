@@ -8,6 +8,7 @@ time and position, so senders can't collide, and their clocks don't matter.
 
 A cancellation that finds no command leaves a tombstone, for an entry of another app that it may have overtaken. That
 is an enqueued entry which does nothing, so the queue moves it in a split, and removes it after `CANCELLATION_KEPT_S`.
+The idempotency key of a linked command is kept in the same way.
 
 Promise:    each entry is enqueued once; those without a delay keep their order of arrival for each partition key.
 Checked by: tests/app/test_connected.py, tests/app/test_answers.py
@@ -18,6 +19,7 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.app.limits import LINK_KEY_KEPT_S
 from ropewalk.app.messages import Call
 from ropewalk.app.store.schema import QUEUE
 from ropewalk.app.transactions import queue
@@ -67,9 +69,13 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class _Tombstone(InboxEntry, frozen=True):
-    """The last cancellation of one key for each command. An empty name stands for all commands."""
+    """The last cancellation of one key for each command. An empty name stands for all commands.
+
+    That of a linked command has the `checksums` of its arguments instead.
+    """
 
     cancellations: dict[str, Issued] = {}
+    checksums: list[bytes] = []
 
 
 _TOMBSTONES: Final = msgspec.json.Decoder(_Tombstone)
@@ -114,13 +120,28 @@ def keep_cancellation(transaction: Transaction, command: str, key: str, issued: 
         queue.dequeue(transaction, found[0])
     if not issued.was_overtaken_by(cancellations.get(command, issued)):
         cancellations[command] = issued
-    tombstone = msgspec.json.encode(_Tombstone("", cancels=True, cancellations=cancellations))
-    call = Call(INBOX, tombstone, queue.marker_partition_key(INBOX, key))
-    queue.enqueue(transaction, call, key=key, when=timedelta(seconds=CANCELLATION_KEPT_S))
+    _keep(transaction, key, _Tombstone("", cancels=True, cancellations=cancellations), CANCELLATION_KEPT_S)
+
+
+def keep_linked_key(transaction: Transaction, command: str, key: str, checksums: list[bytes]) -> None:
+    """Remember that a linked command has used a key, with the checksums of its arguments."""
+    tombstone = _Tombstone(command, cancels=True, checksums=checksums)
+    _keep(transaction, f"\0{command}\0{key}", tombstone, LINK_KEY_KEPT_S)
+
+
+def linked_checksums(transaction: Transaction, command: str, key: str) -> list[bytes]:
+    """Return the checksums that `keep_linked_key` has stored, or none if the key is unused or has expired."""
+    found = queue.find_by_key(transaction, INBOX, f"\0{command}\0{key}")
+    return _TOMBSTONES.decode(found[1].arguments).checksums if found else []
+
+
+def _keep(transaction: Transaction, key: str, tombstone: _Tombstone, kept_s: int) -> None:
+    call = Call(INBOX, msgspec.json.encode(tombstone), queue.marker_partition_key(INBOX, key))
+    queue.enqueue(transaction, call, key=key, when=timedelta(seconds=kept_s))
 
 
 def is_tombstone(call: Call) -> bool:
-    """Return True for an enqueued call that only keeps cancellations."""
+    """Return True for an enqueued call that only keeps cancellations, or a linked command's key."""
     return call.name == INBOX and call.partition_key != INBOX
 
 

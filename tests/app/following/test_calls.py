@@ -9,6 +9,8 @@ from msgspec import Raw
 
 from ropewalk import Refuse
 from ropewalk.app.following.messages import InvalidEntry, LinkedCall, RowUpsert
+from ropewalk.app.store.schema import QUEUE, QUEUE_END
+from ropewalk.app.transactions.queue import ENQUEUED
 from ropewalk.http.dead_letter_routes import Retried, RetryAside, listed_aside, retry_aside
 from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from tests.app.following.rentals import Relay, call, delete, linked, put, raw, rentals
@@ -102,3 +104,45 @@ def test_entries_that_do_not_fit_are_dead_letters_that_later_code_can_retry(tmp_
             await until(has_run)
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+def test_a_command_s_key_deduplicates_retries_for_a_day(partitions):
+    code, first = rentals(), LinkedCall("rent", raw(id="r", customer=1), "k")
+    with code.app.test(partitions=partitions) as test:
+        test.deliver(put(1), first, first, LinkedCall("rent", Raw(b'{"customer": 1, "id": "r"}'), "k"))
+        test.deliver(LinkedCall("rent", raw(id="s", customer=1), "other"))
+        test.split(partitions=partitions + 1)
+        test.advance(hours=23)
+        test.deliver(first)
+        assert (code.runs.call_sync(), test.next_due_in) == ({"r": 1, "s": 1}, None)
+        test.advance(hours=2)
+        test.deliver(first)
+        assert code.runs.call_sync() == {"r": 2, "s": 1}
+
+
+@pytest.mark.parametrize("partitions", [1, 3])
+@pytest.mark.parametrize("delay", [None, timedelta(hours=1)])
+def test_a_key_that_is_reused_with_other_arguments_gives_a_dead_letter(partitions, delay):
+    async def main():
+        async with linked(code := rentals(), partitions=partitions) as relay:
+            at = delay and datetime.now(UTC) + delay
+            await relay.send(put(1), *(LinkedCall("rent", raw(id=each, customer=1), "k", at) for each in "aab"))
+            await until(lambda: relay.letters)
+            [letter] = listed_aside(relay.node)
+            assert ("has the key 'k'" in letter.error, '"b"' in letter.call) == (True, True)
+            assert await code.runs.call() == ({} if delay else {"a": 1})
+
+    asyncio.run(main())
+
+
+def test_a_key_keeps_its_stored_form():
+    code, arguments = rentals(), raw(id="r", customer=1)
+    with code.app.test() as test:
+        test.deliver(put(1), LinkedCall("rent", arguments, "k"))
+        [(_, row)] = test._machines[0].store.items(QUEUE, QUEUE_END)
+    assert ENQUEUED.decode(row).marker.hex() == "6bd495400731345de7193708100ff082ff"
+    assert (
+        ENQUEUED.decode(row).call.arguments
+        == b'{"command":"rent","cancels":true,"checksums":["B3IO8YHtxpIqr2AFnbNZtg==","LPK1Hnc9HdqVZCDEm5U73A=="]}'
+    )
