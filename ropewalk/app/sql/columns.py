@@ -45,6 +45,7 @@ class MirrorColumn(NamedTuple):
     has_originals: bool = False
     has_zones: bool = False
     choices: tuple[str, ...] = ()
+    nested_decimals: tuple[tuple[str, ...], ...] = ()
 
     @property
     def is_time(self) -> bool:
@@ -176,5 +177,5 @@ def _mirrored(database: sqlite3.Connection, schema: str) -> Iterator[MirrorColum
         for name, kind in layout.columns.items():
             has_zones = notes.has_zones.get(name, False)
             held, has_originals = WIDE_TYPES.get(kind, kind), name in notes.with_originals
-            choices = tuple(layout.choices.get(name, ()))
-            yield MirrorColumn(schema, table, name, held, tuple(layout.key), has_originals, has_zones, choices)
+            contents = tuple(layout.choices.get(name, ())), tuple(layout.nested_decimals.get(name, ()))
+            yield MirrorColumn(schema, table, name, held, tuple(layout.key), has_originals, has_zones, *contents)

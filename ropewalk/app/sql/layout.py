@@ -29,6 +29,8 @@ KEY: Final = "_ropewalk_key"
 EXTRA: Final = "_ropewalk_extra"
 """A column, and its widening: the undeclared fields of a model with `extra="allow"`."""
 
+ANY_KEY: Final = "*"
+
 
 class ColumnType(StrEnum):
     """A column's type, which each database maps to one of its own. The values are stored."""
@@ -102,6 +104,8 @@ class SqlLayout(msgspec.Struct, frozen=True, omit_defaults=True):
     """For the columns that have an enum's names: each name by its value as JSON."""
     choices: dict[str, list[str]] = {}
     """For the columns of an enum or a Literal: the values that they can have, as text."""
+    nested_decimals: dict[str, list[tuple[str, ...]]] = {}
+    """For JSON columns: the members that lead to each decimal, with `ANY_KEY` for those of a dict."""
 
     @property
     def other_columns(self) -> list[str]:
@@ -109,8 +113,9 @@ class SqlLayout(msgspec.Struct, frozen=True, omit_defaults=True):
         return [column for column in self.columns if column not in self.key]
 
     def has_columns_of(self, other: "SqlLayout") -> bool:
-        """Return True if at most the indexes and choices differ."""
-        return msgspec.structs.replace(self, indexes=other.indexes, choices=other.choices) == other
+        """Return True if the columns, their values' form and the key are the same."""
+        rest = {name: getattr(other, name) for name in ("indexes", "choices", "nested_decimals")}
+        return msgspec.structs.replace(self, **rest) == other
 
 
 _VALUES_KEY: Final = ["table_name", "column_name", "row_key"]
@@ -166,7 +171,24 @@ def layout_of(
     }
     values = {name: [str(each) for each in choices_of(table, name) if each is not None] for name in columns}
     choices = {name: [*enum_names.get(name, {}).values()] or each for name, each in values.items() if each}
-    return SqlLayout(columns, key, omitted, indexes, enum_names, choices)
+    nested = {
+        name: paths for name in columns if columns[name] is ColumnType.JSON and (paths := _decimals_in(table, name))
+    }
+    return SqlLayout(columns, key, omitted, indexes, enum_names, choices, nested)
+
+
+def _decimals_in(table: TableSchema, column: str) -> list[tuple[str, ...]]:
+    """Return the paths within a column at which each value is a decimal."""
+    paths = []
+    for path, types in table.types.items():
+        names, others = path.split("."), {*types} - {"Decimal", "list", "set", "frozenset", "tuple"}
+        is_dict = "dict" in others and len(others) == 2 and not any(each.startswith("union") for each in others)
+        if names[0] == column and "Decimal" in types and (is_dict or not others):
+            members: list[str] = []
+            for depth, name in enumerate(names, 1):
+                members += [name, ANY_KEY] if "dict" in table.types.get(".".join(names[:depth]), ()) else [name]
+            paths.append(tuple(members[1:]))
+    return paths
 
 
 def _source_type(source: SourceColumns, field: str, declared: ColumnType) -> ColumnType:

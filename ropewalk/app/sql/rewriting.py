@@ -5,6 +5,7 @@
     amount = 3.333333333333333333           the literal becomes the decimal's stand-in
     'EUR ' || amount                        a stand-in becomes its digits
     decimal_mul(amount, 2) > 100            the text gets the collation `decimal`
+    max(fee ->> 'amount')                   so does a decimal from a JSON column
 
 Promise:    a column of text is compared with a literal as it is written. Result columns keep their names.
 Checked by: tests/app/sql/test_types.py
@@ -19,6 +20,7 @@ from typing import Final
 
 from ropewalk.app.sql.columns import StatementColumns
 from ropewalk.app.sql.layout import ColumnType
+from ropewalk.app.sql.nested_decimals import NestedDecimals
 from ropewalk.app.sql.stand_ins import is_short
 from ropewalk.app.sql.tokens import (
     COMPARISONS,
@@ -67,8 +69,12 @@ class RewrittenStatement:
         tokens = columns.tokens
         self._has_moments = any(each.kind == "text" and _MOMENT.match(each.value) for each in flattened(tokens))
         has_long = any(each.is_long for each in columns.read)
+        nested = NestedDecimals(statement, columns) if any(each.nested_decimals for each in columns.read) else None
+        self._nested_ends: set[int] = set()
         for level in levels(tokens):
             self._wrap_decimals(level)
+            for first, last in nested.spans(level) if nested else ():
+                self._wrap_nested(level, first, last)
             for operands in comparisons(level):
                 self._compare_moments(operands)
                 if has_long:
@@ -99,6 +105,7 @@ class RewrittenStatement:
         has_collation = any(
             token.word in ("collate", *_DECIMAL_FUNCTIONS) for each in operands for token in flattened(each)
         )
+        has_collation |= any(each[-1].end in self._nested_ends for each in operands)
         if may_be_time and not has_collation and (has_time or (self._has_moments and not has_text)):
             self._insert(operands[0][-1].end, " COLLATE ropewalk_moment")
 
@@ -135,14 +142,25 @@ class RewrittenStatement:
                 last = at + 1
                 while words[last + 1] in ("filter", "over") and last + 2 < len(level):
                     last += 2
-                self._insert(token.start, "CAST(/*ropewalk*/")
-                self._insert(level[last].end, '/*ropewalk*/ AS TEXT) COLLATE "decimal"')
+                self._as_decimal(token, level[last])
             elif function == "group_concat":
                 self._as_digits(arguments[0])
             elif function == "cast" and arguments[0][-1].word == "text":
                 self._as_digits(arguments[0][:-2])
             elif "||" in (words[at - 1], words[at + 1]) and token.is_name and not function:
                 self._as_digits([token])
+
+    def _wrap_nested(self, level: Tokens, first: int, last: int) -> None:
+        words = [*(token.word for token in level), "from"]
+        clause = next((each for each in reversed(words[:first]) if each in ("select", "from", "by")), "")
+        is_whole = words[first - 1] in ("select", "distinct", "all", ",") and words[last + 1] in (",", "from")
+        # An outer query knows a selected column by its name.
+        self._as_decimal(level[first], level[last], " AS value" * (first == last and clause == "select" and is_whole))
+        self._nested_ends.add(level[last].end)
+
+    def _as_decimal(self, first: SqlToken, last: SqlToken, alias: str = "") -> None:
+        self._insert(first.start, "CAST(/*ropewalk*/")
+        self._insert(last.end, f'/*ropewalk*/ AS TEXT) COLLATE "decimal"{alias}')
 
     def _as_digits(self, expression: Tokens) -> None:
         if any(each.is_long for each in self._columns.sources(expression)):

@@ -1,0 +1,114 @@
+"""In `ropewalk sql`, the decimals in lists, dicts and nested rows compare as numbers, and other texts as texts."""
+
+from dataclasses import dataclass
+from decimal import Decimal
+
+import msgspec
+import pytest
+
+from ropewalk import App
+from ropewalk.app.sql.layout import SqlLayout
+from ropewalk.app.sql.queries import open_answer
+from tests.app.sql.conftest import Billing, Target
+from tests.cli.running import running
+
+pytestmark = pytest.mark.slow
+
+
+@dataclass
+class Money:
+    amount: Decimal
+    code: str
+
+
+@dataclass
+class Invoice:
+    id: str
+    total: Decimal
+    fee: Money
+    lines: list[Money]
+    prices: list[Decimal]
+    codes: list[str]
+    rates: dict[str, Decimal]
+    taxes: dict[str, Money]
+
+
+APP = App("invoices")
+INVOICES = APP.table(Invoice)
+LOW, HIGH = "99.90", "321.43"
+
+
+@APP.command
+def add(id: str, amount: Decimal) -> None:
+    money = Money(amount, str(amount))
+    INVOICES.add(Invoice(id, amount, money, [money], [amount], [money.code], {"EUR": amount}, {"vat": money}))
+
+
+@pytest.fixture(scope="module")
+def ask(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("invoices")
+    with Billing(folder) as app, running("serve", f"{__name__}:APP", "--engine", f"sqlite:{folder}/data") as server:
+        with APP.connect(server.url):
+            for amount in LOW, HIGH:
+                add.call_sync(amount, Decimal(amount))
+        app.url = server.url
+        app.mirror(target := Target(folder / "mirror.db"))
+
+    def ask(statement):
+        with open_answer(target.place, statement) as answer:
+            return answer.columns, [each for row in answer.rows for each in row]
+
+    return ask
+
+
+@pytest.mark.parametrize(
+    ("value", "joined"),
+    [
+        ("fee->>'amount'", ""),
+        ("i.fee ->> '$.amount'", ""),
+        ("json_extract(fee, '$.\"amount\"')", ""),
+        ("lines->0->>'amount'", ""),
+        ("lines->>'$[#-1].amount'", ""),
+        ("prices->>0", ""),
+        ("rates->>'EUR'", ""),
+        ("taxes->>'$.vat.amount'", ""),
+        ("value->>'amount'", ", json_each(lines)"),
+        ("json_extract(l.value, '$.amount')", " JOIN json_each(i.lines) AS l"),
+        ("value", ", json_each(prices)"),
+        ("p.value", ", json_each(codes) c, json_each(prices) p"),
+        ("value", ", json_each(rates)"),
+        ("value->>'amount'", ", json_each(taxes)"),
+    ],
+)
+def test_a_nested_decimal_compares_and_sorts_as_a_number(ask, value, joined):
+    source = f"FROM Invoice i{joined}"
+    names = [f"max({value})", f"sum({value} > 1000)", f"sum({value} = 99.9)", f"sum({value} = total)"]
+    assert ask(f"SELECT {', '.join(names)} {source}") == (names, [HIGH, 0, 1, 2])
+    assert ask(f"SELECT i.id {source} WHERE {value} BETWEEN 20 AND 100 AND i.id < '9999-01-01T00:00Z'")[1] == [LOW]
+    assert ask(f"SELECT i.id {source} ORDER BY total > 0, {value}")[1] == [LOW, HIGH]
+    assert ask(f"SELECT min(x) FROM (SELECT {value} x {source})")[1] == [LOW]
+    name = "value" if value.endswith("value") else value
+    assert ask(f"SELECT {value} {source} ORDER BY 1") == ([name], [LOW, HIGH])
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "SELECT max(fee->>'code') FROM Invoice",
+        "SELECT max(value->>'code') FROM Invoice, json_each(lines)",
+        "SELECT max(c.value) FROM Invoice, json_each(codes) c, json_each(prices) p",
+        "SELECT max(value) FROM (SELECT i.id AS value FROM Invoice i, json_each(prices) p)",
+        "SELECT max(fee->>'amount' || '') FROM Invoice",
+    ],
+)
+def test_other_texts_still_compare_as_texts(ask, statement):
+    assert ask(statement)[1] == [LOW]
+
+
+def test_a_whole_list_stays_json(ask):
+    assert ask("SELECT prices, prices->0 FROM Invoice ORDER BY total LIMIT 1")[1] == [f'["{LOW}"]', f'"{LOW}"']
+
+
+def test_the_stored_paths_are_read():
+    stored = b'{"columns":{},"key":[],"omitted":[],"indexes":{},"nested_decimals":{"taxes":[["*","amount"]]}}'
+    assert msgspec.json.decode(stored, type=SqlLayout).nested_decimals == {"taxes": [("*", "amount")]}
