@@ -423,5 +423,6 @@ def _check_owner(store: ArchiveStore, origins: Mapping[str, str]) -> None:
             other_cause = "" if known[name] else ", or has its data from before a restore or split"
             raise Rejected(
                 f"{store.where} has other data of {name}: this node began empty{other_cause}. To get that data "
-                "back, run `ropewalk restore` into a new engine. To start over, archive to another place."
+                "back, run `ropewalk restore` into a new folder or namespace. To start over, archive to another "
+                "place."
             )
