@@ -1,11 +1,11 @@
 """Changes of types under which stored arguments or results still fit, but mean something else.
 
-Checked by: tests/app/test_deploys.py, test_type_stamps.py
+Checked by: tests/app/test_deploys.py, test_type_stamps.py, test_retyped_fields.py
 """
 
 from collections.abc import Collection, Mapping
 from enum import Enum, Flag
-from typing import Any
+from typing import Any, Final
 
 from ropewalk.app.errors import Refuse
 from ropewalk.app.rows.codecs import to_json
@@ -14,9 +14,21 @@ from ropewalk.app.rows.forms import contents
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.schema import ParameterTypes
 
+_NUMBERS: Final = {"int", "float", "Decimal"}
+_TIMES: Final = {"timedelta", "time", "date", "datetime"}
+
+
+def times_from_numbers(before: Collection[str], now: Collection[str]) -> list[str]:
+    """Return a field's new types of time, if they replace its numbers. Pydantic would read those as seconds."""
+    has_lost_numbers = _NUMBERS.intersection(before) and _NUMBERS.isdisjoint(now)
+    return sorted(_TIMES.intersection(now).difference(before)) if has_lost_numbers else []
+
 
 class Misreadings:
-    """The renumbered enums, widened unions and moved fields outside the `upgraded` row types. False without any."""
+    """The renumbered enums, widened unions, moved fields and numbers that become times. False without any.
+
+    Those within the `upgraded` row types don't count.
+    """
 
     def __init__(self, before: ParameterTypes, now: ParameterTypes, upgraded: Collection[type]) -> None:
         self._paths, self._upgraded = now.classes.keys(), upgraded
@@ -33,9 +45,14 @@ class Misreadings:
             for name in {*now.classes[path]} - {*names}
         }
         self._moved = {(path, cls): field for path, cls, field in moved_fields(before.positions, now.positions)}
+        self._new_times = {
+            (path, name)
+            for path, names in before.classes.items()
+            for name in times_from_numbers(names, now.classes.get(path, ()))
+        }
 
     def __bool__(self) -> bool:
-        return bool(self._former_members or self._new_classes or self._moved)
+        return bool(self._former_members or self._new_classes or self._moved or self._new_times)
 
     def check(self, arguments: Mapping[str, Any], stamped: Collection[str] = ()) -> None:
         """Raise Refuse if the code has read stored arguments as other values than those that were passed.
@@ -49,6 +66,8 @@ class Misreadings:
         kind = type(value)
         if (path, kind.__name__) in self._new_classes:
             raise Refuse("invalid_argument", f"`{path}` would be read as {kind.__name__}, which is new in its union.")
+        if (path, kind.__name__) in self._new_times:
+            raise Refuse("invalid_argument", f"The number in `{path}` has no unit, which a {kind.__name__} needs.")
         if path not in stamped and (field := self._moved.get((path, kind.__name__))):
             raise Refuse("invalid_argument", f"`{path}` is stored by position, and its field `{field}` has moved.")
         if isinstance(value, Enum):

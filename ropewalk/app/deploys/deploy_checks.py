@@ -5,6 +5,7 @@ A start, `AppTest.restart` and `ropewalk schema check` all use `problems`, and s
 Checked by: tests/app/test_migrations.py, test_deploys.py, test_changed_upgrades.py
 """
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from ropewalk.app.calls.misreadings import times_from_numbers
 from ropewalk.app.deploys.field_names import keeps_key, misnamed_fields
 from ropewalk.app.deploys.migrations import (
     STOPPING,
@@ -50,6 +52,8 @@ _MAY_BE_OLDER: Final = "If this code is older than the data, start the newer cod
 
 _SAMPLE_ROWS: Final = 32
 """Rows of each table that every start looks at."""
+
+_PADDED_NUMBER: Final = re.compile(r"\s*(\+|-?0\d)")
 
 
 def problems(
@@ -268,6 +272,8 @@ def _unexplained(before: TableSchema, definition: TableDefinition) -> Iterator[t
         if ("bytes" in stored) != ("bytes" in own) and {"str", "text bytes"} & ({*stored} ^ {*own}):
             how = "Pydantic stores bytes as text, and other classes as Base64"
             yield path, f"The field `{path}` of {name} would be read in another encoding: {how}. {convert}"
+        if times := times_from_numbers(stored, own):
+            yield path, f"The numbers in `{path}` of {name} have no unit, which a {times[0]} needs. {convert}"
 
 
 class _WatchedRow(dict[str, Any]):
@@ -323,6 +329,8 @@ def first_misfit(
                         raise ValueError(f"a number in `{name}` would be rounded")
                     if _is_deduplicated(before, after):
                         raise ValueError(f"duplicates in `{name}` would be lost")
+                    if _is_respelled(before, after):
+                        raise ValueError(f"a text in `{name}` would lose its leading zeros or sign, or become a time")
             if validates:
                 definition.codec.check(row)
         except STOPPING:
@@ -380,6 +388,26 @@ def _is_rounded(before: Any, after: Any) -> bool:
         is_flat = len(floats) == len(after) > 0
         return any(map(_exceeds_float, before) if is_flat else map(_is_rounded, before, after))
     return type(after) is float and _exceeds_float(before)
+
+
+def _is_respelled(before: Any, after: Any) -> bool:
+    """Return True if a numeric text in JSON data, such as a postcode or a year, has lost its form."""
+    if type(before) is type(after) is dict:
+        return any(_is_respelled(each, after.get(name)) for name, each in before.items())
+    if type(before) is type(after) is list:
+        # A set may have another order.
+        kept = {*map(repr, before)} & {*map(repr, after)}
+        changed = ([each for each in items if repr(each) not in kept] for items in (before, after))
+        return any(map(_is_respelled, *changed))
+    if type(before) is not str or before == after or not _is_number(before):
+        return False
+    return bool(_PADDED_NUMBER.match(before)) if _is_number(after) else type(after) is str
+
+
+def _is_number(data: object) -> bool:
+    with suppress(ArithmeticError):
+        return Decimal(str(data)).is_finite()
+    return False
 
 
 def _exceeds_float(data: object) -> bool:
