@@ -33,6 +33,9 @@ from ropewalk.core.spreadsheet_cells import marked
 _UNUSED_S: Final = 30 * 86_400
 """How long a private copy is kept after its last use."""
 
+_COPY_VERSION: Final = 2
+"""Part of a private copy's name. Those of version 1 don't know their enums' values and nested decimals."""
+
 _PAGE_ROWS: Final = 1_000
 _JSON: Final = msgspec.json.Encoder(decimal_format="number")
 _HELP: Final = "End a statement with a semicolon. Also: .tables, .schema, .quit"
@@ -125,7 +128,7 @@ def _statements_in(script: bytes) -> list[str]:
 def updated_copy(url: str, app: str | None, *, with_private: bool) -> Path:
     """Bring the private copy of an app's tables up to date, and return its file."""
     folder = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "ropewalk", "sql")
-    file = folder / f"{checksum(_JSON.encode([url.rstrip('/'), app, with_private])).hex()}.db"
+    file = folder / f"{checksum(_JSON.encode([url.rstrip('/'), app, with_private, _COPY_VERSION])).hex()}.db"
     open_target = partial(open_sqlite, file, wait_s=inf)
     with open_run(url, app, with_private=with_private, with_followed=True) as run:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)

@@ -15,6 +15,7 @@ import msgspec
 
 from ropewalk.app.exports.export import choice_types, choices_of, json_types
 from ropewalk.app.following.messages import SourceColumns
+from ropewalk.app.imports.cells import cell_text
 from ropewalk.app.store.schema import TableSchema
 
 STATUS: Final = "_ropewalk_mirror"
@@ -169,7 +170,7 @@ def layout_of(
         if fields and f"index {name}" not in widenings
         if all(columns.get(names.get(field, "")) not in (None, ColumnType.JSON) for field, _ in fields)
     }
-    values = {name: [str(each) for each in choices_of(table, name) if each is not None] for name in columns}
+    values = {name: [cell_text(each) for each in choices_of(table, name) if each is not None] for name in columns}
     choices = {name: [*enum_names.get(name, {}).values()] or each for name, each in values.items() if each}
     nested = {
         name: paths for name in columns if columns[name] is ColumnType.JSON and (paths := _decimals_in(table, name))
@@ -183,6 +184,9 @@ def _decimals_in(table: TableSchema, column: str) -> list[tuple[str, ...]]:
     for path, types in table.types.items():
         names, others = path.split("."), {*types} - {"Decimal", "list", "set", "frozenset", "tuple"}
         is_dict = "dict" in others and len(others) == 2 and not any(each.startswith("union") for each in others)
+        # `types` doesn't tell a dict's keys from its values, but the JSON schema describes only the values.
+        schema = table.fields.get(path, "")
+        is_dict &= '"decimal"' in schema or {"number", "string"} <= {*json_types(schema)}
         if names[0] == column and "Decimal" in types and (is_dict or not others):
             members: list[str] = []
             for depth, name in enumerate(names, 1):

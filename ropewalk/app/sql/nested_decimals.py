@@ -8,7 +8,7 @@ Checked by: tests/app/sql/test_nested_decimals.py
 
 import re
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from ropewalk.app.sql.columns import StatementColumns
 from ropewalk.app.sql.layout import ANY_KEY
@@ -19,6 +19,14 @@ _MEMBER: Final = re.compile(r'\.(?:"([^"]*)"|([^.[]+))')
 
 _Paths = set[tuple[str, ...]]
 """The members that lead from a JSON value to each of its decimals. Arrays add none."""
+
+
+class _Items(NamedTuple):
+    """A call of `json_each` or `json_tree`, the positions of its SELECT, and the paths within its column `value`."""
+
+    alias: str
+    scope: range
+    paths: _Paths
 
 
 class NestedDecimals:
@@ -32,19 +40,19 @@ class NestedDecimals:
             or any(each.kind and each.name.lower() == "value" for each in columns.read)
         )
         """True if the bare name `value` may be something else than a column of `json_each`."""
-        self._items: list[tuple[str, _Paths]] = []
-        """The alias of each `json_each`, and the paths of its `value`."""
+        self._items: list[_Items] = []
         calls = [
-            (level[at].start, level[at:])
+            (level, at)
             for level in levels(columns.tokens)
             for at in range(len(level))
-            if call_of(level[at : at + 2])[0] == "json_each"
+            if call_of(level[at : at + 2])[0] in ("json_each", "json_tree")
         ]
-        for _, tokens in sorted(calls, key=lambda each: each[0]):
-            names = [each.value for each in tokens[2:4] if each.is_name]
-            paths = self._of_arguments(call_of(tokens[:2])[1])
-            items = {path[1:] if path[:1] == (ANY_KEY,) else path for path in paths}
-            self._items.append((names[0] if names else "json_each", items))
+        for level, at in sorted(calls, key=lambda call: call[0][call[1]].start):
+            function, arguments = call_of(level[at : at + 2])
+            alias = next((each.value for each in level[at + 2 : at + 4] if each.is_name), function)
+            paths = self._of_arguments(arguments) if function == "json_each" else set()
+            paths = {path[1:] if path[:1] == (ANY_KEY,) else path for path in paths}
+            self._items.append(_Items(alias, range(level[0].start, level[-1].end), paths))
 
     def spans(self, level: Tokens) -> Iterator[tuple[int, int]]:
         """Yield the first and the last position of each such expression among some tokens."""
@@ -69,8 +77,10 @@ class NestedDecimals:
             case [SqlToken("group", inner=inner)]:
                 return self._of(inner)
             case [name] if self._is_item(name):
-                table = self._table_of(name)
-                return _common([paths for alias, paths in self._items if table in ("", alias)])
+                items = [each for each in self._items if self._table_of(name) in ("", each.alias)]
+                # A name belongs to the innermost SELECT around it that has it, or else to a subquery.
+                start = max((each.scope.start for each in items if name.start in each.scope), default=None)
+                return _common([each.paths for each in items if start in (None, each.scope.start)])
             case [name] if name.is_name:
                 return _common([{*each.nested_decimals} for each in self._columns.plain([name])])
         return set()
@@ -88,7 +98,7 @@ class NestedDecimals:
         if not name.is_name or name.value != "value":
             return False
         if table := self._table_of(name):
-            return any(table == alias for alias, _ in self._items)
+            return any(table == each.alias for each in self._items)
         return not self._has_other_value
 
     def _table_of(self, name: SqlToken) -> str:

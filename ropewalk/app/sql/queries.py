@@ -40,6 +40,7 @@ _TRIALS: Final = 3
 """Runs that find the sums of long decimals. Each may select other rows, or add the sums of the one before."""
 
 _CHOICES_SHOWN: Final = 20
+_ORDERING: Final = re.compile(r"<(?!>)|(?<!<)>|\bbetween\b", re.IGNORECASE)
 
 _QUOTED: Final = re.compile(r"""'[^']*'|(?:"[^"]*")+|`[^`]*`|\[[^]]*]|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 _FRAME_WITHOUT_ROW: Final = re.compile(
@@ -183,7 +184,7 @@ class _Query(ExitStack):
 
     def _warnings(self, mirror: sqlite3.Connection, columns: StatementColumns) -> Iterator[str]:
         yield _quoting_warning(mirror, self._statement)
-        yield from dict.fromkeys(_choice_warnings(columns))
+        yield from dict.fromkeys(_choice_warnings(self._statement, columns))
         if self._is_unsafe and self._has_sum:
             yield "With this window frame or FILTER, sum() adds in floating point. Round it."
         if names := ", ".join(columns.rounded()):
@@ -224,11 +225,12 @@ def _quoting_warning(database: sqlite3.Connection, statement: str) -> str:
     return ""
 
 
-def _choice_warnings(columns: StatementColumns) -> Iterator[str]:
+def _choice_warnings(statement: str, columns: StatementColumns) -> Iterator[str]:
     """Yield a warning for each text that is compared with an enum's column, but is not one of its values."""
     for operands in chain.from_iterable(map(comparisons, levels(columns.tokens))):
         compared = [column for each in operands for column in columns.plain(each)]
-        if not compared or not all(each.choices for each in compared):
+        is_range = _ORDERING.search(statement, operands[0][-1].end, operands[1][0].start)
+        if is_range or not compared or not all(each.choices for each in compared):
             continue
         choices = dict.fromkeys(choice for each in compared for choice in each.choices)
         shown = [*map(_literal, islice(choices, _CHOICES_SHOWN)), *"…" * (len(choices) > _CHOICES_SHOWN)]

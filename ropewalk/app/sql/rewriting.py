@@ -18,6 +18,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import Final
 
+from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.columns import StatementColumns
 from ropewalk.app.sql.layout import ColumnType
 from ropewalk.app.sql.nested_decimals import NestedDecimals
@@ -39,6 +40,12 @@ _MOMENT: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt ]")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
 _INSERTED: Final = re.compile(
     r' COLLATE ropewalk_moment|\w+\(/\*ropewalk\*/|/\*ropewalk\*/(\)| AS TEXT\) COLLATE "decimal")'
+    r"|/\*ropewalk_alias\*/.*?/\*ropewalk_alias\*/",
+    re.DOTALL,
+)
+_ALIAS: Final = "/*ropewalk_alias*/"
+_TEXT_FUNCTIONS: Final = frozenset(
+    ["substr", "substring", "replace", "trim", "ltrim", "rtrim", "lower", "upper", "printf", "format", "concat"]
 )
 _DECIMAL_FUNCTIONS: Final = ("decimal_add", "decimal_sub", "decimal_mul", "decimal_sum")
 
@@ -71,17 +78,19 @@ class RewrittenStatement:
         has_long = any(each.is_long for each in columns.read)
         nested = NestedDecimals(statement, columns) if any(each.nested_decimals for each in columns.read) else None
         self._nested_ends: set[int] = set()
+        texts = {token.start for token in _used_as_text(tokens)} if nested else set()
         for level in levels(tokens):
             self._wrap_decimals(level)
             for first, last in nested.spans(level) if nested else ():
-                self._wrap_nested(level, first, last)
+                if level[first].start not in texts:
+                    self._wrap_nested(level, first, last)
             for operands in comparisons(level):
                 self._compare_moments(operands)
                 if has_long:
                     self._compare_decimals(operands)
         pieces, done = [], 0
-        # At one position, a closing parenthesis goes before a collation.
-        for start, end, text in sorted(self._edits, key=lambda edit: (*edit[:2], edit[2][0] != "/")):
+        # At one position, a closing parenthesis goes before an alias or a collation.
+        for start, end, text in sorted(self._edits, key=lambda edit: (*edit[:2], edit[2][:11] != "/*ropewalk*")):
             pieces += [statement[done:start], text]
             done = end
         self.text = "".join([*pieces, statement[done:]])
@@ -154,13 +163,16 @@ class RewrittenStatement:
         words = [*(token.word for token in level), "from"]
         clause = next((each for each in reversed(words[:first]) if each in ("select", "from", "by")), "")
         is_whole = words[first - 1] in ("select", "distinct", "all", ",") and words[last + 1] in (",", "from")
-        # An outer query knows a selected column by its name.
-        self._as_decimal(level[first], level[last], " AS value" * (first == last and clause == "select" and is_whole))
+        self._as_decimal(level[first], level[last])
+        if clause == "select" and is_whole:
+            # An outer query knows a selected column by its name.
+            name = "value" if first == last else self._statement[level[first].start : level[last].end]
+            self._insert(level[last].end, f"{_ALIAS} AS {quoted_name(name)}{_ALIAS}")
         self._nested_ends.add(level[last].end)
 
-    def _as_decimal(self, first: SqlToken, last: SqlToken, alias: str = "") -> None:
+    def _as_decimal(self, first: SqlToken, last: SqlToken) -> None:
         self._insert(first.start, "CAST(/*ropewalk*/")
-        self._insert(last.end, f'/*ropewalk*/ AS TEXT) COLLATE "decimal"{alias}')
+        self._insert(last.end, '/*ropewalk*/ AS TEXT) COLLATE "decimal"')
 
     def _as_digits(self, expression: Tokens) -> None:
         if any(each.is_long for each in self._columns.sources(expression)):
@@ -174,6 +186,18 @@ class RewrittenStatement:
     def _insert(self, position: int, text: str) -> None:
         # The comment separates it from a word that follows without a space.
         self._edits.add((position, position, f"{text}/*ropewalk:*/"))
+
+
+def _used_as_text(tokens: Tokens) -> Iterator[SqlToken]:
+    """Yield the arguments of text functions, and the operands that are compared with a text that is no number."""
+    for level in levels(tokens):
+        for at in range(len(level)):
+            if call_of(level[at : at + 2])[0] in _TEXT_FUNCTIONS:
+                yield from level[at + 1].inner
+        for operands in comparisons(level):
+            literals = [each[0].value for each in operands if len(each) == 1 and each[0].kind == "text"]
+            if not all(map(_NUMBER.fullmatch, literals)):
+                yield from (token for each in operands for token in each)
 
 
 def _is_constant(operand: Tokens) -> bool:

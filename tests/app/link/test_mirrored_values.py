@@ -112,6 +112,8 @@ def test_reports_find_the_same_rows_in_the_mirror(team, tmp_path, caplog):
         ("s.plain not in ('free', 'FREE')", "Warning: plain is never 'FREE'."),
         ("case unused when 'SOLD' then 1 end", "Warning: unused is never 'SOLD'."),
         ("'LOW' = tier", "Warning: tier is never 'LOW'. Its values are '1', '2'."),
+        ("native <> 'x'", "Warning: native is never 'x'."),
+        ("native > '' and plain between 'a' and 'z'", ""),
         ("native = 'free' and tier in (1, '2') and code = 'x' and coalesce(unused, '') = ''", ""),
     ],
 )

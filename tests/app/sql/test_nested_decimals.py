@@ -31,6 +31,7 @@ class Invoice:
     codes: list[str]
     rates: dict[str, Decimal]
     taxes: dict[str, Money]
+    labels: dict[Decimal, str]
 
 
 APP = App("invoices")
@@ -41,7 +42,8 @@ LOW, HIGH = "99.90", "321.43"
 @APP.command
 def add(id: str, amount: Decimal) -> None:
     money = Money(amount, str(amount))
-    INVOICES.add(Invoice(id, amount, money, [money], [amount], [money.code], {"EUR": amount}, {"vat": money}))
+    dicts = {"EUR": amount}, {"vat": money}, {amount: money.code}
+    INVOICES.add(Invoice(id, amount, money, [money], [amount], [money.code], *dicts))
 
 
 @pytest.fixture(scope="module")
@@ -99,10 +101,21 @@ def test_a_nested_decimal_compares_and_sorts_as_a_number(ask, value, joined):
         "SELECT max(c.value) FROM Invoice, json_each(codes) c, json_each(prices) p",
         "SELECT max(value) FROM (SELECT i.id AS value FROM Invoice i, json_each(prices) p)",
         "SELECT max(fee->>'amount' || '') FROM Invoice",
+        "SELECT max(substr(fee->>'amount', 1)) FROM Invoice",
+        "SELECT max(id) FROM Invoice WHERE fee->>'amount' > ''",
+        "SELECT max(value) FROM Invoice, json_each(labels)",
+        "SELECT max(atom) FROM Invoice, json_tree(codes) WHERE value>'4' AND (SELECT 1 FROM json_each(prices))",
     ],
 )
 def test_other_texts_still_compare_as_texts(ask, statement):
     assert ask(statement)[1] == [LOW]
+
+
+def test_each_select_has_its_own_value_and_keeps_its_names(ask):
+    names = [f"(SELECT value > '50' FROM json_each({each}))" for each in ("prices", "codes")]
+    names.append("(SELECT value FROM json_each(prices))")
+    assert ask(f"SELECT {', '.join(names)} FROM Invoice WHERE id = '{HIGH}'") == (names, [1, 0, HIGH])
+    assert ask("""SELECT max(t."fee->>'amount'") FROM (SELECT fee->>'amount' FROM Invoice) t""")[1] == [HIGH]
 
 
 def test_a_whole_list_stays_json(ask):
