@@ -25,9 +25,11 @@ from ropewalk.app.rows.definitions import StoredTable
 from ropewalk.app.rows.replaced_values import all_replaced
 from ropewalk.app.sharding.placement import owner_of
 from ropewalk.app.store.keys import END, descending, encode_key
+from ropewalk.app.store.overlay import scan
 from ropewalk.app.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.store.version_store import StoredVersion
 from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.inbox import is_tombstone
 from ropewalk.core.partitioning import Partitioning
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.runtime.handles import PartitionHandle
@@ -275,14 +277,15 @@ def _as_json(table: StoredTable, key: bytes, version: StoredVersion) -> StoredVe
 
 
 async def _timers(replica: LocalPartition, question: tuple[bytes, int, int]) -> list[tuple[bytes, bytes | None]]:
-    """Return the first entries of the queue. If they are too large, the last one has only its key."""
+    """Return the first entries of the queue. If there are more, the last one has only its key."""
     start, limit, bytes_left = question
     entries: list[tuple[bytes, bytes | None]] = []
     store = cast(AppMachine, replica.partition.machine).store
-    for key, value in store.page(QUEUE + start, QUEUE_END, limit=limit + 1):
-        if bytes_left < 0:
+    for key, value in scan(store, QUEUE + start, QUEUE_END):
+        if bytes_left < 0 or len(entries) == limit:
             return [*entries, (key, None)]
-        entries.append((key, value))
+        if not is_tombstone(queue.ENQUEUED.decode(value).call):
+            entries.append((key, value))
         bytes_left -= len(value)
     return entries
 

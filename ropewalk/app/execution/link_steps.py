@@ -50,7 +50,7 @@ from ropewalk.app.rows.origins import remember
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
-from ropewalk.app.transactions.inbox import ORDERED, keep_linked_key, linked_checksums
+from ropewalk.app.transactions.inbox import ORDERED, claim_linked_key
 from ropewalk.app.transactions.link_gate import queue_time_ns
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import Transaction
@@ -287,24 +287,26 @@ def _enqueue(
     if created := entry.created_at:
         seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))
     call = Call(entry.name, arguments.with_types(arguments.stamped(json)), home)
-    # As sent and as accepted: a default may be random, and JSON has several spellings.
-    checksums = [] if entry.key is None else [checksum(bytes(entry.arguments)), checksum(json)]
-    if entry.key is not None and _is_retry(transaction, call, entry.key, checksums):
+    if entry.key is not None and _is_retry(transaction, entry, call, json):
         return
-    queue.enqueue(transaction, call, key=entry.key, when=entry.at, row_key=b"" if entry.at else row_key, seed=seed)
-    if entry.key is not None and entry.at is None:
-        keep_linked_key(transaction, entry.name, entry.key, checksums)
-
-
-def _is_retry(transaction: Transaction, call: Call, key: str, checksums: list[bytes]) -> bool:
-    """Return True if an equal command has the key. Raises Refuse if one with other arguments has it."""
-    if earlier := linked_checksums(transaction, call.name, key):
-        is_equal = any(each in earlier for each in checksums)
-    elif waiting := queue.find_by_key(transaction, call.name, key):
-        is_equal = waiting[1].arguments == call.arguments
+    if entry.at is None:
+        queue.enqueue(transaction, call, key=None, when=None, row_key=row_key, seed=seed)
     else:
-        return False
-    if not is_equal:
+        queue.enqueue(transaction, call, key=entry.key, when=entry.at, seed=seed)
+
+
+def _is_retry(transaction: Transaction, entry: LinkedCall, call: Call, accepted: bytes) -> bool:
+    """Return True if an equal command has the entry's key. Raises Refuse if one with other arguments has it."""
+    key = entry.key or ""
+    if entry.at is None:
+        # As sent and as accepted: a default may be random, and JSON has several spellings.
+        own = [checksum(bytes(entry.arguments)), checksum(accepted)]
+        sent_ns = queue.nanoseconds(entry.created_at - queue.EPOCH) if entry.created_at else 0
+        earlier = claim_linked_key(transaction, call.name, key, checksums=own, sent_ns=sent_ns)
+    else:
+        waiting = queue.find_by_key(transaction, call.name, key)
+        own, earlier = [bytes(call.arguments)], [bytes(waiting[1].arguments)] if waiting else []
+    if earlier and not any(each in earlier for each in own):
         detail = f"A call of {call.name} with other arguments has the key {key[:64]!r}. Give each call its own key."
         raise Refuse("key_reused", detail, 422)
-    return True
+    return bool(earlier)

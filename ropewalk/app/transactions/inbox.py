@@ -71,11 +71,12 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
 class _Tombstone(InboxEntry, frozen=True):
     """The last cancellation of one key for each command. An empty name stands for all commands.
 
-    That of a linked command has the `checksums` of its arguments instead.
+    That of a linked command has the `checksums` of its arguments instead, and the time of its row in the outbox.
     """
 
     cancellations: dict[str, Issued] = {}
     checksums: list[bytes] = []
+    sent_ns: int = 0
 
 
 _TOMBSTONES: Final = msgspec.json.Decoder(_Tombstone)
@@ -123,16 +124,19 @@ def keep_cancellation(transaction: Transaction, command: str, key: str, issued: 
     _keep(transaction, key, _Tombstone("", cancels=True, cancellations=cancellations), CANCELLATION_KEPT_S)
 
 
-def keep_linked_key(transaction: Transaction, command: str, key: str, checksums: list[bytes]) -> None:
-    """Remember that a linked command has used a key, with the checksums of its arguments."""
-    tombstone = _Tombstone(command, cancels=True, checksums=checksums)
-    _keep(transaction, f"\0{command}\0{key}", tombstone, LINK_KEY_KEPT_S)
-
-
-def linked_checksums(transaction: Transaction, command: str, key: str) -> list[bytes]:
-    """Return the checksums that `keep_linked_key` has stored, or none if the key is unused or has expired."""
-    found = queue.find_by_key(transaction, INBOX, f"\0{command}\0{key}")
-    return _TOMBSTONES.decode(found[1].arguments).checksums if found else []
+def claim_linked_key(
+    transaction: Transaction, command: str, key: str, *, checksums: list[bytes], sent_ns: int
+) -> list[bytes]:
+    """Return the checksums of the linked command that has a key. If there is none, give the key to these."""
+    key = f"\0{command}\0{key}"
+    if found := queue.find_by_key(transaction, INBOX, key):
+        earlier = _TOMBSTONES.decode(found[1].arguments)
+        # After an outage, calls of several days arrive together.
+        if sent_ns - earlier.sent_ns < LINK_KEY_KEPT_S * 10**9 or not earlier.sent_ns:
+            return earlier.checksums
+        queue.dequeue(transaction, found[0])
+    _keep(transaction, key, _Tombstone(command, cancels=True, checksums=checksums, sent_ns=sent_ns), LINK_KEY_KEPT_S)
+    return []
 
 
 def _keep(transaction: Transaction, key: str, tombstone: _Tombstone, kept_s: int) -> None:

@@ -8,6 +8,7 @@ import pytest
 from msgspec import Raw
 
 from ropewalk import Refuse
+from ropewalk.app.admin.table_views import timer_page
 from ropewalk.app.following.messages import InvalidEntry, LinkedCall, RowUpsert
 from ropewalk.app.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.transactions.queue import ENQUEUED
@@ -132,6 +133,34 @@ def test_a_key_that_is_reused_with_other_arguments_gives_a_dead_letter(partition
             [letter] = listed_aside(relay.node)
             assert ("has the key 'k'" in letter.error, '"b"' in letter.call) == (True, True)
             assert await code.runs.call() == ({} if delay else {"a": 1})
+
+    asyncio.run(main())
+
+
+def test_a_key_s_day_begins_at_the_commit_even_if_the_calls_arrive_together():
+    days = "20270101000000", "20270101230000", "20270102010000", "20270102020000", "20270104000000"
+    calls = [
+        LinkedCall("rent", raw(id="r", customer=1), "k", origin=f"{n} {day}000000") for n, day in enumerate(days)
+    ]
+
+    async def main():
+        async with linked(code := rentals(), partitions=2) as relay:
+            await relay.send(put(1), *calls)
+            assert (await code.runs.call(), relay.letters) == ({"r": 3}, [])
+
+    asyncio.run(main())
+
+
+def test_a_delayed_command_is_no_retry_of_an_immediate_one_and_the_only_timer():
+    now, later = (
+        LinkedCall("rent", raw(id="r", customer=1), "k", at) for at in (None, datetime.now(UTC) + timedelta(7))
+    )
+
+    async def main():
+        async with linked(code := rentals()) as relay:
+            await relay.send(put(1), later, now, later, now)
+            timers, more = await timer_page(relay.node, start=b"", limit=1)
+            assert ([each.command for each in timers], more, await code.runs.call()) == (["rent"], None, {"r": 1})
 
     asyncio.run(main())
 
