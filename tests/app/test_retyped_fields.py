@@ -1,11 +1,13 @@
 """A deploy is refused if Pydantic would convert a stored value into one with another meaning."""
 
-from datetime import date, datetime, time, timedelta
+from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from types import SimpleNamespace
+from typing import Annotated
+from uuid import UUID
 
 import pytest
-from pydantic import AwareDatetime, create_model
+from pydantic import AwareDatetime, BeforeValidator, create_model
 
 from ropewalk import App
 from ropewalk.errors import Rejected
@@ -20,6 +22,8 @@ NUMBERS_TO_TIMES = [
     (float, 1.5, timedelta | None),
     (list[int], [3], list[timedelta]),
     (dict[str, int], {"a": 3}, dict[str, timedelta]),
+    (dict[int, int], {1: 3}, dict[int, timedelta]),
+    (tuple[int, int], (3, 3), tuple[int, timedelta]),
 ]
 
 
@@ -53,7 +57,7 @@ def deployed(before, value, after, **migration):
         return new.stored.call_sync().value
 
 
-@pytest.mark.parametrize(("before", "value", "after"), NUMBERS_TO_TIMES)
+@pytest.mark.parametrize(("before", "value", "after"), [*NUMBERS_TO_TIMES, (str, "1998", datetime)])
 def test_a_row_s_number_does_not_become_a_time(before, value, after):
     with pytest.raises(Rejected, match="no unit"):
         deployed(before, value, after)
@@ -85,7 +89,6 @@ def test_an_upgrade_must_give_the_unit():
     [
         (str, "0042", int),
         (str, "+4930", Decimal),
-        (str, "1998", datetime),
         (list[str], ["7", "007"], list[int]),
         (dict[str, str], {"a": "01.5"}, dict[str, float]),
     ],
@@ -104,6 +107,15 @@ def test_a_numeric_text_keeps_its_form(before, value, after):
         (str, "2027-01-05", date, date(2027, 1, 5)),
         (Decimal, Decimal("1.50"), float, 1.5),
         (int, 3, int | timedelta, 3),
+        (int | None, None, datetime | None, None),
+        (int, 1_800_000_000, datetime, datetime.fromtimestamp(1_800_000_000, UTC)),
+        (
+            int,
+            3,
+            Annotated[timedelta, BeforeValidator(lambda n: timedelta(n) if type(n) is int else n)],
+            timedelta(3),
+        ),
+        (str, "1" * 32, UUID, UUID("1" * 32)),
         (list[str], ["b", "01", "7"], set[str], {"b", "01", "7"}),
     ],
 )

@@ -4,6 +4,7 @@ Checked by: tests/app/test_deploys.py, test_type_stamps.py, test_retyped_fields.
 """
 
 from collections.abc import Collection, Mapping
+from datetime import datetime
 from enum import Enum, Flag
 from typing import Any, Final
 
@@ -14,14 +15,16 @@ from ropewalk.app.rows.forms import contents
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.schema import ParameterTypes
 
-_NUMBERS: Final = {"int", "float", "Decimal"}
+NUMBERS: Final = {"int", "float", "Decimal"}
 _TIMES: Final = {"timedelta", "time", "date", "datetime"}
+
+UNIX_TIME_MIN: Final = 10**9
+"""A number from here on, in September 2001, counts as a Unix time. So a datetime may replace it."""
 
 
 def times_from_numbers(before: Collection[str], now: Collection[str]) -> list[str]:
-    """Return a field's new types of time, if they replace its numbers. Pydantic would read those as seconds."""
-    has_lost_numbers = _NUMBERS.intersection(before) and _NUMBERS.isdisjoint(now)
-    return sorted(_TIMES.intersection(now).difference(before)) if has_lost_numbers else []
+    """Return the new types of time in a field that had numbers. Pydantic would read those as seconds."""
+    return sorted(_TIMES.intersection(now).difference(before)) if NUMBERS.intersection(before) else []
 
 
 class Misreadings:
@@ -64,10 +67,10 @@ class Misreadings:
 
     def _check(self, path: str, value: Any, stamped: Collection[str]) -> None:
         kind = type(value)
+        if (path, kind.__name__) in self._new_times and not (kind is datetime and value.timestamp() >= UNIX_TIME_MIN):
+            raise Refuse("invalid_argument", f"The number in `{path}` has no unit, which a {kind.__name__} needs.")
         if (path, kind.__name__) in self._new_classes:
             raise Refuse("invalid_argument", f"`{path}` would be read as {kind.__name__}, which is new in its union.")
-        if (path, kind.__name__) in self._new_times:
-            raise Refuse("invalid_argument", f"The number in `{path}` has no unit, which a {kind.__name__} needs.")
         if path not in stamped and (field := self._moved.get((path, kind.__name__))):
             raise Refuse("invalid_argument", f"`{path}` is stored by position, and its field `{field}` has moved.")
         if isinstance(value, Enum):

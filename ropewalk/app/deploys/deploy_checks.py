@@ -5,17 +5,16 @@ A start, `AppTest.restart` and `ropewalk schema check` all use `problems`, and s
 Checked by: tests/app/test_migrations.py, test_deploys.py, test_changed_upgrades.py
 """
 
-import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
-from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.calls.misreadings import times_from_numbers
+from ropewalk.app.calls.misreadings import NUMBERS, times_from_numbers
 from ropewalk.app.deploys.field_names import keeps_key, misnamed_fields
+from ropewalk.app.deploys.lossy_conversions import loss_between
 from ropewalk.app.deploys.migrations import (
     STOPPING,
     has_versions,
@@ -52,8 +51,6 @@ _MAY_BE_OLDER: Final = "If this code is older than the data, start the newer cod
 
 _SAMPLE_ROWS: Final = 32
 """Rows of each table that every start looks at."""
-
-_PADDED_NUMBER: Final = re.compile(r"\s*(\+|-?0\d)")
 
 
 def problems(
@@ -210,7 +207,7 @@ def _table_problem(before: TableSchema, table: StoredTable, store: Readable | No
     if not is_changed:
         return ""
     upgrades = table.schema.upgrades != before.upgrades
-    unexplained = dict(_unexplained(before, definition))
+    unexplained = dict(_unexplained(before, definition, upgrades=upgrades))
     if unexplained and not upgrades:
         return next(iter(unexplained.values()))
     moved, types = (_moved(each, definition) for each in (before.fields, before.types))
@@ -245,7 +242,7 @@ def _unnormalized(before: TableSchema, table: StoredTable, store: Readable) -> s
     return ""
 
 
-def _unexplained(before: TableSchema, definition: TableDefinition) -> Iterator[tuple[str, str]]:
+def _unexplained(before: TableSchema, definition: TableDefinition, *, upgrades: bool) -> Iterator[tuple[str, str]]:
     """Yield the fields whose values would be lost or change their meaning without an upgrade, each with why."""
     name, (types, enums) = definition.name, definition.field_types
     convert = "Keep it as it was, or convert rows with app.table(…, upgrade=function)."
@@ -272,7 +269,8 @@ def _unexplained(before: TableSchema, definition: TableDefinition) -> Iterator[t
         if ("bytes" in stored) != ("bytes" in own) and {"str", "text bytes"} & ({*stored} ^ {*own}):
             how = "Pydantic stores bytes as text, and other classes as Base64"
             yield path, f"The field `{path}` of {name} would be read in another encoding: {how}. {convert}"
-        if times := times_from_numbers(stored, own):
+        # Without an upgrade, `first_misfit` sees how each number is read.
+        if upgrades and NUMBERS.isdisjoint(own) and (times := times_from_numbers(stored, own)):
             yield path, f"The numbers in `{path}` of {name} have no unit, which a {times[0]} needs. {convert}"
 
 
@@ -324,13 +322,8 @@ def first_misfit(
                     if not _is_within(path, definition.dropped):
                         raise ValueError(f"`{path}` would be lost")
                 for name in sorted(old.keys() & new.keys() & {*retyped}):
-                    before, after = without_tags(old[name]), without_tags(new[name])
-                    if _is_rounded(before, after):
-                        raise ValueError(f"a number in `{name}` would be rounded")
-                    if _is_deduplicated(before, after):
-                        raise ValueError(f"duplicates in `{name}` would be lost")
-                    if _is_respelled(before, after):
-                        raise ValueError(f"a text in `{name}` would lose its leading zeros or sign, or become a time")
+                    if loss := loss_between(without_tags(old[name]), without_tags(new[name]), name):
+                        raise ValueError(loss)
             if validates:
                 definition.codec.check(row)
         except STOPPING:
@@ -364,58 +357,6 @@ def lost_paths(before: Any, after: Any, prefix: str) -> Iterator[str]:
     elif type(before) is type(after) is list:
         for pair in zip(before, after, strict=False):
             yield from lost_paths(*pair, prefix)
-
-
-def _is_deduplicated(before: Any, after: Any) -> bool:
-    """Return True if an array in JSON data has lost its repeated items."""
-    if type(before) is type(after) is dict:
-        return any(_is_deduplicated(each, after.get(name)) for name, each in before.items())
-    if not (type(before) is type(after) is list):
-        return False
-    if len(before) != len(after):
-        return len({*map(repr, before)}) == len(after)
-    # A set may have another order.
-    return sorted(map(repr, before)) != sorted(map(repr, after)) and any(map(_is_deduplicated, before, after))
-
-
-def _is_rounded(before: Any, after: Any) -> bool:
-    """Return True if an exact number in JSON data has become a float that neither equals it nor prints as it."""
-    if type(before) is type(after) is dict:
-        return any(_is_rounded(each, after.get(name)) for name, each in before.items())
-    if type(before) is type(after) is list:
-        # A set may have another order.
-        floats = [each for each in after if type(each) is float]
-        is_flat = len(floats) == len(after) > 0
-        return any(map(_exceeds_float, before) if is_flat else map(_is_rounded, before, after))
-    return type(after) is float and _exceeds_float(before)
-
-
-def _is_respelled(before: Any, after: Any) -> bool:
-    """Return True if a numeric text in JSON data, such as a postcode or a year, has lost its form."""
-    if type(before) is type(after) is dict:
-        return any(_is_respelled(each, after.get(name)) for name, each in before.items())
-    if type(before) is type(after) is list:
-        # A set may have another order.
-        kept = {*map(repr, before)} & {*map(repr, after)}
-        changed = ([each for each in items if repr(each) not in kept] for items in (before, after))
-        return any(map(_is_respelled, *changed))
-    if type(before) is not str or before == after or not _is_number(before):
-        return False
-    return bool(_PADDED_NUMBER.match(before)) if _is_number(after) else type(after) is str
-
-
-def _is_number(data: object) -> bool:
-    with suppress(ArithmeticError):
-        return Decimal(str(data)).is_finite()
-    return False
-
-
-def _exceeds_float(data: object) -> bool:
-    with suppress(ValueError, ArithmeticError):
-        if isinstance(data, str | int):
-            nearest = float(exact := Decimal(data))
-            return exact not in (Decimal.from_float(nearest), Decimal(repr(nearest)))
-    return False
 
 
 def _moved(by_path: Mapping[str, Any], definition: TableDefinition) -> dict[str, Any]:
