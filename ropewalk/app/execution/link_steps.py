@@ -47,6 +47,7 @@ from ropewalk.app.registry import Registry
 from ropewalk.app.repairs.savepoints import refusal_for, write_each
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.origins import remember
+from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
@@ -282,7 +283,9 @@ def _enqueue(
         function = function.using(key=entry.key, at=entry.at)
     if entry.priority is not None:
         raise Refuse("invalid_argument", f"{entry.name} is a command, which is enqueued without a priority.", 422)
-    home = function.partition_key(values) or function.routing_rule.key_of(json)
+    # Only the commands of one home keep their order, and any two may turn out to use the same row.
+    is_ordered = entry.at is None and not function.is_partition_local
+    home = BATCH_KEY if is_ordered else function.partition_key(values) or function.routing_rule.key_of(json)
     seed = transaction.seed
     if created := entry.created_at:
         seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))
