@@ -101,19 +101,14 @@ class StatementColumns:
         expanded, columns = set() if expanded is None else expanded, set()
         parts: list[Tokens] = []
         match expression:
-            case [SqlToken("group", inner=[first, *_] as inner)]:
-                parts = [operand_at(inner, first.word == "select")]
-            case [SqlToken("case", inner=inner)]:
-                parts = [operand_at(inner, at + 1) for at, each in enumerate(inner) if each.word in ("then", "else")]
             case [name] if name.is_name and name.value not in expanded:
                 expanded.add(name.value)
                 parts = [*self._aliases.get(name.value, ()), *self._view_aliases.get(name.value, ())]
                 columns = set() if parts else set(self._named(name.value))
             case [name] if name.is_name:
                 columns = set(self._named(name.value))
-            case _ if not any(token.value.lower() == "localtime" for token in flattened(expression)):
-                function, arguments = call_of(expression)
-                parts = arguments[_SELECTING.get(function, slice(0))]
+            case _:
+                parts = passed_on(expression)
         return {each for each in columns if each.kind}.union(*(self.sources(part, expanded) for part in parts))
 
     def rounded(self) -> list[str]:
@@ -164,6 +159,19 @@ class StatementColumns:
             )
             return {at: self.read[int(kind.removeprefix("TEXT_"))] for at, kind in found}
         return {}
+
+
+def passed_on(expression: Tokens) -> list[Tokens]:
+    """Return the parts of a group, a CASE or a call whose values may become the expression's own."""
+    match expression:
+        case [SqlToken("group", inner=[first, *_] as inner)]:
+            return [operand_at(inner, first.word == "select")]
+        case [SqlToken("case", inner=inner)]:
+            return [operand_at(inner, at + 1) for at, each in enumerate(inner) if each.word in ("then", "else")]
+        case _ if any(token.value.lower() == "localtime" for token in flattened(expression)):
+            return []
+    function, arguments = call_of(expression)
+    return arguments[_SELECTING.get(function, slice(0))]
 
 
 def _mirrored(database: sqlite3.Connection, schema: str) -> Iterator[MirrorColumn]:

@@ -6,6 +6,8 @@
     'EUR ' || amount                        a stand-in becomes its digits
     decimal_mul(amount, 2) > 100            the text gets the collation `decimal`
     max(fee ->> 'amount')                   so does a decimal from a JSON column
+    min(decimal_add(amount, 5), 100)        and each value that such a text is compared with
+    decimal_mul(amount, 3) / 100            the division is not one of integers
 
 Promise:    a column of text is compared with a literal as it is written. Result columns keep their names.
 Checked by: tests/app/sql/test_types.py
@@ -16,10 +18,12 @@ from collections.abc import Iterator
 from contextlib import suppress
 from decimal import Decimal
 from functools import lru_cache
+from itertools import pairwise
 from typing import Final
 
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.sql.columns import StatementColumns
+from ropewalk.app.sql.decimal_texts import DECIMAL_FUNCTIONS, DecimalTexts, divisions
 from ropewalk.app.sql.layout import ColumnType
 from ropewalk.app.sql.nested_decimals import NestedDecimals
 from ropewalk.app.sql.stand_ins import is_short
@@ -40,14 +44,13 @@ _MOMENT: Final = re.compile(r"\d{4}-\d\d-\d\d[Tt ]")
 _NUMBER: Final = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,4})?")
 _INSERTED: Final = re.compile(
     r' COLLATE ropewalk_moment|\w+\(/\*ropewalk\*/|/\*ropewalk\*/(\)| AS TEXT\) COLLATE "decimal")'
-    r"|/\*ropewalk_alias\*/.*?/\*ropewalk_alias\*/",
+    r"|\*1\.0/\*ropewalk_real\*/|/\*ropewalk_alias\*/.*?/\*ropewalk_alias\*/",
     re.DOTALL,
 )
 _ALIAS: Final = "/*ropewalk_alias*/"
 _TEXT_FUNCTIONS: Final = frozenset(
     ["substr", "substring", "replace", "trim", "ltrim", "rtrim", "lower", "upper", "printf", "format", "concat"]
 )
-_DECIMAL_FUNCTIONS: Final = ("decimal_add", "decimal_sub", "decimal_mul", "decimal_sum")
 
 
 def compare_moments(left: str, right: str) -> int:
@@ -72,25 +75,32 @@ class RewrittenStatement:
     def __init__(self, statement: str, columns: StatementColumns) -> None:
         self._statement, self._columns = statement, columns
         self._edits: set[tuple[int, int, str]] = set()
+        self._casts: list[tuple[int, int, str]] = []
+        """Edits that may be equal, where one conversion begins or ends with another."""
         self.literals: dict[str, str | Decimal] = {}
         tokens = columns.tokens
         self._has_moments = any(each.kind == "text" and _MOMENT.match(each.value) for each in flattened(tokens))
         has_long = any(each.is_long for each in columns.read)
         nested = NestedDecimals(statement, columns) if any(each.nested_decimals for each in columns.read) else None
-        self._nested_ends: set[int] = set()
-        texts = {token.start for token in _used_as_text(tokens)} if nested else set()
+        self._decimals: set[tuple[int, int]] = set()
+        texts = {token.start for token in _used_as_text(tokens)}
         for level in levels(tokens):
             self._wrap_decimals(level)
             for first, last in nested.spans(level) if nested else ():
                 if level[first].start not in texts:
                     self._wrap_nested(level, first, last)
+        decimal_texts = DecimalTexts(columns, self._decimals)
+        for level in levels(tokens):
+            if self._decimals:
+                self._pass_decimals_on(level, decimal_texts, texts)
             for operands in comparisons(level):
                 self._compare_moments(operands)
                 if has_long:
                     self._compare_decimals(operands)
         pieces, done = [], 0
         # At one position, a closing parenthesis goes before an alias or a collation.
-        for start, end, text in sorted(self._edits, key=lambda edit: (*edit[:2], edit[2][:11] != "/*ropewalk*")):
+        edits = [*self._casts, *self._edits]
+        for start, end, text in sorted(edits, key=lambda edit: (*edit[:2], edit[2][:11] != "/*ropewalk*")):
             pieces += [statement[done:start], text]
             done = end
         self.text = "".join([*pieces, statement[done:]])
@@ -112,9 +122,9 @@ class RewrittenStatement:
         has_text = any(self._columns.plain(each) or self._columns.sources(each) for each in others)
         may_be_time = all(_MOMENT.match(each[-1].value) for each in operands if _is_constant(each))
         has_collation = any(
-            token.word in ("collate", *_DECIMAL_FUNCTIONS) for each in operands for token in flattened(each)
+            token.word in ("collate", *DECIMAL_FUNCTIONS) for each in operands for token in flattened(each)
         )
-        has_collation |= any(each[-1].end in self._nested_ends for each in operands)
+        has_collation |= any((each[0].start, each[-1].end) in self._decimals for each in operands)
         if may_be_time and not has_collation and (has_time or (self._has_moments and not has_text)):
             self._insert(operands[0][-1].end, " COLLATE ropewalk_moment")
 
@@ -133,7 +143,7 @@ class RewrittenStatement:
         has_integer = any(each.kind is ColumnType.INTEGER for each in columns)
         # Only a column converts a quoted number.
         is_converted = has_decimal and any(map(self._columns.plain, operands))
-        if any(call_of(each)[0] in ("cast", *_DECIMAL_FUNCTIONS) for each in operands):
+        if any(call_of(each)[0] in ("cast", *DECIMAL_FUNCTIONS) for each in operands):
             return
         for token in (each[-1] for each in operands if _is_constant(each) and _NUMBER.fullmatch(each[-1].value)):
             value = Decimal(token.value)
@@ -147,7 +157,7 @@ class RewrittenStatement:
         words = [*(token.word for token in level), "", "", ""]
         for at, token in enumerate(level):
             function, arguments = call_of(level[at : at + 2])
-            if function in _DECIMAL_FUNCTIONS:
+            if function in DECIMAL_FUNCTIONS:
                 last = at + 1
                 while words[last + 1] in ("filter", "over") and last + 2 < len(level):
                     last += 2
@@ -168,11 +178,32 @@ class RewrittenStatement:
             # An outer query knows a selected column by its name.
             name = "value" if first == last else self._statement[level[first].start : level[last].end]
             self._insert(level[last].end, f"{_ALIAS} AS {quoted_name(name)}{_ALIAS}")
-        self._nested_ends.add(level[last].end)
 
-    def _as_decimal(self, first: SqlToken, last: SqlToken) -> None:
-        self._insert(first.start, "CAST(/*ropewalk*/")
-        self._insert(last.end, '/*ropewalk*/ AS TEXT) COLLATE "decimal"')
+    def _pass_decimals_on(self, level: Tokens, decimals: DecimalTexts, texts: set[int]) -> None:
+        """Convert again where a decimal text has passed through a function, or meets a number in one."""
+        lists = {token.start for before, token in pairwise(level) if before.word == "in"}
+        operands = [each for compared in comparisons(level) for each in compared if each[0].start not in lists]
+        operands += _sort_keys(level)
+        for at, token in enumerate(level):
+            function, arguments = call_of(level[at : at + 2])
+            if function in ("min", "max", "nullif") and any(map(decimals.is_text, arguments)):
+                for each in arguments if token.start not in texts else ():
+                    self._as_decimal(each[0], each[-1], is_long=any(at.is_long for at in self._columns.sources(each)))
+        for each in operands:
+            if decimals.is_text(each) and each[0].start not in texts:
+                self._as_decimal(each[0], each[-1])
+        for slash, dividend, divisor in divisions(level):
+            if decimals.is_decimal(dividend) or decimals.is_decimal(divisor):
+                self._insert(slash.start, "*1.0/*ropewalk_real*/")
+
+    def _as_decimal(self, first: SqlToken, last: SqlToken, *, is_long: bool = False) -> None:
+        if (span := (first.start, last.end)) not in self._decimals:
+            self._decimals.add(span)
+            start, end = ("ropewalk_digits(/*ropewalk*/", "/*ropewalk*/)") if is_long else ("", "")
+            self._casts += [
+                (first.start, first.start, f"CAST(/*ropewalk*/{start}"),
+                (last.end, last.end, f'{end}/*ropewalk*/ AS TEXT) COLLATE "decimal"/*ropewalk:*/'),
+            ]
 
     def _as_digits(self, expression: Tokens) -> None:
         if any(each.is_long for each in self._columns.sources(expression)):
@@ -186,6 +217,15 @@ class RewrittenStatement:
     def _insert(self, position: int, text: str) -> None:
         # The comment separates it from a word that follows without a space.
         self._edits.add((position, position, f"{text}/*ropewalk:*/"))
+
+
+def _sort_keys(level: Tokens) -> Iterator[Tokens]:
+    """Yield the terms of an ORDER BY, unless it is that of a compound query, which allows no other expression."""
+    words = [token.word for token in level]
+    if "order" in words and not {"union", "intersect", "except"}.intersection(words):
+        for term in items(level[words.index("order") + 2 :]):
+            if key := operand_at(term, 0):
+                yield key
 
 
 def _used_as_text(tokens: Tokens) -> Iterator[SqlToken]:

@@ -125,3 +125,37 @@ def test_a_whole_list_stays_json(ask):
 def test_the_stored_paths_are_read():
     stored = b'{"columns":{},"key":[],"omitted":[],"indexes":{},"nested_decimals":{"taxes":[["*","amount"]]}}'
     assert msgspec.json.decode(stored, type=SqlLayout).nested_decimals == {"taxes": [("*", "amount")]}
+
+
+@pytest.mark.parametrize("amount", ["decimal_add(total, 0)", "fee->>'amount'", "x"])
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("min({}, 100)", [99.9, 100]),
+        ("max(100, {}, total - 1000)", [100, 321.43]),
+        ("min({} * 2, {})", [99.9, 321.43]),
+        ("max(decimal_sub({}, 100), 0) > 5", [0, 1]),
+        ("coalesce({}, 0) > 100", [0, 1]),
+        ("100 BETWEEN 0 AND CASE WHEN 1 THEN {} ELSE 0 END", [0, 1]),
+        ("(SELECT max(y) FROM (SELECT {} y)) IN (99.9, 7)", [1, 0]),
+        ("99.9 IN (SELECT {})", [1, 0]),
+        ("coalesce(nullif({}, 99.9), 0)", [0, 321.43]),
+        ("decimal_mul(round({}), 3)/1000", [0.3, 0.963]),
+        ("coalesce(decimal_mul(round({}), 1), 0) * 3 / 1000", [0.3, 0.963]),
+        ("3 / decimal_add(2, decimal_mul(round({}), 0))", [1.5, 1.5]),
+        ("{} * 0 + 7 / 2", [3, 3]),
+        ("CAST({} AS INTEGER) / 100", [0, 3]),
+    ],
+)
+def test_a_decimal_text_is_a_number_in_functions_and_divisions(ask, amount, expression, expected):
+    expression = expression.replace("{}", amount)
+    source = "(SELECT *, decimal_mul(total, 1) x FROM Invoice)"
+    names, values = ask(f"SELECT {expression} FROM {source} ORDER BY total")
+    assert (names, [*map(float, values)]) == ([expression], expected)
+
+
+def test_a_default_sorts_among_decimal_texts(ask):
+    owed = "coalesce(CASE WHEN total > 100 THEN decimal_sub(0, total) END, 0)"
+    assert ask(f"SELECT id FROM Invoice ORDER BY {owed}")[1] == [HIGH, LOW]
+    assert ask(f"SELECT id, {owed} owed FROM Invoice ORDER BY owed DESC LIMIT 1")[1] == [LOW, 0]
+    assert ask("SELECT id FROM Invoice GROUP BY id HAVING max(fee->>'amount') > 100")[1] == [HIGH]
