@@ -21,7 +21,7 @@ from ropewalk.app.state import AppState
 from ropewalk.app.store.schema import RESTORE_ID
 from ropewalk.app.workflows import journal_log
 from ropewalk.cli_toolkit.app_option import app_option
-from ropewalk.coordination.jobs.messages import ListQueues, PauseQueue, QueueView
+from ropewalk.coordination.jobs.messages import ListQueues, ListSchedules, PauseQueue, QueueView, ScheduleView
 from ropewalk.coordination.jobs.service import queue_service
 from ropewalk.coordination.workflows.messages import HoldTimeouts, Listed, ListRuns
 from ropewalk.coordination.workflows.service import journal_service
@@ -62,6 +62,13 @@ class PendingRuns(msgspec.Struct, frozen=True):
     states: dict[str, int]
 
 
+class SkippingSchedule(msgspec.Struct, frozen=True):
+    """A schedule that doesn't repeat all of its due times, so that a later one may repeat their work."""
+
+    service: str
+    schedule: str
+
+
 class PendingWebhooks(msgspec.Struct, frozen=True):
     """An endpoint that was enabled, with the events that it has yet to go through and its waiting retries."""
 
@@ -80,6 +87,7 @@ class PendingWork(msgspec.Struct):
     unknown: list[str] = []
     held_timers: list[str] = []
     workflows: list[PendingRuns] = []
+    schedules: list[SkippingSchedule] = []
 
     def lines(self) -> Iterator[str]:
         """Yield the report for people."""
@@ -92,6 +100,10 @@ class PendingWork(msgspec.Struct):
         for runs in self.workflows:
             counts = ", ".join(f"{count:,} {state}" for state, count in runs.states.items())
             yield f"  {runs.service}, runs of {runs.workflow}: {counts}"
+        if self.schedules:
+            yield "These schedules skip missed times. A later run may repeat a skipped one's work, under a new key:"
+        for skipping in self.schedules:
+            yield f"  {skipping.service}, schedule {skipping.schedule}"
         # An empty queue that is paused must be resumed too.
         jobs = [each for each in self.jobs if self.paused or each.running or each.waiting or each.delayed]
         if not jobs and not self.webhooks:
@@ -120,6 +132,7 @@ async def pending_work(engine: Engine, head: Head, *, pauses: bool) -> PendingWo
         try:
             if queue_service(name).name in names:
                 work.jobs += await _jobs(name, engine, head.time_ns, pauses=pauses)
+                work.schedules += await _schedules(name, engine)
                 if pauses and log_name(queue_service(name).name, 1) in head.partitions:
                     # The record that opened the term may have handed a queue over, just before its pause.
                     await _jobs(name, engine, head.time_ns, pauses=True)
@@ -202,6 +215,14 @@ async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> li
             commands = [PauseQueue(each.name) for each in queues]
             await _write(service, await engine.open(service.name, number), commands, number=number, mail=mail)
     return jobs
+
+
+async def _schedules(owner: str, engine: Engine) -> list[SkippingSchedule]:
+    query = encode_message(ListSchedules())
+    machines = await recovered_queue(engine, owner)
+    views = [view for each in machines for view in decode_value(each.read(query), list[ScheduleView])]
+    names = {each.settings.name for each in views if each.settings.missed != "all" and not each.is_paused}
+    return [SkippingSchedule(owner, each) for each in sorted(names)]
 
 
 async def _runs(owner: str, engine: Engine, head: Head) -> list[PendingRuns]:

@@ -143,6 +143,7 @@ def test_held_timers_outlast_a_restart_and_a_split_until_they_are_resumed(tmp_pa
     restored = ropewalk("restore", str(BACKUP), *options, *engine, "--hold-timers")
     assert "ropewalk job resume-timers" in restored.stdout, restored.stderr
     assert "renewals, runs of approval: 3 running" in restored.stdout
+    assert "renewals, schedule renew" in restored.stdout
     with app.open(engine[1]):
         assert trial_counts.call_sync() == (3, 3)
     with running("serve", f"{__name__}:app", *engine) as node, app.connect(node.url):
