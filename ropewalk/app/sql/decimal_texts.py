@@ -21,13 +21,18 @@ class DecimalTexts:
     """The decimal texts of one statement. `spans` has the start and end of each that is converted already."""
 
     def __init__(self, columns: StatementColumns, spans: set[tuple[int, int]]) -> None:
-        self._spans = spans
+        self._spans, self._column_names = spans, {each.name.lower() for each in columns.read}
         others = {each.name.lower() for each in columns.read if each.kind is not ColumnType.DECIMAL or each.is_long}
         self._aliases = {name: each for name, each in aliases(columns.tokens).items() if name not in others}
 
     def is_converted(self, expression: Tokens) -> bool:
         """Return True for a decimal text that compares as a number with any value."""
         return bool(expression) and (expression[0].start, expression[-1].end) in self._spans
+
+    def is_ambiguous(self, expression: Tokens) -> bool:
+        """Return True for an alias that is also a column. ORDER BY takes the alias only outside an expression."""
+        name = expression[0].value if len(expression) == 1 else ""
+        return name in self._column_names or len(self._aliases.get(name, ())) > 1
 
     def is_text(self, expression: Tokens, expanded: frozenset[str] = frozenset()) -> bool:
         """Return True if an expression's value may be a decimal text."""

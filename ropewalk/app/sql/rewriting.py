@@ -183,7 +183,7 @@ class RewrittenStatement:
         """Convert again where a decimal text has passed through a function, or meets a number in one."""
         lists = {token.start for before, token in pairwise(level) if before.word == "in"}
         operands = [each for compared in comparisons(level) for each in compared if each[0].start not in lists]
-        operands += _sort_keys(level)
+        operands += [each for each in _sort_keys(level) if not decimals.is_ambiguous(each)]
         for at, token in enumerate(level):
             function, arguments = call_of(level[at : at + 2])
             if function in ("min", "max", "nullif") and any(map(decimals.is_text, arguments)):

@@ -158,4 +158,6 @@ def test_a_default_sorts_among_decimal_texts(ask):
     owed = "coalesce(CASE WHEN total > 100 THEN decimal_sub(0, total) END, 0)"
     assert ask(f"SELECT id FROM Invoice ORDER BY {owed}")[1] == [HIGH, LOW]
     assert ask(f"SELECT id, {owed} owed FROM Invoice ORDER BY owed DESC LIMIT 1")[1] == [LOW, 0]
+    assert ask("SELECT id, decimal_sub(0, total) total FROM Invoice ORDER BY total")[1][0] == HIGH
+    assert ask("SELECT id, decimal_sub(0, x) x FROM (SELECT id, total x FROM Invoice) ORDER BY x")[1][0] == HIGH
     assert ask("SELECT id FROM Invoice GROUP BY id HAVING max(fee->>'amount') > 100")[1] == [HIGH]
