@@ -18,6 +18,10 @@ WITH own AS (SELECT to_regclass(%(relation)s) AS oid), columns AS (
 SELECT 'u', ARRAY(SELECT attname::text FROM columns WHERE attnum = ANY (indkey[0:indnkeyatts - 1])),
     concat('the unique index ', indexrelid::regclass)
 FROM pg_index, own WHERE indrelid = own.oid AND indisunique
+UNION ALL SELECT '', '{}', concat('the uniqueness of ', attname, ' whatever its ',
+        CASE typname WHEN 'bpchar' THEN 'trailing spaces' ELSE 'case' END, ' (normalize it in a validator)')
+FROM columns JOIN pg_type t ON t.oid = atttypid WHERE typname IN ('bpchar', 'citext') AND EXISTS (
+    SELECT FROM pg_index WHERE indrelid = attrelid AND indisunique AND attnum = ANY (indkey[0:indnkeyatts - 1]))
 UNION ALL SELECT contype::text, ARRAY(SELECT attname::text FROM columns WHERE attnum = ANY (conkey)),
     concat('the ', CASE contype WHEN 'c' THEN 'CHECK' WHEN 'f' THEN 'foreign key' ELSE 'exclusion' END, ' ', conname)
 FROM pg_constraint, own WHERE conrelid = own.oid AND contype IN ('c', 'f', 'x') AND conparentid = 0

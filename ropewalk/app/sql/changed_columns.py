@@ -6,10 +6,12 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/app/link/test_mirrored_values.py
 """
 
+from collections.abc import Mapping
 from typing import Final
 
 from ropewalk.app.following.messages import SourceColumns
 from ropewalk.app.sql.layout import ColumnType, SqlLayout
+from ropewalk.app.store.schema import TableSchema
 
 _EQUIVALENTS: Final = {
     ColumnType.TEXT: ("text", "varchar"),
@@ -33,14 +35,27 @@ _EQUIVALENTS: Final = {
 """The names in `pg_type` of the types that sort and compare as each of the mirror's does."""
 
 
-def changed_columns(table: str, layout: SqlLayout, source: SourceColumns) -> str:
+def changed_columns(table: str, layout: SqlLayout, source: SourceColumns, schema: TableSchema) -> str:
     """Return a message about the columns that differ from the old table's, or an empty text."""
     changes = [
         _change(column, old, kind)
         for column, kind in layout.columns.items()
         if (old := source.types.get(column)) and old not in _EQUIVALENTS.get(kind, ())
     ]
+    for field, column in schema.stored_names.items():
+        if column in layout.choices and _has_unknown_labels(source, field, schema.enums.get(column, {})):
+            form = "names" if column in layout.enum_names else "values"
+            changes.append(
+                f"`{column}` has its enum's {form}, such as {layout.choices[column][0]!r}. That is a guess, since no "
+                "row of the old table showed whether it had names or values."
+            )
     return f"Check the reports that read {table} instead of its old table. {' '.join(changes)}" if changes else ""
+
+
+def _has_unknown_labels(source: SourceColumns, field: str, members: Mapping[str, str]) -> bool:
+    """Return True for a column of text in which an enum's names and values differ, but neither was seen."""
+    is_unseen = source.types.get(field) in _EQUIVALENTS[ColumnType.TEXT] and field not in source.has_names
+    return is_unseen and any(value != f'"{name}"' for name, value in members.items())
 
 
 def _change(column: str, old: str, kind: ColumnType) -> str:

@@ -490,9 +490,9 @@ class SqlMirror:
         for name, widenings in state.widenings.items():
             widenings[:] = [each for each in widenings if self._allows(name, each)]
         layouts, versions = self._layouts(schemas.values()), {log: _versions(each) for log, each in schemas.items()}
-        for name in layouts:
+        for name, table in {name: table for each in schemas.values() for name, table in each.tables.items()}.items():
             self._target.has_table(name)
-            if name in state.sources and (news := changed_columns(name, layouts[name], state.sources[name])):
+            if name in state.sources and (news := changed_columns(name, layouts[name], state.sources[name], table)):
                 self._on_news(news)
         staged = state.staged
         if staged and (staged.layouts, staged.versions, staged.with_private) == (

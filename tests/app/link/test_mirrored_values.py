@@ -9,10 +9,14 @@ import pytest
 import sqlalchemy as sa
 
 from ropewalk import App
+from ropewalk.app.deploys.migrations import reconciled
 from ropewalk.app.following.messages import FollowState, SourceColumns
-from ropewalk.app.sql.layout import ColumnType, SqlLayout
+from ropewalk.app.sql.changed_columns import changed_columns
+from ropewalk.app.sql.layout import ColumnType, SqlLayout, layout_of
 from ropewalk.app.sql.mirror import _State
 from ropewalk.app.sql.queries import open_answer
+from ropewalk.app.store.schema import Schema
+from ropewalk.core.ordered_store import OrderedStore
 from tests.app.link.test_starts import status
 from tests.app.sql.conftest import Billing, Target
 from tests.cli.running import running
@@ -128,6 +132,17 @@ def own_seats(tmp_path_factory):
         app.url = app.enter_context(running("serve", f"{__name__}:TICKETS", "--engine", f"sqlite:{folder}/d")).url
         app.mirror(target := Target(folder / "mirror.db"))
     return target.place
+
+
+@pytest.mark.parametrize(
+    ("has_names", "guess"),
+    [({}, "values, such as 'free'"), ({"native": True}, "names, such as 'SOLD'"), ({"plain": True}, "")],
+)
+def test_the_mirror_says_when_it_guesses_an_enum_s_labels(has_names, guess):
+    table = reconciled(Schema(), TICKETS.code, OrderedStore()).tables["Seat"]
+    source = SourceColumns({"plain": "varchar", "code": "text"}, has_names)
+    news = changed_columns("Seat", layout_of(table, (), with_private=False, source=source), source, table)
+    assert (f"`plain` has its enum's {guess}. That is a guess" in news) if guess else not news
 
 
 def test_the_stored_form_of_a_source_is_read():

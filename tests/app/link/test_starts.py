@@ -300,6 +300,12 @@ def test_the_rules_and_columns_that_a_move_leaves_behind_are_named(team, app, en
         assert f"leaves behind {'; '.join(parts)}. " in caplog.text
 
 
+def test_a_move_says_that_a_unique_index_will_count_padding(team, app):
+    team("ALTER TABLE customer ALTER name TYPE char(9), ADD UNIQUE (name), ADD code char(2)")
+    [part] = [each for each in status(team, app).left_behind["customer"] if "uniqueness" in each]
+    assert part.startswith("the uniqueness of name whatever its trailing spaces")
+
+
 def test_a_change_just_before_the_freeze_undoes_it_and_so_does_the_removal_of_the_link(team, app):
     tables = [*followed_tables(app.code.tables).values()]
     team(UPDATE)
