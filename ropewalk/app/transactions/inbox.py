@@ -127,7 +127,7 @@ def keep_cancellation(transaction: Transaction, command: str, key: str, issued: 
 def claim_linked_key(
     transaction: Transaction, command: str, key: str, *, checksums: list[bytes], sent_ns: int
 ) -> list[bytes]:
-    """Return the checksums of the linked command that has a key. If there is none, give the key to these."""
+    """Return the checksums stored under a linked key. If the key is free, store `checksums` and return []."""
     key = f"\0{command}\0{key}"
     if found := queue.find_by_key(transaction, INBOX, key):
         earlier = _TOMBSTONES.decode(found[1].arguments)
