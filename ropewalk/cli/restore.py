@@ -257,7 +257,7 @@ async def _restore(
         engine = open_engine(url)
         try:
             work = await pending_work(engine, done, pauses=paused)
-            await mark_restored_apps(engine, done, pauses=paused)
+            await mark_restored_apps(engine, done, work)
             if holds_timers:
                 await hold_app_timers(engine, done, work)
         finally:

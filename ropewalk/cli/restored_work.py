@@ -16,9 +16,10 @@ import msgspec
 from ropewalk.app.background.job_deploys import recovered_queue
 from ropewalk.app.execution.mirror_reports import has_mirrors
 from ropewalk.app.exports.copies import apps_in, recovered_partition
-from ropewalk.app.following.messages import is_linked
+from ropewalk.app.following.messages import is_linked, stored_link
 from ropewalk.app.state import AppState
-from ropewalk.app.store.schema import RESTORE_ID
+from ropewalk.app.store.schema import LINK_GATE, RESTORE_ID
+from ropewalk.app.transactions.link_gate import stored_gate
 from ropewalk.app.workflows import journal_log
 from ropewalk.cli_toolkit.app_option import app_option
 from ropewalk.coordination.jobs.messages import ListQueues, ListSchedules, PauseQueue, QueueView, ScheduleView
@@ -88,10 +89,15 @@ class PendingWork(msgspec.Struct):
     held_timers: list[str] = []
     workflows: list[PendingRuns] = []
     schedules: list[SkippingSchedule] = []
+    stopped_commands: list[str] = []
 
     def lines(self) -> Iterator[str]:
         """Yield the report for people."""
         yield from self.unknown
+        for app in self.stopped_commands:
+            yield f"{app} has a table that moved from PostgreSQL. With --link, it takes no commands if it lacks later"
+            yield "changes. Stop every other copy, and check what was lost. To accept that loss, run:"
+            yield "    ropewalk link MODULE:APP URL --resume"
         for app in self.held_timers:
             yield f"The timers, received events and expiry of {app} are held. To resume them, run with its --url:"
             yield f"    ropewalk job resume-timers{app_option(app)}"
@@ -176,14 +182,35 @@ async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None
     work.unknown += [f"The timers of {name} are not held, because it is not an app." for name in sorted(others)]
 
 
-async def mark_restored_apps(engine: Engine, head: Head, *, pauses: bool) -> None:
-    """Give restored apps that are mirrored, linked or paused a new id, to protect the original's databases."""
+async def mark_restored_apps(engine: Engine, head: Head, work: PendingWork) -> None:
+    """Give restored apps that are mirrored, linked or paused a new id, to protect the original's databases.
+
+    An app with a moved table could sell its rows again, so its commands stop until the link has checked it.
+    """
     for at in head.partitions.values():
         if at.partition == 0 and at.base != START and await apps_in(head, engine, at.service):
             partition = await recovered_partition(engine, place := PartitionId(at.service, 0, at.partitions))
             machine = cast(AppState, partition.machine)
-            if pauses or has_mirrors(machine.store) or is_linked(machine.store):
+            if work.paused or has_mirrors(machine.store) or is_linked(machine.store):
                 await _append(engine, place, partition, machine.results_writing(RESTORE_ID, os.urandom(16)))
+            if _has_moved_table(machine):
+                work.stopped_commands.append(at.service)
+    for at in head.partitions.values():
+        # A new partition without records gets the gate from its parent.
+        if at.service in work.stopped_commands and at.reached.position != START:
+            await _stop_commands(engine, PartitionId(at.service, at.partition, at.partitions))
+
+
+def _has_moved_table(machine: AppState) -> bool:
+    link, tables = stored_link(machine.store), machine.schema.tables
+    return not link.has_ended and any(name in tables and not tables[name].follows for name in link.tables)
+
+
+async def _stop_commands(engine: Engine, place: PartitionId) -> None:
+    partition = await recovered_partition(engine, place)
+    machine = cast(AppState, partition.machine)
+    gate = msgspec.structs.replace(stored_gate(machine.store), is_outdated=True)
+    await _append(engine, place, partition, machine.results_writing(LINK_GATE, msgspec.msgpack.encode(gate)))
 
 
 async def _hold(engine: Engine, place: PartitionId, time_ns: int) -> None:

@@ -215,7 +215,7 @@ class LinkOutbox:
     async def moved_to_newer(self, app: LinkState) -> list[str]:
         """Return the moved tables if other data has continued the link, unless an operator has chosen this app's."""
         head = self.head
-        if not head.token or head.resumes or app.is_restored or app.batch > head.batch or _is_in_step(head, app):
+        if not head.token or head.resumes or app.batch > head.batch or _is_in_step(head, app):
             return []
         return await self.moved_sources()
 

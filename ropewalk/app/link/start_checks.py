@@ -63,9 +63,11 @@ async def _check_current(machine: AppMachine, url: str) -> None:
     from ropewalk.app.link.administration import read_moved_to_newer
 
     link, moved = stored_link(machine.store), list[str]()
+    if is_restored(machine.store, link):
+        return  # An operator has chosen this data. The gate stops its commands, and its queries can be inspected.
     with suppress(NotAccepted, Rejected, TimeoutError):
         async with asyncio.timeout(_ANSWER_S):
-            moved = await read_moved_to_newer(url, machine.name, LinkState(link, is_restored(machine.store, link)))
+            moved = await read_moved_to_newer(url, machine.name, LinkState(link))
     if moved:
         raise Rejected(
             f"{machine.name} can't start: {', '.join(moved)} has moved from PostgreSQL to newer data than this, "

@@ -41,7 +41,7 @@ class LinkGate(msgspec.Struct, array_like=True):
     is_agreed: bool = False
     """True once the relay has set the time, so no partition is far ahead of it."""
     is_outdated: bool = False
-    """True if a table has moved from PostgreSQL to newer data than this."""
+    """True if a table has moved from PostgreSQL to newer data than this. A restore sets it, too."""
     overtaken_ns: int = 0
     """The last time at which timers ran without waiting for the link."""
     closed_tables: dict[str, bool] = {}

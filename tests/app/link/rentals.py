@@ -52,3 +52,4 @@ def rentals(name="rentals", follows="customer", row=Customer, key="id", version=
 
 
 APP = rentals()
+MOVED = rentals(follows=None)

@@ -19,10 +19,13 @@ from ropewalk.app.sql.target import MARK
 from ropewalk.errors import Rejected, RopewalkError
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
+from tests.app.test_export import run
+from tests.cli.running import running
 from tests.waiting import until, until_sync
 
 pytestmark = pytest.mark.slow
 
+MOVED = "tests.app.link.rentals:MOVED"
 REWRITE = "ALTER TABLE customer ALTER name TYPE varchar(9) USING upper(name)"
 UPDATE = "UPDATE customer SET name = upper(name)"
 LOAD = f"ALTER TABLE customer DISABLE TRIGGER USER; {UPDATE}; ALTER TABLE customer ENABLE TRIGGER USER"
@@ -169,6 +172,46 @@ def test_an_older_copy_that_starts_without_the_database_stops_when_it_answers(te
         assert moved.rented()[-1] == "unchecked"
         team.link(moved, resume)
         moved.rent.call_sync("resumed")
+
+
+def back_up(team, engine, path):
+    """Take a backup after the batch with which each start marks its data as the newest."""
+    [[batch]] = team(query := "SELECT batch FROM ropewalk_link_rentals.state")
+    with running("serve", MOVED, "--engine", engine, "--link", team.url) as server:
+        until_sync(lambda: team(f"{query} WHERE batch > {batch} AND claimed IS NULL"), every_s=0.02)
+        assert run("backup", str(path), "--url", server.url).exit_code == 0
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_a_restored_app_that_lacks_changes_takes_no_command_until_it_is_chosen(
+    team, moved, engine, tmp_path, caplog, partitions
+):
+    back_up(team, engine, backup := tmp_path / "backup")
+    catch_up(team, moved, engine)
+    growth = [MOVED, "--partitions", str(partitions)] if partitions > 1 else []
+    done = run("restore", str(backup), *growth, "--engine", restored := f"sqlite:{tmp_path}/restored")
+    assert "--resume" in done.output
+    team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
+    with moved.open(restored, link=team.url):
+        for number in range(6):
+            with pytest.raises(RopewalkError):
+                moved.rename.using(deadline_s=0.2).call_sync(number % 2 + 1, "before the check")
+        team.server.run(f"ALTER ROLE {team.name} LOGIN")
+        until_sync(lambda: "no command runs" in caplog.text)
+        with pytest.raises(RopewalkError):
+            moved.rename.using(deadline_s=0.3).call_sync(1, "after the check")
+        assert moved.rows() == [[1, "ada"], [2, "ben"]]
+        team.link(moved, resume)
+        for customer in 1, 2:
+            moved.rename.call_sync(customer, "resumed")
+
+
+def test_a_restored_app_that_lacks_nothing_takes_commands(team, moved, engine, tmp_path):
+    back_up(team, engine, backup := tmp_path / "backup")
+    done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
+    assert done.exit_code == 0
+    with moved.open(restored, link=team.url):
+        moved.rename.call_sync(1, "eve")
 
 
 def test_the_current_data_runs_commands_after_a_restore_of_the_database(team, moved, engine, caplog):
