@@ -186,4 +186,6 @@ def _mirrored(database: sqlite3.Connection, schema: str) -> Iterator[MirrorColum
             has_zones = notes.has_zones.get(name, False)
             held, has_originals = WIDE_TYPES.get(kind, kind), name in notes.with_originals
             contents = tuple(layout.choices.get(name, ())), tuple(layout.nested_decimals.get(name, ()))
-            yield MirrorColumn(schema, table, name, held, tuple(layout.key), has_originals, has_zones, *contents)
+            column = MirrorColumn(schema, table, name, held, tuple(layout.key), has_originals, has_zones, *contents)
+            # The note outlasts the correction of the last such row.
+            yield column._replace(has_originals=any(column.originals(database, "1")))

@@ -149,3 +149,15 @@ def test_spread_stand_ins_keep_the_order_and_digits_of_their_decimals(values):
 def test_arithmetic_on_long_decimals_warns(mirror, value):
     with open_answer(mirror, f"SELECT {value} FROM (SELECT price, sum(price) whole FROM Sample)") as answer:
         assert "15 digits in price. decimal_add" in answer.warning
+
+
+def test_a_long_number_that_was_corrected_gives_no_warning(tmp_path):
+    warnings = []
+    with Billing(tmp_path) as app:
+        app.deploy("APP")
+        for price in THIRD, "3.34":
+            app.call("sample", id="a", fields={"price": price})
+            app.mirror(target := Target(tmp_path / "mirror.db"))
+            with open_answer(target.place, "SELECT price / 2 FROM Sample") as answer:
+                warnings.append(answer.warning)
+    assert ["over 15 digits" in each for each in warnings] == [True, False]
