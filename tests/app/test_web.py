@@ -233,3 +233,12 @@ def test_a_python_caller_reads_with_the_token_of_its_write():
         _, written = b.register.call_with_token_sync(**ADA)
         account, read = client.portal.call(b.account.using(level=AtLeast(written)).call_with_token, "ada")
     assert (account.balance, bool(written), read.merged(written)) == (10, True, read)
+
+
+@pytest.mark.parametrize("has_dependency", [False, True])
+def test_an_argument_in_the_url_of_a_post_is_refused_unless_a_dependency_may_take_it(has_dependency):
+    def limit_of(balance: int) -> None: ...
+
+    with local(program(bank(), dependencies=[Depends(limit_of)] * has_dependency)) as client:
+        response = client.post("/commands/register?balance=5", json={"id": "ada"})
+    assert response.status_code == (200 if has_dependency else 422)

@@ -53,6 +53,7 @@ from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.serving.routes import path_of, problem_of, response_of, summary_of
 from ropewalk.app.serving.schemas import request_schema
+from ropewalk.app.serving.url_arguments import check_not_in_url
 from ropewalk.app.transactions.queue import EPOCH
 from ropewalk.app.workflows import AnswerRun
 from ropewalk.coordination.jobs.client import SUFFIX
@@ -299,6 +300,8 @@ def _start_options(http: Request) -> Options:
 def _own_call(function: QueuedFunction[Any, Any], http: Request, arguments: bytes) -> Call:
     """Return the call that starts a run. Raises Problem (403) if its arguments name another owner."""
     call, caller = function.call_from(arguments), verified_caller(http)
+    if http.scope["query_string"]:
+        check_not_in_url(function, http.query_params.keys() - _StartQuery.__struct_fields__, arguments)
     if caller is not None and caller.only:
         function.check_caller(caller, call)
     return call

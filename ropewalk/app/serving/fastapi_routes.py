@@ -30,6 +30,7 @@ from ropewalk.app.serving.aliases import aliased_bodies, aliased_result
 from ropewalk.app.serving.fastapi_components import model_of
 from ropewalk.app.serving.routes import (
     bodies_of,
+    check_posted_url,
     error_response,
     level_in_url,
     level_parameters_of,
@@ -111,6 +112,9 @@ def _endpoint(
                 claim = admit(request.scope, caller)
             body, deadline_s = await _body_of(request), deadline_s_of(request)
             call = function.call_from(_url_arguments(function, request, body) if is_get else body or b"{}")
+            # A dependency may take a parameter with an argument's name.
+            if not is_get and not getattr(request.scope.get("route"), "dependencies", ()):
+                check_posted_url(function, request, body)
             if caller is not None:
                 function.check_caller(caller, call)
             if is_command:

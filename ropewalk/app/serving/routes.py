@@ -36,7 +36,7 @@ from ropewalk.app.serving.schemas import (
     response_schema,
     result_member,
 )
-from ropewalk.app.serving.url_arguments import arguments_in_url
+from ropewalk.app.serving.url_arguments import arguments_in_url, check_not_in_url
 from ropewalk.core.machine import NO_ID
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import verified_caller
@@ -121,6 +121,13 @@ def level_in_url(query: Function[Any, Any], request: Request) -> ReadLevel:
     return level_of(request) if len(level_parameters_of(query)) == len(LEVEL_PARAMETERS) else STRONG
 
 
+def check_posted_url(function: Function[Any, Any], request: Request, body: bytes) -> None:
+    """Raise Refuse if a POST has an argument only in its URL."""
+    if request.scope["query_string"]:
+        own = COMMAND_PARAMETERS if isinstance(function, Command) else LEVEL_PARAMETERS
+        check_not_in_url(function, request.query_params.keys() - {each.name for each in own}, body)
+
+
 def summary_of(function: Function[Any, Any]) -> str:
     """Return the first line of a function's docstring, or else its name."""
     return (inspect.getdoc(function.function) or function.name).partition("\n")[0]
@@ -141,6 +148,7 @@ def _operation(
         request_id = request_id_of(http, names_owner=function.names_owner) if is_command else NO_ID
         try:
             call = function.call_from(body or b"{}")
+            check_posted_url(function, http, body)
             if caller is not None and caller.only:
                 function.check_caller(caller, call)
             reply, token = await send(

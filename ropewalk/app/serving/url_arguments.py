@@ -49,6 +49,14 @@ def arguments_in_url(function: Function[Any, Any], query: bytes, *, others: Coll
     return msgspec.json.encode(arguments)
 
 
+def check_not_in_url(function: Function[Any, Any], names: Collection[str], body: bytes) -> None:
+    """Raise Refuse (422) if the URL of a POST has an argument that its valid body lacks, and so would be ignored."""
+    if misplaced := function.signature.parameters.keys() & names:
+        given = msgspec.json.decode(body, type=dict[str, msgspec.Raw]) if body else {}
+        for name in sorted(misplaced - given.keys()):
+            raise _invalid(function, f"A POST has its arguments in the JSON body. Move {name!r} there from the URL.")
+
+
 def _value(text: str, schema: _Schema, components: _Schema) -> object:
     for choice in choices_of(schema, components):
         words = [choice["const"]] if "const" in choice else choice.get("enum")
