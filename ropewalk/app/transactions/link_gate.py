@@ -63,6 +63,11 @@ def stored_gate(store: Readable) -> LinkGate:
     return _GATES.decode(stored) if (stored := store.get(LINK_GATE)) else LinkGate()
 
 
+def outdated_gate(store: Readable) -> bytes:
+    """Return a partition's encoded gate with `is_outdated` set."""
+    return msgspec.msgpack.encode(msgspec.structs.replace(stored_gate(store), is_outdated=True))
+
+
 class LinkLease:
     """A leader's permission to run its queue up to `until_ns`."""
 
@@ -104,9 +109,10 @@ class LinkLease:
 
 
 def remove_gate(store: Overlay) -> None:
-    """Begin the term of a leader without a link."""
-    if store.get(LINK_GATE):
-        store.writes[LINK_GATE] = b""
+    """Begin the term of a leader without a link. It ignores `is_outdated`, but keeps that for the next with one."""
+    if stored := store.get(LINK_GATE):
+        is_outdated = _GATES.decode(stored).is_outdated
+        store.writes[LINK_GATE] = msgspec.msgpack.encode(LinkGate(is_outdated=True)) if is_outdated else b""
 
 
 def set_gate(transaction: Transaction, json: bytes, _: bool) -> bytes:
@@ -143,9 +149,9 @@ def check_closed_tables(gate: LinkGate, transaction: Transaction, *, is_enqueued
 
 
 def queue_time_ns(transaction: Transaction) -> int:
-    """Return the due time for a linked command, which runs during a hold too."""
-    gate = _holding_gate(transaction)
-    return transaction.time_ns if gate is None else gate.time_ns
+    """Return the due time for a linked command, which runs during a hold too. It never goes back."""
+    # Not the record's time: mail from a faster clock can take that past the lease, at which a hold then begins.
+    return _local_gate(transaction).time_ns or transaction.time_ns
 
 
 def outlives(transaction: Transaction, until_ns: int) -> bool:
@@ -158,5 +164,9 @@ def outlives(transaction: Transaction, until_ns: int) -> bool:
 
 
 def _holding_gate(transaction: Transaction) -> LinkGate | None:
-    gate = stored_gate(transaction.store if transaction.view is None else transaction.view.local)
+    gate = _local_gate(transaction)
     return gate if transaction.time_ns < gate.held_until_ns else None
+
+
+def _local_gate(transaction: Transaction) -> LinkGate:
+    return stored_gate(transaction.store if transaction.view is None else transaction.view.local)

@@ -206,6 +206,22 @@ def test_a_restored_app_that_lacks_changes_takes_no_command_until_it_is_chosen(
             moved.rename.call_sync(customer, "resumed")
 
 
+def test_a_restored_app_that_was_inspected_without_the_link_still_takes_no_command(team, moved, engine, tmp_path):
+    back_up(team, engine, backup := tmp_path / "backup")
+    catch_up(team, moved, engine)
+    done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
+    assert done.exit_code == 0
+    with moved.open(restored):
+        moved.rename.call_sync(1, "without the link")
+    team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
+    with moved.open(restored, link=team.url):
+        with pytest.raises(RopewalkError):
+            moved.rename.using(deadline_s=0.3).call_sync(1, "before the check")
+        team.server.run(f"ALTER ROLE {team.name} LOGIN")
+        team.link(moved, resume)
+        moved.rename.call_sync(1, "resumed")
+
+
 def test_a_restored_app_that_lacks_nothing_takes_commands(team, moved, engine, tmp_path):
     back_up(team, engine, backup := tmp_path / "backup")
     done = run("restore", str(backup), "--engine", restored := f"sqlite:{tmp_path}/restored")
@@ -453,3 +469,17 @@ def test_a_moved_table_is_mirrored_into_another_schema_with_sqlalchemy_urls(team
     with rentals(follows=None).open(engine, link=url, mirror=f"{url}?options=-csearch_path%3Dmirror"):
         until_sync(lambda: team("SELECT to_regclass('mirror.customer')") != [[None]], every_s=0.05)
         until_sync(lambda: team("SELECT count(*) FROM mirror.customer") == [[2]], every_s=0.05)
+
+
+def test_a_wrong_folder_does_not_start_with_the_code_that_would_move_a_table(team, engine, tmp_path):
+    moved = rentals(follows=None)
+    with pytest.raises(Rejected, match=r"customer.*is empty"), moved.open(f"sqlite:{tmp_path}/typo", link=team.url):
+        pass
+    with moved.open(engine, link=team.url):
+        assert len(moved.rows()) == 2
+
+
+def test_a_dump_from_before_the_link_is_reported_as_a_second_writer(team, moved, engine, caplog):
+    with moved.open(engine, link=team.url):
+        team("DROP SCHEMA ropewalk_link_rentals CASCADE")
+        until_sync(lambda: "PostgreSQL accepts writes to it" in caplog.text)
