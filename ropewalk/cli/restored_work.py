@@ -19,7 +19,7 @@ from ropewalk.app.exports.copies import apps_in, recovered_partition
 from ropewalk.app.following.messages import is_linked, stored_link
 from ropewalk.app.state import AppState
 from ropewalk.app.store.schema import LINK_GATE, RESTORE_ID
-from ropewalk.app.transactions.link_gate import stored_gate
+from ropewalk.app.transactions.link_gate import outdated_gate
 from ropewalk.app.workflows import journal_log
 from ropewalk.cli_toolkit.app_option import app_option
 from ropewalk.coordination.jobs.messages import ListQueues, ListSchedules, PauseQueue, QueueView, ScheduleView
@@ -209,8 +209,7 @@ def _has_moved_table(machine: AppState) -> bool:
 async def _stop_commands(engine: Engine, place: PartitionId) -> None:
     partition = await recovered_partition(engine, place)
     machine = cast(AppState, partition.machine)
-    gate = msgspec.structs.replace(stored_gate(machine.store), is_outdated=True)
-    await _append(engine, place, partition, machine.results_writing(LINK_GATE, msgspec.msgpack.encode(gate)))
+    await _append(engine, place, partition, machine.results_writing(LINK_GATE, outdated_gate(machine.store)))
 
 
 async def _hold(engine: Engine, place: PartitionId, time_ns: int) -> None:

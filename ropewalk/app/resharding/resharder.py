@@ -29,7 +29,17 @@ from ropewalk.app.resharding.protocol import (
 from ropewalk.app.resharding.readiness import PendingWork
 from ropewalk.app.resharding.shares import Locality, Shares, share_rules
 from ropewalk.app.resharding.transfer import CopiedKeys, Inheritance, Restart, ShareCopy, ShareSweep
-from ropewalk.app.store.schema import COUNTS, RESHARDING, SPARE_LOGS, SPLIT_PLAN, WAITING, Schema, prefix_of
+from ropewalk.app.store.schema import (
+    COUNTS,
+    LINK_GATE,
+    RESHARDING,
+    SPARE_LOGS,
+    SPLIT_PLAN,
+    WAITING,
+    Schema,
+    prefix_of,
+)
+from ropewalk.app.transactions.link_gate import outdated_gate, stored_gate
 from ropewalk.core.limits import OUTBOX_BYTES_MAX, OUTBOX_MESSAGES_MAX
 from ropewalk.core.machine import NO_ID, Batch, Message, Received
 from ropewalk.core.mailbox import Mailbox
@@ -268,7 +278,11 @@ class Resharder:
         state, participant = self.state, self.state.participant
         match message:
             case CopiedKeys(pairs, are_replies):
+                was_outdated = stored_gate(self._store).is_outdated
                 (self.replies.store if are_replies else self._store).put_all(pairs)
+                if was_outdated:
+                    # The parent may have sent its gate before the restore that has stopped the commands.
+                    self._store.put(LINK_GATE, outdated_gate(self._store))
             case Restart():
                 self._clear()
                 if participant.order is not None and participant.order.stage is SplitStage.CANCEL:

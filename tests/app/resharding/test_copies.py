@@ -13,7 +13,9 @@ from msgspec.structs import replace
 from ropewalk.app.exports.copies import open_copy
 from ropewalk.app.exports.export import tables_of
 from ropewalk.app.exports.rehearsal import rehearse
-from ropewalk.cli.restored_work import pending_work
+from ropewalk.app.machine import AppMachine
+from ropewalk.app.transactions.link_gate import LinkLease, stored_gate
+from ropewalk.cli.restored_work import mark_restored_apps, pending_work
 from ropewalk.coordination.jobs.messages import SplitQueue
 from ropewalk.core.codec import encode_message
 from ropewalk.core.consistent_cut import check_cut, reached
@@ -109,6 +111,29 @@ def test_a_backup_of_any_stage_exports_the_rows_that_it_restores_and_the_split_e
             assert count == (frames[0].partitions["club/0"].reached.logs or 2)
         with pytest.raises(Damaged, match="a split has added club/3, which is missing"):
             check_cut({log: at.reached for log, at in frames[0].partitions.items() if log != "club/3"})
+
+    asyncio.run(main())
+
+
+def test_a_restore_of_any_stage_stops_the_commands_of_a_moved_table_in_all_partitions(monkeypatch):
+    monkeypatch.setattr("ropewalk.cli.restored_work._has_moved_table", lambda _: True)
+    # As with a link that is always current, each partition stores an open gate.
+    lease = LinkLease()
+    lease.renew(2**62, 0)
+    monkeypatch.setattr(lease, "begin_term", lambda: None)
+    monkeypatch.setattr(AppMachine, "link_lease", lease)
+
+    async def stream(frames):
+        for frame in frames:
+            yield frame
+
+    async def main():
+        for frames in await backups_of_each_stage():
+            await restore(stream(frames), engine := MemoryEngine(), on_part=lambda _: None)
+            await mark_restored_apps(engine, frames[0], await pending_work(engine, frames[0], pauses=False))
+            async with club.app.open(engine) as node:
+                await until(lambda: not any(each.partition.topology.is_splitting for each in node.local_replicas))
+                assert all(stored_gate(each.partition.machine.store).is_outdated for each in node.local_replicas)
 
     asyncio.run(main())
 
