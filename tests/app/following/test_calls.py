@@ -175,3 +175,14 @@ def test_a_key_keeps_its_stored_form():
         ENQUEUED.decode(row).call.arguments
         == b'{"command":"rent","cancels":true,"checksums":["B3IO8YHtxpIqr2AFnbNZtg==","LPK1Hnc9HdqVZCDEm5U73A=="]}'
     )
+
+
+def test_a_key_keeps_the_stored_form_of_its_commit_time():
+    code = rentals()
+    with code.app.test() as test:
+        test.deliver(put(1), LinkedCall("rent", raw(id="r", customer=1), "k", origin="7 20270101000000000001"))
+        [(_, row)] = test._machines[0].store.items(QUEUE, QUEUE_END)
+    assert ENQUEUED.decode(row).call.arguments == (
+        b'{"command":"rent","cancels":true,"checksums":["B3IO8YHtxpIqr2AFnbNZtg==","LPK1Hnc9HdqVZCDEm5U73A=="],'
+        b'"sent_ns":1798761600000001000}'
+    )
