@@ -416,6 +416,12 @@ def serve(
     with reporting():
         databases = DatabaseOptions(_app_addresses(mirror), mirror_private, _app_addresses(link))
         services = with_databases(services, databases)
+    has_engine = click.get_current_context().get_parameter_source("engine") is not click.core.ParameterSource.DEFAULT
+    if not has_engine and any(address != LINK_OFF for _, address in _app_addresses(link)):
+        raise click.UsageError(
+            "--link deletes calls from PostgreSQL once the app has them, and without --engine the app loses them on "
+            "exit. Add --engine sqlite:data, or --engine memory: for a throwaway database."
+        )
     run_services(placed_at(services, site, peers), there, as_json=as_json)
 
 

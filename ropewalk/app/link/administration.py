@@ -120,12 +120,15 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
     )
 
 
-async def read_moved_to_newer(url: str, app: str, state: LinkState) -> list[str]:
-    """Return the tables that have moved to newer data than that with this `state`. Raises NotLinked."""
+async def read_moved_to_newer(url: str, app: str, state: LinkState, code: Registry) -> list[str]:
+    """Return the tables that have moved to other data than this, or would with this code. Raises NotLinked."""
     async with open_database(url) as database:
         outbox = LinkOutbox(database, link_schema(app))
-        await outbox.read()
-        return await outbox.moved_to_newer(state)
+        head = await outbox.read()
+        moved = set(await outbox.moved_to_newer(state))
+    if head.token and not head.resumes and not state.token:
+        moved |= head.fingerprints.keys() - followed_tables(code.tables).keys()
+    return sorted(moved)
 
 
 async def read_taken_back(url: str, app: str, moved: Sequence[str]) -> list[str]:

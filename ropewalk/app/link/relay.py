@@ -59,7 +59,11 @@ async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) ->
                 try:
                     await relay.catch_up.renew_all()
                     async with open_database(url) as database:
-                        await relay.run(LinkOutbox(database, link_schema(node.name)))
+                        try:
+                            await relay.run(outbox := LinkOutbox(database, link_schema(node.name)))
+                        except NotLinked:
+                            await relay.check_unlinked(outbox)
+                            raise
                 except RopewalkError as error:
                     relay.note_failure(error)
                     relay.catch_up.has_stopped |= isinstance(error, NotLinked)
@@ -159,6 +163,11 @@ class _OutboxRelay:
             before = outbox.head
             if await outbox.read() != before or self._receiver.state.is_paused:
                 await self._receiver.read()
+
+    async def check_unlinked(self, outbox: LinkOutbox) -> None:
+        """Check the moved tables of a database without an outbox. A dump from before the link has no freeze."""
+        await self._receiver.read()
+        await self._check_freezes(outbox)
 
     async def _agree(self, outbox: LinkOutbox) -> bool:
         """Return True if the sides share one history, after beginning one for a new or resumed link."""

@@ -67,10 +67,10 @@ async def _check_current(machine: AppMachine, url: str) -> None:
         return  # An operator has chosen this data. The gate stops its commands, and its queries can be inspected.
     with suppress(NotAccepted, Rejected, TimeoutError):
         async with asyncio.timeout(_ANSWER_S):
-            moved = await read_moved_to_newer(url, machine.name, LinkState(link))
+            moved = await read_moved_to_newer(url, machine.name, LinkState(link), machine.code)
     if moved:
         raise Rejected(
-            f"{machine.name} can't start: {', '.join(moved)} has moved from PostgreSQL to newer data than this, "
+            f"{machine.name} can't start: PostgreSQL has given {', '.join(moved)} to newer data than this, "
             f"which {'is an older copy' if link.cursor.token else 'is empty or was never linked'}. {OUTDATED}"
         )
 
