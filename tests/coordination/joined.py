@@ -37,6 +37,8 @@ class Joined:
             for number in range(each.partitions):
                 self.partitions[f"{each.name}/{number}"] = self._opened(each, number)
         self.now_ns = 0
+        self.versions: dict[str, int] = {}
+        """The machine version of each log's next records, if it is not 1."""
         self.unreachable: list[str] = []
         self._delivered: list[Delivery] = []
 
@@ -142,7 +144,9 @@ class Joined:
         """One more record of a partition; the last reply."""
         partition = self.partitions[log]
         at_ns = self.now_ns if time_ns is None else time_ns
-        record = Record(Kind.BATCH, 1, partition.term, at_ns, partition.head, bytes(16), requests, notes)
+        record = Record(
+            Kind.BATCH, self.versions.get(log, 1), partition.term, at_ns, partition.head, bytes(16), requests, notes
+        )
         replies = _feed(partition, record)
         partition.machine.check()
         return replies[-1] or b"" if replies else b""
@@ -168,6 +172,6 @@ def open_term(partition: Partition, *, time_ns: int) -> None:
 
 def _feed(partition: Partition, record: Record) -> Sequence[bytes | None]:
     payload, _ = encode_record(record)
-    stored = decode_record(Position(partition.read_through + 1), payload, machine_version_max=1)
+    stored = decode_record(Position(partition.read_through + 1), payload, machine_version_max=record.machine_version)
     assert partition.admit(stored)
     return partition.apply(stored)

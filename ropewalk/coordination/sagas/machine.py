@@ -84,6 +84,9 @@ from ropewalk.core.effects import LATER, At, Effect, Publish, Replied
 from ropewalk.core.keyed import Applied, Entry
 from ropewalk.errors import invariant
 
+VERSION: Final = 2
+"""The machine's version. From 2, a `StartWith` answers the steps that a caller's saga of its id has in flight."""
+
 UNKNOWN: Final = Refused("unknown", "no saga of this id is remembered")
 
 _ONLY_OUTCOME: Final = Refused(
@@ -111,7 +114,7 @@ def apply(
     given = Given(entry.time_ns, rules, program_of(entry.settings), error)
     match entry.command:
         case StartWith() as command:
-            return _start_with(state, command, given=given)
+            return _start_with(state, command, given=given, takes_replies=entry.version > 1)
         case Start() as command:
             return _start(state, command, given=given)
         case Retry() | Compensate() | Resolve() as command:
@@ -233,7 +236,7 @@ def _stuck_ns(run: Run) -> int:
     return run.history[0].time_ns if run.forgotten else run.changed_ns
 
 
-def _start_with(state: Mapping[str, Run], command: StartWith, *, given: Given) -> Applied[Run]:
+def _start_with(state: Mapping[str, Run], command: StartWith, *, given: Given, takes_replies: bool) -> Applied[Run]:
     """Start a saga whose first steps a service has already done. Publish any refusal for waiting callers."""
     id_, now_ns, known = command.id, given.now_ns, state.get(command.id)
     if known is not None and any(step.name in command.done and step.state not in _GOES_ON for step in known.steps):
@@ -246,9 +249,22 @@ def _start_with(state: Mapping[str, Run], command: StartWith, *, given: Given) -
         return Applied(Refused("id_used", f"Saga {id_} has ended."), effects=[again])
     applied = _start(state, command, given=given, done=command.done)
     if not isinstance(applied.reply, Refused):
+        if known is not None and takes_replies:
+            applied = _take_replies(command, known, given=given)
         return Applied(LATER, applied.writes, applied.effects)
     refused = Summary(id_, command.saga, NOT_STARTED, State.COMPENSATED, applied.reply.detail, "", (), now_ns, now_ns)
     return Applied(applied.reply, effects=[] if known or tombstone else [Publish(COMPENSATED, id_, refused)])
+
+
+def _take_replies(command: StartWith, run: Run, *, given: Given) -> Applied[Run]:
+    """Answer the steps in flight that the service has done. It may have refused the saga's own call just before."""
+
+    def act(turn: Turn) -> None:
+        for index, step in enumerate(run.steps):
+            if step.name in command.done and step.state in (StepState.DOING, StepState.LATE):
+                turn.take_answer(index, read_back(command.done[step.name]), who="")
+
+    return _turned(command.id, run, act, given=given)
 
 
 def _start(

@@ -21,7 +21,7 @@ from ropewalk.coordination.sagas.client import SUFFIX
 from ropewalk.coordination.sagas.definition import Saga, definitions_of
 from ropewalk.coordination.sagas.findings import SagaMachine
 from ropewalk.coordination.sagas.limits import SAGAS_KEPT_S, SAGAS_PAGE_MAX, STEP_TIMEOUT_MAX_S, TASK_KIND_CHARS_MAX
-from ropewalk.coordination.sagas.machine import answer, apply, check, failed
+from ropewalk.coordination.sagas.machine import VERSION, answer, apply, check, failed
 from ropewalk.coordination.sagas.messages import (
     Command,
     Forget,
@@ -112,6 +112,7 @@ def with_sagas(
         partitions=partitions or service.partitions,
         failed=partial(failed, rules=rules),
         settings=settings_of(rules.definitions, kept_s, keeps_ids=keep_ids),
+        version=VERSION,
         exact=True,
     )
     own = msgspec.structs.replace(own, machine=partial(own.machine, kind=SagaMachine))  # type: ignore[call-arg]

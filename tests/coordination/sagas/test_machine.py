@@ -28,6 +28,7 @@ from ropewalk.core.machine import LATER
 from ropewalk.errors import Rejected
 from ropewalk.testing.workloads.travel_services import TRIP, Book, Close, Stock, Trip, travel
 from tests.coordination.joined import Joined, open_term
+from tests.coordination.joined import Step as JoinedStep
 
 SAGAS = "flights-sagas"
 
@@ -211,6 +212,25 @@ def test_a_service_starts_a_saga_in_the_record_that_does_its_first_step(hotel: s
     joined.submit("flights/0", encode_value(Book("F1", "t1")))
     for _ in range(2):
         assert start_with(joined, "t1", hotel=hotel) == LATER
+    joined.settle(seconds=5)
+    assert (summary(joined)["state"], joined.read("flights", "F1")["free"]) == (state, free)
+
+
+@pytest.mark.parametrize(
+    ("version", "is_late", "state", "free"),
+    [(2, False, "completed", 0), (2, True, "compensated", 1), (1, False, "compensated", 0)],
+)
+def test_a_step_that_a_service_has_done_counts_although_it_refused_the_sagas_call(version, is_late, state, free):
+    """Logs of version 1 replay as they ran, with the seat left booked."""
+    joined = started()
+    joined.versions[f"{SAGAS}/0"] = version
+    joined.submit("flights/0", encode_value(Book("F1", "t1")))
+    joined.call("flights", Close("F1", True))
+    if is_late:
+        joined.call(SAGAS, Compensate("t1", "ada", "the customer called"))
+    joined.do(JoinedStep("deliver", 1))
+    joined.call("flights", Close("F1", False))
+    assert start_with(joined, "t1") == LATER
     joined.settle(seconds=5)
     assert (summary(joined)["state"], joined.read("flights", "F1")["free"]) == (state, free)
 
