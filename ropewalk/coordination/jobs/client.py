@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.messages import JobView, Poll, Polled
 from ropewalk.coordination.jobs.routing import QueueRouter
-from ropewalk.coordination.jobs.schedules import SCHEDULES
+from ropewalk.coordination.jobs.schedules import SCHEDULES, Schedule
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
 from ropewalk.core.machine import NO_ID
 from ropewalk.core.partitioning import log_name
@@ -122,6 +122,13 @@ async def with_moved_job(node: Node, view: messages.ScheduleView, level: ReadLev
     query = messages.GetJob(view.last_job, schedule.job_at(view.through_ns).queue)
     job = await read(node, query, JobView | None, level=level)
     return replace(view, is_running=job is not None and not job.state.has_ended)
+
+
+async def firing_delay_ns(node: Node, schedule: Schedule, view: messages.ScheduleView) -> int:
+    """Return how long after its due time a schedule's last job was enqueued, or 0 if that is unknown."""
+    query = messages.GetJob(view.last_job, schedule.job_at(view.through_ns).queue)
+    job = await read(node, query, JobView | None)
+    return 0 if job is None or view.last_due_ns is None else job.enqueued_ns - view.last_due_ns
 
 
 async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:

@@ -81,10 +81,11 @@ def next_due_ns(settings: ScheduleSettings, *, after_ns: int) -> int | None:
     return next(_due_times(settings, after_ns), None)
 
 
-def plan(schedule: Schedule, view: ScheduleView, *, now_ns: int) -> Fire | None:
+def plan(schedule: Schedule, view: ScheduleView, *, now_ns: int, delay_ns: int = 0) -> Fire | None:
     """Return the command for the times that are due by `now_ns`, or None if there is nothing to do yet.
 
-    With `missed="all"` and `overlap="skip"`, missed times run one after another.
+    With `missed="all"` and `overlap="skip"`, missed times run one after another. If the last run was fired
+    `delay_ns` late, a due time is skipped only once that run would have overlapped it without the delay.
     """
     settings, after_ns = view.settings, view.through_ns
     due = list(islice(_due_until(settings, after_ns, now_ns), _COUNTED_MAX))
@@ -93,7 +94,7 @@ def plan(schedule: Schedule, view: ScheduleView, *, now_ns: int) -> Fire | None:
     may_overlap = settings.overlap == "allow"
     is_blocked = view.is_running and not may_overlap
     if settings.missed == "all":
-        if is_blocked and _is_missed(due[0], now_ns):
+        if is_blocked and (_is_missed(due[0], now_ns) or now_ns - delay_ns < due[0]):
             return None
         due = due[: _FIRED_AT_ONCE if may_overlap else 1]
         fired = [] if is_blocked else due

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages
-from ropewalk.coordination.jobs.client import AWAIT_JOBS, POLL, SUFFIX, read, submit, with_moved_job
+from ropewalk.coordination.jobs.client import AWAIT_JOBS, POLL, SUFFIX, firing_delay_ns, read, submit, with_moved_job
 from ropewalk.coordination.jobs.inventory import retained_jobs
 from ropewalk.coordination.jobs.leader_throttle import throttle_leader
 from ropewalk.coordination.jobs.limits import JOBS_AT_ONCE_MAX
@@ -230,13 +230,14 @@ async def _fire_schedules(node: Node, own: Node) -> None:
                 continue
             try:
                 view = await with_moved_job(node, view)
+                delay_ns = await firing_delay_ns(node, schedule, view) if view.last_job else 0
             except NotAccepted:
                 # The partition of one queue is down. Other schedules go on.
                 sleep_s = min(sleep_s, _LOOK_S)
                 continue
             if view.last_job and not view.is_running and schedule.is_running is not None:
                 view = replace(view, is_running=await schedule.is_running(node, view.last_job))
-            fire = plan(schedule, view, now_ns=now_ns())
+            fire = plan(schedule, view, now_ns=now_ns(), delay_ns=delay_ns)
             has_fired = fire is not None and isinstance(await submit(node, fire), messages.Changed)
             sleep_s = min(sleep_s, 0.0 if has_fired else _LOOK_S)
         await asyncio.sleep(sleep_s)

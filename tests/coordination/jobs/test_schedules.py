@@ -92,3 +92,25 @@ def test_a_due_time_runs_once_in_a_cluster() -> None:
 
     run_virtual(main())
     assert runs == ["report@2023-11-14T22:14:00Z", "report@2023-11-14T22:15:00Z"]
+
+
+@pytest.mark.parametrize(("run_s", "minutes"), [(1, range(14, 23)), (50, range(14, 21)), (90, [14, 15, 16, 17])])
+@pytest.mark.parametrize("outage_s", [121, 135, 165])
+def test_catching_up_on_all_missed_times_skips_none(outage_s, run_s, minutes) -> None:
+    runs = []
+
+    async def report(_, job) -> bytes:
+        runs.append(int(job.id[-6:-4]))
+        await asyncio.sleep(run_s)
+        return b"null"
+
+    async def main() -> None:
+        kind, all_missed = JobKind(QueueSettings("report"), report), schedule("* * * * *", missed="all")
+        service, shared = with_jobs(counters(), kind, schedules=[all_missed]), SharedMemory()
+        for served_s, stopped_s in (20, outage_s), (420, 0):
+            async with open_node(service, shared.engine(), clock_ns=virtual_loop().now_ns, check=False):
+                await asyncio.sleep(served_s)
+            await asyncio.sleep(stopped_s)
+
+    run_virtual(main())
+    assert runs[: len(minutes)] == [*minutes]
