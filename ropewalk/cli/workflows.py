@@ -177,7 +177,7 @@ def misfit(service: Service, id_: str, name: str, journal: Sequence[Entry]) -> s
         return missing(name)
     replay = replayed(id_, workflow_of(function), journal)
     replay.close()
-    return replay.misfit
+    return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")
 
 
 add_app_option(*workflow.commands.values())

@@ -539,6 +539,9 @@ class _Run:
         await self._until(lambda: self._is_idle() and all(ask.ended is not None for ask in delegated))
         for ask in list(self._replay.to_undo()):
             what = ask.what
+            if ask.lost_undo:
+                await self._be_stuck(ask.lost_undo)
+                return
             if not isinstance(what, Do) or what.undo is None:
                 continue
             if isinstance(what.undo, Call) and isinstance(what.undo.target, Enqueue):

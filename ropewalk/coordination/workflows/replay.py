@@ -31,7 +31,7 @@ from ropewalk.coordination.workflows.limits import (
     STEPS_MAX,
     WORDS_CHARS_MAX,
 )
-from ropewalk.coordination.workflows.state import JSON, Entry, What, as_json
+from ropewalk.coordination.workflows.state import HAS_UNDO, JSON, Entry, What, as_json
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected, described, sentence
@@ -113,7 +113,7 @@ class StepRequest:
 
     `args` is a copy, so every attempt and the undo get the original arguments. `begun` is the number of the step's
     first entry, or 0. `ended` is how it ended, or None. `is_delegated` says that its job or child was sent.
-    For `is_doubtful`, see `Note`.
+    `had_undo` says that the code which began it had an undo. For `is_doubtful`, see `Note`.
     """
 
     __slots__ = (
@@ -122,6 +122,7 @@ class StepRequest:
         "digest",
         "ended",
         "future",
+        "had_undo",
         "is_delegated",
         "is_doubtful",
         "is_undone",
@@ -142,6 +143,14 @@ class StepRequest:
         self.is_undone = False
         self.is_delegated = False
         self.is_doubtful = False
+        self.had_undo = False
+
+    @property
+    def lost_undo(self) -> str:
+        """A message if the step began with an undo that the code no longer has, else an empty string."""
+        if self.had_undo and isinstance(self.what, Do) and self.what.undo is None:
+            return f"Step {self.name} began with an undo, but has none here. Restore it, or give it an empty one."
+        return ""
 
 
 class Replay:
@@ -197,13 +206,14 @@ class Replay:
                 self._start(entry.value)
             case What.BEGUN | What.SLEEPING | What.WAITING:
                 if ask := self._found(entry):
-                    ask.begun = entry.number
+                    ask.begun, ask.had_undo = entry.number, entry.what is What.BEGUN
                     # An answer may come early. It is none to a step, or a sleep, that has the same name.
                     if entry.what is What.WAITING and (early := self._early.get(entry.step)):
                         self._resolve(ask, early)
             case What.ENQUEUED | What.CHILD_STARTED:
                 if ask := self._found(entry):
                     ask.begun, ask.is_delegated = entry.number, True
+                    ask.had_undo = entry.what is What.ENQUEUED and entry.value == HAS_UNDO
             case What.ATTEMPT_FAILED | What.UNDO_FAILED:
                 # Not matched with a request: changed code may leave out a step that has only failed.
                 key = entry.step, entry.what is What.UNDO_FAILED

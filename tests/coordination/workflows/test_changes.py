@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 
 from ropewalk import Flow
-from ropewalk.coordination.workflows.client import answer, retry, start, wait_workflow
+from ropewalk.cli.workflows import misfit
+from ropewalk.coordination.workflows.client import answer, journal_page, retry, start, wait_workflow
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.storage.memory import MemoryEngine
@@ -166,6 +167,34 @@ def test_an_undo_that_was_added_later_is_called_for_steps_that_had_ended() -> No
             await answer(node, "b", "go on", True)
             assert (await wait_workflow(node, "b")).state is State.COMPENSATED
         assert OUTSIDE.calls == ["reserve b/reserve", "fail b/fail", "greet b/fail", "free b/reserve"]
+
+    run_virtual(main())
+
+
+def test_a_run_is_not_compensated_without_an_undo_that_was_removed() -> None:
+    def booking(undo: Function | None) -> Function:
+        async def book(flow: Flow, number: int) -> None:
+            await flow.do(reserve, number, undo=undo)
+            await flow.wait("go on", timeout_s=600)
+            raise Rejected("we are closed")
+
+        return book
+
+    async def main() -> None:
+        OUTSIDE.calls.clear()
+        engine = MemoryEngine()
+        async with shop(booking(free), engine=engine) as node:
+            await start(node, "book", 7, id_="b")
+            await noted(node, "b", What.WAITING, "go on")
+        async with shop(booking(None), engine=engine) as node:
+            journal = (await journal_page(node, "b")).entries[::-1]
+            assert "began with an undo" in misfit(node.service, "b", "book", journal)
+            await answer(node, "b", "go on", True)
+            assert "began with an undo" in (await wait_workflow(node, "b")).stuck
+        async with shop(booking(free), engine=engine) as node:
+            await retry(node, "b", who="ada")
+            assert (await wait_workflow(node, "b")).state is State.COMPENSATED
+        assert OUTSIDE.calls == ["reserve b/reserve", "free b/reserve"]
 
     run_virtual(main())
 
