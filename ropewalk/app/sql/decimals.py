@@ -15,6 +15,7 @@ from math import inf
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from ropewalk.app.sql.operators import FUNCTION, calculate
 from ropewalk.app.sql.stand_ins import DIGITS, StandIns, is_short
 from ropewalk.app.sql.tokens import SqlToken, Tokens, calculations, call_of, flattened, parse
 
@@ -105,6 +106,7 @@ class ExactArithmetic:
         connection.create_collation("decimal", compare)
         for name, operation in ("add", _EXACT.add), ("sub", _EXACT.subtract), ("mul", _EXACT.multiply):
             connection.create_function(f"decimal_{name}", 2, partial(self._calculate, operation), deterministic=True)
+        connection.create_function(FUNCTION, -1, calculate, deterministic=True)
         connection.create_function("ropewalk_digits", 1, self._digits)
         create: Any = connection.create_window_function if with_windows else connection.create_aggregate
         create("decimal_sum", 1, partial(self._begin_sum, as_text=True))

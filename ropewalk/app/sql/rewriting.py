@@ -8,6 +8,7 @@
     max(fee ->> 'amount')                   so does a decimal from a JSON column
     min(decimal_add(amount, 5), 100)        and each value that such a text is compared with
     decimal_mul(amount, 3) / 100            the division is not one of integers
+    price - credit                          see `operators`
 
 Promise:    a column of text is compared with a literal as it is written. Result columns keep their names.
 Checked by: tests/app/sql/test_types.py
@@ -26,6 +27,7 @@ from ropewalk.app.sql.columns import StatementColumns
 from ropewalk.app.sql.decimal_texts import DECIMAL_FUNCTIONS, DecimalTexts, divisions
 from ropewalk.app.sql.layout import ColumnType
 from ropewalk.app.sql.nested_decimals import NestedDecimals
+from ropewalk.app.sql.operators import with_exact_operators, without_exact_operators
 from ropewalk.app.sql.stand_ins import is_short
 from ropewalk.app.sql.tokens import (
     COMPARISONS,
@@ -104,10 +106,13 @@ class RewrittenStatement:
             pieces += [statement[done:start], text]
             done = end
         self.text = "".join([*pieces, statement[done:]])
+        decimals = {each.name.lower() for each in columns.read if each.kind is ColumnType.DECIMAL}
+        if (decimals or self._decimals) and not columns.rounded():
+            self.text = with_exact_operators(self.text, decimals)
 
     def name_of(self, column: str) -> str:
         """Return the name that a column of the result has in the original statement."""
-        column = _INSERTED.sub("", column.replace("/*ropewalk:*/", ""))
+        column = _INSERTED.sub("", without_exact_operators(column).replace("/*ropewalk:*/", ""))
         return re.sub(r":ropewalk_(\d+)_(\d+)", lambda at: self._statement[int(at[1]) : int(at[2])], column)
 
     def _compare_moments(self, operands: list[Tokens]) -> None:

@@ -114,6 +114,18 @@ def operand_at(tokens: Tokens, start: int) -> Tokens:
     return tokens[start:end]
 
 
+def operands(tokens: Tokens) -> Iterator[Tokens]:
+    """Yield each operand that begins these tokens, or follows a comma, a comparison or a keyword."""
+    for start in range(len(tokens)):
+        if not start or tokens[start - 1].word in _BOUNDARIES:
+            yield operand_at(tokens, start)
+
+
+def is_binary(tokens: Tokens, at: int) -> bool:
+    """Return True for an arithmetic operator between two terms."""
+    return tokens[at].word in ("+", "-", "*", "/", "%") and at > 0 and _is_term(tokens[at - 1])
+
+
 def call_of(tokens: Tokens) -> tuple[str, list[Tokens]]:
     """Return the function and the arguments of an expression that is one call, or else an empty name."""
     match tokens:
@@ -125,8 +137,8 @@ def call_of(tokens: Tokens) -> tuple[str, list[Tokens]]:
 def calculations(tokens: Tokens) -> Iterator[Tokens]:
     """Yield the operands of SQLite's own arithmetic, at all levels."""
     for level in levels(tokens):
-        for at, token in enumerate(level):
-            if token.word in ("+", "-", "*", "/", "%") and at and _is_term(level[at - 1]):
+        for at in range(len(level)):
+            if is_binary(level, at):
                 yield [*operand_before(level, at), *operand_at(level, at + 1)]
             elif call_of(level[at : at + 2])[0] in _FLOAT_FUNCTIONS:
                 yield level[at + 1].inner

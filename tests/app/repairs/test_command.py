@@ -108,10 +108,12 @@ def test_a_value_that_floating_point_makes_wrong_is_refused(served):
         statement = f"select id, {value} as total from Invoice"
         return served.cli(*DOUBLE[:3], statement, *DOUBLE[4:], "--yes", "--app", "store", code=code)
 
-    for value in "total - 12.49", "total / 3", "total + 1e-18", "total + 1e17", "12345678901234567.89":
+    for value in "total / 1 - 12.49 / 3", "total / 3", "total + 1e-18", "total + 1e17", "12345678901234567.89":
         assert "decimal_add" in repair(value, code=1)
     repair("total * 1.1 + 0.01")
     assert served.totals() == {Decimal("13.76")}
+    repair("total - 13.75")
+    assert served.totals() == {Decimal("0.01")}
     repair("'12345678901234567.89'")
     assert "decimal_add" in repair("total + 0.01", code=1)
     assert f"ropewalk repair --url {served.url} --app store --undo" in repair("decimal_add(total, '0.01')")
