@@ -117,15 +117,26 @@ abandon = _WORKFLOWS.action(
 @workflow.command()
 @click.argument("service", metavar="MODULE:SERVICE")
 @click.argument("url", metavar="[URL]", default=URL, envvar="ROPEWALK_URL", callback=as_url)
+@click.option(
+    "--url",
+    "named_url",
+    metavar="URL",
+    callback=lambda context, option, url: None if url is None else as_url(context, option, url),
+    help="The same as URL, in the form that other commands take.",
+)
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")
 @click.pass_context
-def check(context: click.Context, *, service: str, url: str, as_json: bool) -> None:
+def check(context: click.Context, *, service: str, url: str, named_url: str | None, as_json: bool) -> None:
     """List the runs of a live service that this code can't replay.
 
     The functions of MODULE:SERVICE go through the journals of all runs that have not ended. No step is called, and
     nothing is changed. Exits with 1 if a run doesn't fit: it would get stuck when this code is started. The service
     is at URL, or where ROPEWALK_URL says. If several run there, the one with this code's name is checked.
     """
+    if named_url is not None:
+        if context.get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE:
+            raise click.UsageError("Give the URL once, with or without --url.")
+        url = named_url
     code = found_service(service)
     count, rows = 0, []
     with open_command_client(_service_url(url, code.name)) as client:

@@ -124,7 +124,8 @@ class ImportRun:
         if repeated:
             raise Rejected(
                 f"Another file with this name had {len(repeated):,} of these {len(self._keys):,} rows. Use --again "
-                "to import all rows, or --resume to skip those. Nothing was sent."
+                "to import all rows, or --resume to skip those. Nothing was sent. Both apply a row again if "
+                "you have edited it since its import, so remove such rows first."
             )
 
     def note_imported(self, key: str, *, is_repeat: bool) -> None:

@@ -97,7 +97,8 @@ def test_a_run_that_is_resumed_while_runs_are_listed_is_checked_once() -> None:
 
 def test_code_is_checked_against_the_runs_of_a_live_service(url: str) -> None:
     begin(url, "o3")
-    assert workflow("check", "tests.cli.ordering:OLD", url) == (0, "1 run fits.\n")
+    for words in [url], ["--url", url]:
+        assert workflow("check", "tests.cli.ordering:OLD", *words) == (0, "1 run fits.\n")
     code, output = workflow("check", "tests.cli.ordering:NEW", url, "--json")
     assert code == 1
     assert json.loads(output) == {
