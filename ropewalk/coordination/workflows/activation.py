@@ -307,8 +307,7 @@ class _Run:
                 self._is_ending = True
                 self._workers.start(self._end())
             return
-        new, self._replay.new = self._replay.new, []
-        for ask in new:
+        for ask in self._replay.take_new():
             if not isinstance(ask.what, Do):
                 if not ask.begun:
                     what = What.SLEEPING if ask.what.is_sleep else What.WAITING

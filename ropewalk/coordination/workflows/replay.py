@@ -18,6 +18,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from functools import lru_cache
+from math import inf
 from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 import msgspec
@@ -276,6 +277,13 @@ class Replay:
         """Close, and drop the steps. They may refer to this replay, so only the garbage collector would free it."""
         self.close()
         self.asked, self.new, self._main = {}, [], None
+
+    def take_new(self) -> list[StepRequest]:
+        """Return and clear `new`. A wait takes an early answer as it begins, so these are in order of arrival."""
+        new, self.new = self.new, []
+        if len(new) > 1 and self._early:
+            new.sort(key=lambda ask: early.number if (early := self._early.get(ask.name)) else inf)
+        return new
 
     def to_undo(self) -> Iterator[StepRequest]:
         """Yield the steps that are to be undone, newest first."""

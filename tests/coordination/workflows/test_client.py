@@ -71,6 +71,27 @@ def test_the_first_answer_counts_also_one_that_came_early() -> None:
     in_virtual_time(story, asking)
 
 
+@pytest.mark.parametrize("names", [("approve", "dispute"), ("dispute", "approve")])
+def test_parallel_waits_get_early_answers_in_the_order_of_their_arrival(names: tuple[str, str]) -> None:
+    async def deciding(flow: Flow, _: None) -> list[str]:
+        order = []
+
+        async def wait(name: str) -> None:
+            order.append(await flow.wait(name, timeout_s=5))
+
+        await flow.sleep(1)
+        await asyncio.gather(*map(wait, ["unanswered", "approve", "dispute"]))
+        return order
+
+    async def story(node: Node) -> None:
+        await start(node, "deciding", None, id_="r1")
+        for name in names:
+            await answer(node, "r1", name, name)
+        assert (await wait_workflow(node, "r1")).result == [*names, None]
+
+    in_virtual_time(story, deciding)
+
+
 @pytest.mark.slow
 def test_a_wait_without_an_answer_gives_none_and_an_answer_after_that_is_refused() -> None:
     async def waiting(flow: Flow, _: None) -> Any:
