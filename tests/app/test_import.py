@@ -55,6 +55,7 @@ def test_an_ambiguous_cell_is_refused_until_an_option_explains_it():
     assert "--date-order" in cell("born", "01/02/2026")
     assert [cell("born", "01/02/2026", date_order=each) for each in ("dmy", "mdy")] == ["2026-02-01", "2026-01-02"]
     assert "shortened" in cell("visits", "8,9E+12")
+    assert "shortened" in cell("balance", "1.23457E+11")
 
 
 def test_rows_have_their_first_line_below_titles_and_blank_rows():

@@ -36,6 +36,9 @@ ABSENT: Final = "$absent"
 """The member of `EXACT` that lists the fields that a row doesn't have."""
 
 _ALIKE: Final = str.maketrans({"\u00a0": " ", "\u202f": " ", "\u2009": " ", "\u2019": "'", "\u2212": "-"})
+_ROUNDED: Final = re.compile(r"-?[1-9][.,][0-9]{4,5}E\+[1-9][0-9]")
+"""A spreadsheet's general format keeps six digits of a long number. A decimal with fewer is probably exact."""
+
 _AMBIGUOUS: Final = re.compile(r"[1-9][0-9]{0,2}([.,])[0-9]{3}")
 _NUMBERS: Final = {
     mark: re.compile(
@@ -158,7 +161,8 @@ class Column:
             return b"null" if self._is_nullable else b'""' if self.is_text else None
         if cell in ERRORS:
             raise ValueError(f"the spreadsheet has the error {cell} here. Enter the value again")
-        if self._kind in ("string", "integer") and SHORTENED.fullmatch(cell):
+        is_shortened = self._kind in ("string", "integer") and SHORTENED.fullmatch(cell)
+        if is_shortened or (self._kind == "decimal" and _ROUNDED.fullmatch(cell)):
             raise ValueError(
                 f"a spreadsheet has shortened it to {cell}. Format the column as text, and enter it again"
             )
