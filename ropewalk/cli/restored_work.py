@@ -63,8 +63,8 @@ class PendingRuns(msgspec.Struct, frozen=True):
     states: dict[str, int]
 
 
-class SkippingSchedule(msgspec.Struct, frozen=True):
-    """A schedule that doesn't repeat all of its due times, so that a later one may repeat their work."""
+class ActiveSchedule(msgspec.Struct, frozen=True):
+    """A schedule, whose work may fall to other due times than it did after the backup."""
 
     service: str
     schedule: str
@@ -88,7 +88,7 @@ class PendingWork(msgspec.Struct):
     unknown: list[str] = []
     held_timers: list[str] = []
     workflows: list[PendingRuns] = []
-    schedules: list[SkippingSchedule] = []
+    schedules: list[ActiveSchedule] = []
     stopped_commands: list[str] = []
 
     def lines(self) -> Iterator[str]:
@@ -107,9 +107,9 @@ class PendingWork(msgspec.Struct):
             counts = ", ".join(f"{count:,} {state}" for state, count in runs.states.items())
             yield f"  {runs.service}, runs of {runs.workflow}: {counts}"
         if self.schedules:
-            yield "These schedules skip missed times. A later run may repeat a skipped one's work, under a new key:"
-        for skipping in self.schedules:
-            yield f"  {skipping.service}, schedule {skipping.schedule}"
+            yield "These schedules may repeat work at another due time. A key made of that time won't deduplicate it:"
+        for schedule in self.schedules:
+            yield f"  {schedule.service}, schedule {schedule.schedule}"
         # An empty queue that is paused must be resumed too.
         jobs = [each for each in self.jobs if self.paused or each.running or each.waiting or each.delayed]
         if not jobs and not self.webhooks:
@@ -243,12 +243,12 @@ async def _jobs(owner: str, engine: Engine, time_ns: int, *, pauses: bool) -> li
     return jobs
 
 
-async def _schedules(owner: str, engine: Engine) -> list[SkippingSchedule]:
+async def _schedules(owner: str, engine: Engine) -> list[ActiveSchedule]:
     query = encode_message(ListSchedules())
     machines = await recovered_queue(engine, owner)
     views = [view for each in machines for view in decode_value(each.read(query), list[ScheduleView])]
-    names = {each.settings.name for each in views if each.settings.missed != "all" and not each.is_paused}
-    return [SkippingSchedule(owner, each) for each in sorted(names)]
+    names = {each.settings.name for each in views if not each.is_paused}
+    return [ActiveSchedule(owner, each) for each in sorted(names)]
 
 
 async def _runs(owner: str, engine: Engine, head: Head) -> list[PendingRuns]:
