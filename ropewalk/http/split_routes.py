@@ -68,6 +68,8 @@ async def _status(node: Node, body: GetSplit, _: CallOptions) -> SplitStatus:
 def _splitter(node: Node, name: str | None) -> Splitter:
     nodes = node.siblings or [node]
     if not (named := [each for each in nodes if name in (None, each.name)]):
+        if name and name in node.colocated and SPLITTER.of(node.colocated[name].service):
+            raise Rejected(f"{name} was opened with `together=`. To split it, run the apps with `ropewalk serve`.")
         raise Rejected(f"This node runs {', '.join(each.name for each in nodes)}, and no service {name!r:.100}.")
     apps = {each.name: splitter(each) for each in named if (splitter := SPLITTER.of(each.service))}
     if not apps:

@@ -242,3 +242,11 @@ def test_an_argument_in_the_url_of_a_post_is_refused_unless_a_dependency_may_tak
     with local(program(bank(), dependencies=[Depends(limit_of)] * has_dependency)) as client:
         response = client.post("/commands/register?balance=5", json={"id": "ada"})
     assert response.status_code == (200 if has_dependency else 422)
+
+
+def test_a_split_of_an_app_in_together_is_refused_with_the_reason():
+    first = bank().app
+    api = FastAPI(lifespan=first.lifespan("memory:", together=[App("second")]))
+    api.mount("/ops", first.asgi())
+    with local(api) as client:
+        assert "together=" in client.post("/ops/cluster/split", json={"service": "second", "partitions": 2}).text
