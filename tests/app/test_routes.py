@@ -1,9 +1,13 @@
 """An app's commands and queries over HTTP."""
 
 import asyncio
+from contextlib import nullcontext
 
+import msgspec
 import pytest
+from pydantic import AliasChoices, BaseModel, Field
 
+from ropewalk import Refuse
 from ropewalk.http.application import Edge, document_of
 from tests import patient_httpx as httpx
 from tests.app.bank import KINDS, bank, row_type
@@ -60,3 +64,30 @@ def test_the_document_has_the_schemas_of_arguments_and_results(kind):
     assert result_fields("/commands/register", "reply") == ["id", "email", "balance"]
     assert result_fields("/queries/foreign", "answer") == ["iban"]
     assert "'null'" not in str(document)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize(
+    ("given", "is_refused"),
+    [({"ammount": 5}, True), ({"amount": 5, "ammount": 6}, False), ({"comment": "new"}, False), ({}, False)],
+)
+def test_a_misspelt_field_is_refused_if_the_real_one_would_get_its_default(kind, given, is_refused):
+    app, refund_type = bank(kind).app, row_type(kind, "Refund", order=int, amount=(int, 100))
+
+    @app.command
+    def refund(refunds: dict[str, list[refund_type | None]]) -> None: ...
+
+    body = msgspec.json.encode({"refunds": {"ammount": [None, {"order": 1, **given}]}})
+    with pytest.raises(Refuse, match="Did you mean `amount`") if is_refused else nullcontext():
+        assert refund.call_from(body).name == "refund"
+
+
+def test_a_similar_field_that_a_model_reads_is_not_refused():
+    class Refund(BaseModel, extra="allow"):
+        amount: int = 100
+        unit_price: int = Field(0, validation_alias=AliasChoices("unit_price", "unitPrice"))
+
+    @bank().app.query
+    def refund(refund: Refund) -> None: ...
+
+    assert refund.call_from(b'{"refund": {"amounts": [1], "unitPrice": 2}}').name == "refund"

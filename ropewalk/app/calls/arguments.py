@@ -16,6 +16,7 @@ import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import cached_property
+from itertools import islice
 from typing import Any, Final, Literal, get_args, get_origin
 
 import msgspec
@@ -23,6 +24,7 @@ from msgspec import Raw
 
 from ropewalk.app.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.calls.member_order import ORDER, in_order
+from ropewalk.app.calls.misspellings import misspelt_fields
 from ropewalk.app.calls.renamed_fields import Renames, rename_problem
 from ropewalk.app.calls.type_stamps import TypeStamp, ignored_fields, stamp_in
 from ropewalk.app.errors import AppUsageError, Refuse
@@ -35,7 +37,7 @@ from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.transactions.row_copies import STAMP_REQUEST, UPGRADES, AppTables, RowCopies
 from ropewalk.app.transactions.transaction import CURRENT, Transaction
-from ropewalk.core.json_layouts import Layout, LayoutNode, are_equal, decode_exactly
+from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, are_equal, decode_exactly
 from ropewalk.errors import described
 
 VALIDATED: Final = "$validated"
@@ -46,6 +48,9 @@ _IN_PLACE: Final = Raw(b"null")
 _GIVEN_NULLS: Final = b" "
 _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
 """A JSON number that may have more digits than a float keeps."""
+
+_MISSPELLINGS_MAX: Final = 4
+"""Each suspect costs a validation of the whole object."""
 
 _AGING_ERRORS: Final = ("value_error", "assertion_error", "date_future", "datetime_future")
 
@@ -110,6 +115,23 @@ class Arguments:
         """The parameters that have rows, with the names of their tables."""
         tables = {name: {*RowCopies(each.type, self._code).tables} for name, each in self._codecs.items()}
         return {name: each for name, each in tables.items() if each}
+
+    @cached_property
+    def may_be_misspelt(self) -> bool:
+        """True if a class among the arguments has a default, which a misspelt field would get."""
+        return self._has_classes and any(node.defaults for node in self.layout[ROOT + 1 :])
+
+    def check_spelling(self, json: bytes) -> None:
+        """Raise Refuse if a valid object has an ignored field whose name resembles that of an omitted one."""
+        whole = decode_exactly(json := self._current(json))
+        for members, name, nearest in islice(misspelt_fields(whole, self.layout), _MISSPELLINGS_MAX):
+            # An alias or a validator may read it.
+            value, is_ignored = members.pop(name), False
+            with suppress(Refuse):
+                is_ignored = same(self.decode(to_json(whole)), self.decode(json))
+            if is_ignored:
+                raise self._invalid(f"The field `{name}` is unknown. Did you mean `{nearest}`?")
+            members[name] = value
 
     @staticmethod
     def is_canonical(json: bytes) -> bool:

@@ -365,6 +365,8 @@ class Function(Generic[P, R]):
         canonical, values = self.arguments.parse_usual(json) or self.arguments.accept(
             json, is_stored=self.may_be_async
         )
+        if self.arguments.may_be_misspelt:
+            self.arguments.check_spelling(json)
         return self._call_with(canonical, values)
 
     def stored_call(self, json: bytes) -> Call:
