@@ -90,6 +90,7 @@ class PendingWork(msgspec.Struct):
     workflows: list[PendingRuns] = []
     schedules: list[ActiveSchedule] = []
     stopped_commands: list[str] = []
+    mirrored: list[str] = []
 
     def lines(self) -> Iterator[str]:
         """Yield the report for people."""
@@ -98,6 +99,9 @@ class PendingWork(msgspec.Struct):
             yield f"{app} has a table that moved from PostgreSQL. With --link, it takes no commands if it lacks later"
             yield "changes. Stop every other copy, and check what was lost. To accept that loss, run:"
             yield "    ropewalk link MODULE:APP URL --resume"
+        for app in self.mirrored:
+            yield f"A node leaves an existing mirror of {app} unchanged. If this data replaces the original, run:"
+            yield f"    ropewalk mirror --once --replace --to DATABASE{app_option(app)}"
         for app in self.held_timers:
             yield f"The timers, received events and expiry of {app} are held. To resume them, run with its --url:"
             yield f"    ropewalk job resume-timers{app_option(app)}"
@@ -193,6 +197,8 @@ async def mark_restored_apps(engine: Engine, head: Head, work: PendingWork) -> N
             machine = cast(AppState, partition.machine)
             if work.paused or has_mirrors(machine.store) or is_linked(machine.store):
                 await _append(engine, place, partition, machine.results_writing(RESTORE_ID, os.urandom(16)))
+            if has_mirrors(machine.store):
+                work.mirrored.append(at.service)
             if _has_moved_table(machine):
                 work.stopped_commands.append(at.service)
     for at in head.partitions.values():
