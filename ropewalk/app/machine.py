@@ -59,7 +59,14 @@ from ropewalk.app.store.schema import (
 )
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import INBOX
-from ropewalk.app.transactions.link_gate import OUTDATED, LinkLease, check_closed_tables, remove_gate, stored_gate
+from ropewalk.app.transactions.link_gate import (
+    OUTDATED,
+    SET_GATE,
+    LinkLease,
+    check_closed_tables,
+    remove_gate,
+    stored_gate,
+)
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.chain import Position
@@ -393,10 +400,14 @@ def _execute_if_current(
 ) -> tuple[bytes, int]:
     is_command = call.name in record.code.commands
     if not is_command and call.name not in (REPAIR, IMPORT):
+        lease.is_unchecked &= call.name != SET_GATE
         return execute(record, transaction, call, is_enqueued)
     gate = stored_gate(record.store)
-    if is_command and gate.is_outdated:
-        raise Deferred(f"A table has moved from PostgreSQL to newer data of this app, so no command runs. {OUTDATED}")
+    if is_command and (gate.is_outdated or lease.is_unchecked):
+        raise Deferred(
+            "A table has moved from PostgreSQL, and the link has not confirmed that this is its newest data, so no "
+            f"command runs. If PostgreSQL is down, wait for it, or start without --link. Otherwise: {OUTDATED}"
+        )
     outcome = execute(record, transaction, call, is_enqueued)
     if gate.closed_tables:
         check_closed_tables(gate, transaction, is_enqueued=is_enqueued)

@@ -232,6 +232,9 @@ class LinkCatchUp:
             else:
                 # Queries know only of a stored hold.
                 is_stale = 0 < gate.time_ns <= time_ns < report.now_ns
+            if gate.is_outdated and self._is_outdated is None:
+                # Only the start of partition 0 knows of a moved table.
+                self._is_outdated = True
             has_changed = self._is_outdated not in (None, gate.is_outdated)
             has_changed |= self._closed_tables not in (None, gate.closed_tables)
             if (time_ns and is_stale) or has_changed:
@@ -256,7 +259,7 @@ class LinkCatchUp:
             self._held_since_s, self._awaits_timers, self._is_overtaking = math.inf, True, False
         elif self._has_given_up:
             if due_ns <= (time_ns := max(time_ns, now_ns + TOLERANCE_NS)):
-                if not self._is_overtaking:
+                if not (self._is_overtaking or self._is_outdated):
                     LOG.warning("%s", self._timers_finding().text)
                 self._overtaken_ns, self._is_overtaking = max(due_ns, now_ns), True
         else:
@@ -272,7 +275,7 @@ class LinkCatchUp:
 
     def findings(self) -> Iterator[Finding]:
         """Yield findings while timers don't wait for the link, and for the calls that they have overtaken."""
-        if self._is_overtaking:
+        if self._is_overtaking and not self._is_outdated:
             yield self._timers_finding()
         if self._lists_calls:
             yield self._calls_finding()
@@ -313,6 +316,7 @@ async def _renew_lease(replica: LocalPartition, times_ns: tuple[int, int]) -> _G
     if machine.link_lease is not None:
         machine.link_lease.renew(*times_ns)
     gate = stored_gate(machine.store)
+    gate.is_outdated |= machine.link_lease is not None and machine.link_lease.is_unchecked
     start = QUEUE + (max(gate.time_ns, times_ns[0]) + 1).to_bytes(8)
     later = machine.store.page(start, QUEUE_END, limit=1) if machine.held_ns is None else []
     due_ns = queue.due_ns_of(later[0][0]) if later else _NEVER_NS

@@ -41,9 +41,11 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
     ]
     if machine.deployment.only_shows:
         return
-    # A cluster's replica may merely lag. There, and if PostgreSQL is down, the relay stops the commands instead.
-    if url and machine.is_only_replica and machine.place.partition == 0:
-        await _check_current(machine, url)
+    # A cluster's replica may merely lag. There the relay stops the commands instead.
+    if url and machine.is_only_replica and machine.place.partition == 0 and not await _check_current(machine, url):
+        LOG.warning("%s has a moved table, and takes no commands until PostgreSQL answers.", machine.name)
+        for lease in filter(None, (each.link_lease for each in machines)):
+            lease.is_unchecked = True
     if url:
         await _check_not_taken_back(machine, url)
     checked = [each for each in tables if not code.tables[each.name].accepts_stale]
@@ -59,20 +61,27 @@ async def check_moves(machines: Sequence[AppMachine], url: str) -> None:
         LOG.warning("%s takes over %s with accept_stale, so the rows may be stale.", machine.name, names)
 
 
-async def _check_current(machine: AppMachine, url: str) -> None:
+async def _check_current(machine: AppMachine, url: str) -> bool:
+    """Raise Rejected if a table has moved to newer data. Return False if one may have, and PostgreSQL can't tell."""
     from ropewalk.app.link.administration import read_moved_to_newer
+    from ropewalk.app.link.outbox import NotLinked
 
-    link, moved = stored_link(machine.store), list[str]()
+    link, tables = stored_link(machine.store), machine.code.tables
     if is_restored(machine.store, link):
-        return  # An operator has chosen this data. The gate stops its commands, and its queries can be inspected.
-    with suppress(NotAccepted, Rejected, TimeoutError):
+        return True  # An operator has chosen this data. The gate stops its commands, and allows queries.
+    try:
         async with asyncio.timeout(_ANSWER_S):
             moved = await read_moved_to_newer(url, machine.name, LinkState(link), machine.code)
+    except NotLinked:
+        return True
+    except (NotAccepted, Rejected, TimeoutError):
+        return link.has_ended or all(name not in tables or tables[name].follows for name in link.tables)
     if moved:
         raise Rejected(
             f"{machine.name} can't start: PostgreSQL has given {', '.join(moved)} to newer data than this, "
             f"which {'is an older copy' if link.cursor.token else 'is empty or was never linked'}. {OUTDATED}"
         )
+    return True
 
 
 async def _check_not_taken_back(machine: AppMachine, url: str) -> None:

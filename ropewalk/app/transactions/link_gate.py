@@ -75,6 +75,8 @@ class LinkLease:
         self.until_ns = self._overtaken_ns = self._waited_ns = self._passed_ns = 0
         self.written_ns = 0
         """The time of the last command that changed the app's data."""
+        self.is_unchecked = False
+        """True if a start couldn't ask whether the data is outdated. No command runs until a `SET_GATE`."""
 
     def renew(self, until_ns: int, overtaken_ns: int) -> None:
         """Take the relay's watermark, and its `LinkGate.overtaken_ns`."""

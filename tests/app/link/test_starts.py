@@ -161,17 +161,33 @@ def test_only_the_database_may_lack_heartbeats():
     assert not any(agrees(*each) for each in [(4, "a"), (5, "a.2"), (6, "b"), (7, "b.1")])
 
 
-def test_an_older_copy_that_starts_without_the_database_stops_when_it_answers(team, moved, tmp_path, caplog):
+def test_an_older_copy_that_starts_without_the_database_takes_no_command(team, moved, tmp_path, caplog):
     team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
     with moved.open(f"sqlite:{tmp_path}/after", link=team.url):
-        moved.rent.call_sync("unchecked")
+        with pytest.raises(RopewalkError):
+            moved.rent.using(deadline_s=0.3).call_sync("unchecked")
         team.server.run(f"ALTER ROLE {team.name} LOGIN")
         until_sync(lambda: "no command runs" in caplog.text)
         with pytest.raises(RopewalkError):
             moved.rent.using(deadline_s=0.3).call_sync("refused")
-        assert moved.rented()[-1] == "unchecked"
+        assert {"unchecked", "refused"}.isdisjoint(moved.rented())
         team.link(moved, resume)
         moved.rent.call_sync("resumed")
+
+
+def test_a_start_without_the_database_takes_commands_at_once_unless_a_table_has_moved(team, app, engine):
+    team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
+    with app.open(engine, link=team.url):
+        app.rent.call_sync("while the table is followed")
+    team.server.run(f"ALTER ROLE {team.name} LOGIN")
+    catch_up(team, moved := rentals(follows=None), engine)
+    team.server.run(f"ALTER ROLE {team.name} NOLOGIN")
+    with moved.open(engine, link=team.url):
+        with pytest.raises(RopewalkError):
+            moved.rent.using(deadline_s=0.3).call_sync("unchecked")
+        team.server.run(f"ALTER ROLE {team.name} LOGIN")
+        moved.rent.call_sync("checked")
+        assert "unchecked" not in moved.rented()
 
 
 def back_up(team, engine, path):
