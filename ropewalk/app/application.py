@@ -925,7 +925,10 @@ class App:
     def _running_on(self, node: "Node", *, has_link_option: bool = False) -> Iterator[None]:
         self._nodes.append(backend := EmbeddedBackend(node))
         try:
-            with nullcontext() if has_link_option else reporting_missing_link(node):
+            with (
+                nullcontext() if has_link_option else reporting_missing_link(node),
+                node.cluster.attention.watching(partial(self.code.refused_jobs.findings, self.name)),
+            ):
                 yield
         finally:
             self._nodes.remove(backend)

@@ -11,6 +11,7 @@ from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.calls.renamed_fields import Renames
 from ropewalk.app.frameworks.job_hooks import JobHooks
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
+from ropewalk.app.refused_jobs import RefusedJobs
 from ropewalk.app.rows.behaviors import behavior_of
 from ropewalk.app.rows.definitions import TableDefinition, fields_of
 from ropewalk.app.rows.fingerprints import parameter_types
@@ -48,6 +49,7 @@ class Registry:
         self.schedules: dict[str, Schedule] = {}
         self.invariants: list[Callable[[], object]] = []
         self.job_hooks = JobHooks()
+        self.refused_jobs = RefusedJobs()
         self.sources: dict[str, EventSource] = {}
         self.handlers: dict[tuple[str, str], Command[Any, Any]] = {}
         """The commands that handle events, by source and kind."""

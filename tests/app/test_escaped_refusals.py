@@ -1,5 +1,7 @@
 """Refusals that escape from the calls of a job or a workflow's step."""
 
+import asyncio
+
 import pytest
 
 from ropewalk import App, Flow, Refuse
@@ -96,3 +98,17 @@ def test_a_step_whose_call_is_rejected_is_undone():
     with app.open("memory:"), pytest.raises(Rejected, match="used its tries"):
         buy.call_sync()
     assert effects == ["charged", "repaid"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("how", "kinds"), [("own", []), ("invalid", ["refused_jobs"])])
+def test_a_job_that_a_call_has_ended_needs_attention(how, kinds):
+    app, _, refund = refunds()
+
+    async def main():
+        async with app.open("memory:") as node:
+            with pytest.raises(Refuse):
+                await refund.call(how)
+            return [each.kind for each in node.cluster.attention.entries()]
+
+    assert asyncio.run(main()) == kinds

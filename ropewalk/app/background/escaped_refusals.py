@@ -1,7 +1,7 @@
 """Tells a job's or step's own refusal from one that escapes from a call that it makes.
 
     its own `Refuse` or `Rejected`         ends it
-    a call's `Refuse`                      ends it, since its caller may expect that; logs a warning once
+    a call's `Refuse`                      ends it, since its caller may expect that; is logged and listed
     a call that no function has answered   fails the attempt, so the work is kept for other code or credentials
 
 Checked by: tests/app/test_escaped_refusals.py
@@ -15,6 +15,7 @@ from typing import Final
 from ropewalk.app.calls.functions import Function
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.jobs import JobRun
+from ropewalk.app.refused_jobs import RefusedJobs
 from ropewalk.app.rows.ignored import warn_once
 from ropewalk.errors import Failed, Rejected
 
@@ -25,8 +26,9 @@ _LIKELY_MISTAKES: Final = frozenset({"invalid_argument", "key_reused", "may_not"
 
 
 @contextmanager
-def checking_refusals(name: str, *, is_step: bool) -> Iterator[None]:
-    """Run a job's or step's function. Raises AppUsageError if it lets the rejection of a call escape."""
+def checking_refusals(name: str, refused_jobs: RefusedJobs | None = None) -> Iterator[None]:
+    """Run a job, or without `refused_jobs` a step. Raises AppUsageError if the rejection of a call escapes."""
+    is_step = refused_jobs is None
     try:
         yield
     except Rejected as error:
@@ -39,6 +41,8 @@ def checking_refusals(name: str, *, is_step: bool) -> Iterator[None]:
         if not (isinstance(error, Refuse) or is_outcome) and modules[-1].startswith("ropewalk."):
             raise AppUsageError(f"{subject} made a call that was rejected: {error}", where=line) from error
         code = error.code if isinstance(error, Refuse) else "rejected"
+        if refused_jobs is not None:
+            refused_jobs.note(name, code)
         if not is_step or code in _LIKELY_MISTAKES:
             warn_once(
                 f"{subject} has ended without a retry, because a call ({line}) was refused: {code}. If that is "

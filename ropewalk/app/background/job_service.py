@@ -198,8 +198,8 @@ async def run_job(
     """Run one attempt in the current task, and return its result as JSON. `threads` has its id while in a thread."""
     STEP.set(Step(leased.id, cast(ServiceHandle, node), leased.id))
     work = partial(job.function, **job.arguments_of_run(leased.arguments))
-    hooks = cast(Registry, job.code).job_hooks
-    with checking_refusals(job.name, is_step=not is_job_id(leased.id)):
+    hooks = (code := cast(Registry, job.code)).job_hooks
+    with checking_refusals(job.name, code.refused_jobs if is_job_id(leased.id) else None):
         if job.is_async:
             result = await hooks.run_in_task(partial(_awaited, work))
         else:

@@ -245,7 +245,7 @@ class _PlainStep:
     ) -> bytes:
         args, kwargs = copy_of(arguments)
         try:
-            with checking_refusals(self._function.__name__, is_step=True):
+            with checking_refusals(self._function.__name__):
                 result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))
             json = _encoded(codec.encode_whole, result, self._function)
             if _has_untyped_parts(codec.codec) and not same(codec.decode_whole(json), result):
