@@ -101,7 +101,7 @@ def test_catching_up_on_all_missed_times_skips_none(outage_s, run_s, minutes) ->
 
     async def report(_, job) -> bytes:
         runs.append(int(job.id[-6:-4]))
-        await asyncio.sleep(run_s)
+        await is_set_within(asyncio.Event(), run_s)
         return b"null"
 
     async def main() -> None:
@@ -109,8 +109,8 @@ def test_catching_up_on_all_missed_times_skips_none(outage_s, run_s, minutes) ->
         service, shared = with_jobs(counters(), kind, schedules=[all_missed]), SharedMemory()
         for served_s, stopped_s in (20, outage_s), (420, 0):
             async with open_node(service, shared.engine(), clock_ns=virtual_loop().now_ns, check=False):
-                await asyncio.sleep(served_s)
-            await asyncio.sleep(stopped_s)
+                await is_set_within(asyncio.Event(), served_s)
+            await is_set_within(asyncio.Event(), stopped_s)
 
     run_virtual(main())
     assert runs[: len(minutes)] == [*minutes]
