@@ -8,6 +8,7 @@ import pytest
 from ropewalk import App, Flow, Refuse
 from ropewalk.coordination.workflows import client, incidents
 from ropewalk.coordination.workflows.limits import INCIDENTS_MAX
+from ropewalk.errors import Rejected
 from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -144,6 +145,22 @@ def test_a_refusal_is_an_incident_if_a_failed_attempt_may_need_the_undo(form, fa
         with pytest.raises(Refuse, match="declined"):
             order.call_sync(form, has_undo)
         assert [each.step for each in kept(test)] == steps
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("form", ["plain", "job"])
+def test_a_step_that_uses_up_its_tries_is_an_incident_and_is_logged(form, caplog):
+    async def main():
+        async with app.open(MemoryEngine(), clock_ns=virtual_loop().now_ns) as node:
+            with pytest.raises(Rejected, match="used its tries"):
+                await (await order.start(form, False)).result(timeout_s=7_200)
+            assert [(each.kind, each.step) for each in await client.list_incidents(node)] == [
+                ("failed_step", "charge")
+            ]
+
+    errors[:] = [TimeoutError()] * 10
+    run_virtual(main())
+    assert "failed at attempt 10" in caplog.text
 
 
 @pytest.mark.slow

@@ -484,7 +484,10 @@ class _Run:
             else:
                 return What.DONE, b"" if undoes else _checked(value, function, ask.name), ""
             failure = f"Failed {tried} times: {why}"
+            kind = "The undo of the step" if undoes else "The step"
+            LOG.warning("%s %s of the run %s failed at attempt %d: %s", kind, ask.name, self._id, tried, why)
             if tried >= what.tries:
+                ask.is_doubtful = not undoes
                 return What.GAVE_UP, b"", failure[:WORDS_CHARS_MAX]
             # Beyond the limit only this worker counts the attempts, so the run stays here.
             if may_park := self._next_serial() <= FAILURES_MAX:

@@ -1,4 +1,4 @@
-"""Incidents: the answers that no run has read, and the steps that were refused after an attempt of unknown outcome.
+"""Incidents: the answers that no run has read, and the steps that have ended after an attempt of unknown outcome.
 
 Either may stand for a payment, or be harmless, and only the program's author knows which. So they are kept for an
 operator, but unlike dead letters they expire. They outlive their run.
@@ -40,6 +40,12 @@ PAGE_MAX: Final = 32
 """A page is short, since each value may have 64 KiB."""
 
 _S: Final = 10**9
+
+_KINDS: Final = {
+    "dropped_answer": "an answer that no run has read",
+    "refused_step": "a step that was refused after a failed attempt",
+    "failed_step": "a step that has used up its tries",
+}
 
 _EVENT: Final = Publish("workflow_incident", SUBJECT, None)
 """A change has it once, and first, so that it doesn't displace the run's end from the retained events."""
@@ -89,6 +95,14 @@ def with_refused_step(
     return _with(state, applied, Incident(id_, "refused_step", step, why, now_ns)) if applied.writes else applied
 
 
+def with_failed_step(
+    state: Mapping[str, Value], applied: Applied[Value], id_: str, step: str, now_ns: int
+) -> Applied[Value]:
+    """Return a step's last failure with an incident, unless the journal has not taken it."""
+    why = "The step has used up its tries, and may have taken effect. Only an `undo` reverses that."
+    return _with(state, applied, Incident(id_, "failed_step", step, why, now_ns)) if applied.writes else applied
+
+
 def _with(state: Mapping[str, Value], applied: Applied[Value], incident: Incident) -> Applied[Value]:
     writes, effects = dict(applied.writes), list(applied.effects)
     if isinstance(run := state.get(incident.id), Run):
@@ -125,11 +139,9 @@ def listed(
 def findings(counted: Value | None, log: str, now_ns: int) -> Iterator[Finding]:
     """Yield a finding if a partition's last incident is recent. Ids and values may be private, and are left out."""
     if isinstance(counted, IncidentCount) and _is_recent(counted, now_ns):
-        is_answer = counted.kind == "dropped_answer"
-        last = "an answer that no run has read" if is_answer else "a step that was refused after a failed attempt"
         problem = f"Recent incidents in {log}: {counted.count:,}."
         action = "See `ropewalk workflow incidents`, and settle any that matter."
-        yield Finding("workflow_incidents", log, problem, f"The last is {last}.", action)
+        yield Finding("workflow_incidents", log, problem, f"The last is {_KINDS[counted.kind]}.", action)
 
 
 def _is_recent(counted: IncidentCount, now_ns: int) -> bool:

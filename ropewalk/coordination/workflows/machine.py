@@ -120,12 +120,12 @@ Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
-VERSION: Final = 6
+VERSION: Final = 7
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
 Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
 Since 5, a timeout can wait for answers in transit, an answer keeps its `types`, and a step whose job has run is
-undone even if its result was rejected. Since 6, it keeps `incidents`.
+undone even if its result was rejected. Since 6, it keeps `incidents`, and since 7 also those of failed steps.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
@@ -355,6 +355,8 @@ def _apply_to_run(
     match command:
         case Note():
             id_, applied = command.id, _note(state, command, entry.time_ns, settings)
+            if command.is_doubtful and command.what is What.GAVE_UP and entry.version >= 7:
+                return incidents.with_failed_step(state, applied, id_, command.step, entry.time_ns)
             if command.is_doubtful and entry.version >= 6:
                 return incidents.with_refused_step(state, applied, id_, command.step, entry.time_ns)
             if command.what not in _CHANGING_STATE:
@@ -727,6 +729,8 @@ def _job_ended(
             what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
         why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
         applied = _step_ended(state, id_, run.began_ns, Entry(0, what, name[0], now_ns, value, why=why))
+        if entry.version >= 7 and what is What.GAVE_UP and ended.state is JobState.FAILED:
+            applied = incidents.with_failed_step(state, applied, id_, name[0], now_ns)
         if entry.version >= 6 and what is What.REFUSED:
             begun = _noted(state, id_, run, What.ENQUEUED, name[0])
             if begun and begun.value == HAS_UNDO and (ended.failures or ended.error.endswith(AFTER_EARLIER_ATTEMPT)):

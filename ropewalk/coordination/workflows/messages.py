@@ -116,8 +116,8 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     that a step can have several of. `job` is a step's job, and `child` the workflow of its child run, whose input is
     `value`. In release 0.2.0, `kept_s` was how long an ended run is retained.
 
-    A refusal `is_doubtful` if an earlier attempt may need the step's undo. A run's end names its `open_waits`, whose
-    results the function has not received.
+    A step's end `is_doubtful` if its tries are used up, or if it is refused after an attempt that may need its undo.
+    A run's end names its `open_waits`, whose results the function has not received.
     """
 
     id: str

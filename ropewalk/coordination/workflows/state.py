@@ -197,11 +197,11 @@ class Overdue(msgspec.Struct, frozen=True, tag="overdue", gc=False):
     number: int
 
 
-IncidentKind = Literal["dropped_answer", "refused_step"]
+IncidentKind = Literal["dropped_answer", "refused_step", "failed_step"]
 
 
 class Incident(msgspec.Struct, frozen=True, tag="incident", gc=False):
-    """A dropped answer with its encoded `value`, or a doubtful refusal. `id` and `began_ns` are its run's."""
+    """A dropped answer with its encoded `value`, or a step in doubt. `id` and `began_ns` are its run's."""
 
     id: str
     kind: IncidentKind

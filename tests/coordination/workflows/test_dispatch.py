@@ -271,6 +271,19 @@ def sample_with_incidents() -> bytes:
     return encode_value((log, middle, parts, runs.machine.digest()))
 
 
+def sample_with_failed_steps() -> bytes:
+    runs = Runs(defers_timeouts=True)
+    runs.version = 7
+    job = runs.start("r")
+    runs.note(job, What.GAVE_UP, "charge", is_doubtful=True)
+    middle, parts = len(runs.log), runs.machine.save().parts
+    runs.note(job, What.ENQUEUED, "mail", job=Enqueue("-", "mail", b"{}"))
+    runs.end(runs.jobs.pop(), JobState.FAILED)
+    assert [each.kind for each in runs.view("r").incidents] == ["failed_step"] * 2
+    log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
+    return encode_value((log, middle, parts, runs.machine.digest()))
+
+
 def sample() -> bytes:
     runs = upgraded()
     runs.say(m.Adopt())
@@ -307,7 +320,7 @@ def sample() -> bytes:
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize("version", [2, 3, 5, 6])
+@pytest.mark.parametrize("version", [2, 3, 5, 6, 7])
 def test_the_stored_sample_gives_the_same_outcomes_and_state(version: int, is_restored: bool) -> None:
     kind = tuple[list[tuple[Batch, list[bytes], list[Message], list[Event]]], int, dict[str, bytes], bytes]
     log, middle, parts, digest = decode_value((STORED / f"version-{version}.msgpack").read_bytes(), kind)
