@@ -1,4 +1,4 @@
-"""Exact `+`, `-` and `*` for decimals, which a SQLite mirror stores as doubles.
+"""Exact `+`, `-`, `*` and `%` for decimals, which a SQLite mirror stores as doubles.
 
     price - credit * 2      becomes      ropewalk_exact(price, '-', credit, '*', 2)
 
@@ -77,7 +77,7 @@ def _operators(operand: Tokens) -> Iterator[SqlToken]:
         if token is not None and token.word not in ("+", "-"):
             term.append(token)
             continue
-        if all(each.word == "*" for each in term):
+        if all(each.word != "/" for each in term):
             yield from term
         if token is not None:
             yield token
@@ -93,6 +93,10 @@ def calculate(*arguments: Any) -> int | float | None:
     for operator, number in zip(arguments[1::2], numbers[1:], strict=True):
         if operator == "*":
             term = _CONTEXT.multiply(term, number)
+        elif operator == "%":
+            if not number:
+                return None
+            term = _CONTEXT.remainder(term, number)
         else:
             total, term = _CONTEXT.add(total, term), Decimal(number) if operator == "+" else _CONTEXT.minus(number)
     total = _CONTEXT.add(total, term)

@@ -8,6 +8,7 @@
     max(fee ->> 'amount')                   so does a decimal from a JSON column
     min(decimal_add(amount, 5), 100)        and each value that such a text is compared with
     decimal_mul(amount, 3) / 100            the division is not one of integers
+    sum(amount) > '100'                     the literal becomes a number
     price - credit                          see `operators`
 
 Promise:    a column of text is compared with a literal as it is written. Result columns keep their names.
@@ -33,8 +34,10 @@ from ropewalk.app.sql.tokens import (
     COMPARISONS,
     SqlToken,
     Tokens,
+    aliases,
     call_of,
     flattened,
+    is_binary,
     items,
     levels,
     operand_at,
@@ -50,6 +53,7 @@ _INSERTED: Final = re.compile(
     re.DOTALL,
 )
 _ALIAS: Final = "/*ropewalk_alias*/"
+_NUMBER_FUNCTIONS: Final = frozenset(["sum", "total", "avg", "count", "round", "abs"])
 _TEXT_FUNCTIONS: Final = frozenset(
     ["substr", "substring", "replace", "trim", "ltrim", "rtrim", "lower", "upper", "printf", "format", "concat"]
 )
@@ -81,6 +85,7 @@ class RewrittenStatement:
         """Edits that may be equal, where one conversion begins or ends with another."""
         self.literals: dict[str, str | Decimal] = {}
         tokens = columns.tokens
+        self._aliases = aliases(tokens)
         self._has_moments = any(each.kind == "text" and _MOMENT.match(each.value) for each in flattened(tokens))
         has_long = any(each.is_long for each in columns.read)
         nested = NestedDecimals(statement, columns) if any(each.nested_decimals for each in columns.read) else None
@@ -97,6 +102,7 @@ class RewrittenStatement:
                 self._pass_decimals_on(level, decimal_texts, texts)
             for operands in comparisons(level):
                 self._compare_moments(operands)
+                self._compare_calculated(operands)
                 if has_long:
                     self._compare_decimals(operands)
         pieces, done = [], 0
@@ -132,6 +138,24 @@ class RewrittenStatement:
         has_collation |= any((each[0].start, each[-1].end) in self._decimals for each in operands)
         if may_be_time and not has_collation and (has_time or (self._has_moments and not has_text)):
             self._insert(operands[0][-1].end, " COLLATE ropewalk_moment")
+
+    def _compare_calculated(self, operands: list[Tokens]) -> None:
+        """Convert a quoted number that is compared with a calculated one. SQLite does that only for a column."""
+        others = [each for each in operands if not _is_constant(each)]
+        if others and all(map(self._is_calculated, others)):
+            for token in (each[0] for each in operands if len(each) == 1 and each[0].kind == "text"):
+                if _NUMBER.fullmatch(token.value):
+                    self._bind(token, Decimal(token.value))
+
+    def _is_calculated(self, operand: Tokens) -> bool:
+        if (
+            len(operand) == 1
+            and operand[0].is_name
+            and all(each.name.lower() != operand[0].value for each in self._columns.read)
+        ):
+            meanings = self._aliases.get(operand[0].value, [])
+            return bool(meanings) and all(map(_is_arithmetic, meanings))
+        return _is_arithmetic(operand)
 
     def _has_stored_form(self, operand: Tokens) -> bool:
         if columns := self._columns.plain(operand):
@@ -243,6 +267,10 @@ def _used_as_text(tokens: Tokens) -> Iterator[SqlToken]:
             literals = [each[0].value for each in operands if len(each) == 1 and each[0].kind == "text"]
             if not all(map(_NUMBER.fullmatch, literals)):
                 yield from (token for each in operands for token in each)
+
+
+def _is_arithmetic(operand: Tokens) -> bool:
+    return call_of(operand)[0] in _NUMBER_FUNCTIONS or any(is_binary(operand, at) for at in range(len(operand)))
 
 
 def _is_constant(operand: Tokens) -> bool:
