@@ -69,7 +69,10 @@ def test_the_document_has_the_schemas_of_arguments_and_results(kind):
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
     ("given", "is_refused"),
-    [({"ammount": 5}, True), ({"amount": 5, "ammount": 6}, False), ({"comment": "new"}, False), ({}, False)],
+    [
+        *(({name: 5}, True) for name in ("ammount", "AMOUNT", "maonut")),
+        *((given, False) for given in ({"amount": 5, "ammount": 6}, {"comment": "new"}, {})),
+    ],
 )
 def test_a_misspelt_field_is_refused_if_the_real_one_would_get_its_default(kind, given, is_refused):
     app, refund_type = bank(kind).app, row_type(kind, "Refund", order=int, amount=(int, 100))

@@ -5,7 +5,7 @@ Other unknown fields are ignored, so that a newer caller can send them.
 Checked by: tests/app/test_routes.py
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -33,4 +33,11 @@ def misspelt_fields(data: Any, layout: Layout) -> Iterator[tuple[dict[str, Any],
                     omitted = tuple([each for each in node.defaults if each not in names])
                     if omitted and (name, omitted) not in compared:
                         compared.add((name, omitted))
-                        yield from ((data, given, each) for each in get_close_matches(name, omitted, 1, _ALIKE))
+                        yield from ((data, given, each) for each in _resembling(name, omitted))
+
+
+def _resembling(name: str, fields: Sequence[str]) -> list[str]:
+    """Return the nearest field, if any. A short name needs no similarity if only its case or order differs."""
+    letters = sorted(name.lower())
+    same = [each for each in fields if sorted(each.lower()) == letters]
+    return same[:1] or get_close_matches(name, fields, 1, _ALIKE)
