@@ -4,6 +4,7 @@ Checked by: tests/coordination/workflows/test_cli.py
 """
 
 import shlex
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Final
@@ -44,6 +45,7 @@ _JOURNAL_TITLES: Final = {
     "time": "time", "step": "step", "what": "what", "value": "value", "why": "why", "who": "who",
 }  # fmt: skip
 _INCIDENT_TITLES: Final = {name: name for name in ("id", "time", "kind", "step", "value", "why", "who")}
+_CHANGED_STEPS_MAX: Final = 20
 _MISFIT_TITLES: Final = {"id": "id", "workflow": "workflow", "misfit": "what doesn't fit"}
 _WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal")
 
@@ -138,17 +140,23 @@ def check(context: click.Context, *, service: str, url: str, named_url: str | No
             raise click.UsageError("Give the URL once, with or without --url.")
         url = named_url
     code = found_service(service)
-    count, rows = 0, []
+    count, rows, changed = 0, [], Counter[str]()
     with open_command_client(_service_url(url, code.name)) as client:
         for run in unended(client):
             count += 1
-            why = misfit(code, run["id"], run["workflow"], list(_journal(client, run["id"])))
+            why = misfit(code, run["id"], run["workflow"], list(_journal(client, run["id"])), changed)
             if why:
                 rows.append({"id": run["id"], "workflow": run["workflow"], "misfit": why})
     if as_json or rows:
         print_rows(_MISFIT_TITLES, rows, as_json=as_json)
     else:
         say("1 run fits." if count == 1 else f"{count} runs fit.")
+    for step, runs in changed.most_common(_CHANGED_STEPS_MAX):
+        click.echo(
+            f"Warning: the recorded step {step} would get other arguments, also in its undo. Runs: {runs:,}. "
+            "Make sure that the migration of its rows is the only cause.",
+            err=True,
+        )
     context.exit(1 if rows else 0)
 
 
@@ -181,13 +189,20 @@ def _journal(client: CommandClient, id_: str) -> Iterator[Entry]:
 # Checks that the local code matches a live run, by replaying its journal without calling any step.
 
 
-def misfit(service: Service, id_: str, name: str, journal: Sequence[Entry]) -> str:
-    """Return why a service's code doesn't match a journal (oldest entry first), or an empty string."""
+def misfit(
+    service: Service, id_: str, name: str, journal: Sequence[Entry], changed: Counter[str] | None = None
+) -> str:
+    """Return why a service's code doesn't match a journal (oldest entry first), or an empty string.
+
+    `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
+    """
     function = next((each for each in WORKFLOWS.of(service) if each.__name__ == name), None)
     if function is None:
         return missing(name)
     replay = replayed(id_, workflow_of(function), journal)
     replay.close()
+    if changed is not None:
+        changed.update(f"{step} of {name}" for step in replay.changed_steps)
     return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")
 
 

@@ -1,5 +1,6 @@
 """Deploys keep the meaning of rows, of constraints and of waiting work."""
 
+from collections import Counter
 from contextlib import nullcontext
 from dataclasses import field, make_dataclass
 from datetime import UTC, datetime, timedelta
@@ -21,6 +22,8 @@ from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.messages import Call, value_in
 from ropewalk.app.store.schema import decode_schema
+from ropewalk.cli.workflows import misfit
+from ropewalk.coordination.workflows.client import journal_page
 from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
@@ -332,6 +335,20 @@ def test_an_upgrade_is_refused_while_a_stuck_run_has_a_row_of_unknown_age():
             stuck.call_sync()
         with pytest.raises(Rejected, match="has recorded a row"):
             test.restart(second.app)
+
+
+def test_the_check_of_workflows_names_the_steps_whose_arguments_an_upgrade_changes():
+    first, new, changed = version(("x", int)), version(("x", int), upgrade=times_100), Counter()
+
+    async def main():
+        async with first.app.open(MemoryEngine()) as node:
+            run = await first.workflow.start(first.row(1, 3))
+            await seconds_pass(10)
+            return run.id, (await journal_page(node, run.id)).entries[::-1]
+
+    id_, journal = run_virtual(main())
+    assert (misfit(first.app.service(), id_, "workflow", journal, changed), changed) == ("", {})
+    assert (misfit(new.app.service(), id_, "workflow", journal, changed), changed) == ("", {"job of workflow": 1})
 
 
 def test_on_a_node_a_second_upgrade_reaches_rows_from_after_the_first():

@@ -546,6 +546,10 @@ class _Run:
                 return
             if not isinstance(what, Do) or what.undo is None:
                 continue
+            if ask.name in self._replay.changed_steps:
+                LOG.warning(
+                    "Since a migration, the undo of %s in %s has other arguments than its step.", ask.name, self._id
+                )
             if isinstance(what.undo, Call) and isinstance(what.undo.target, Enqueue):
                 failure = await self._undo_by_job(ask, what.undo.target)
             else:

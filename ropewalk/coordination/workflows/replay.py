@@ -177,6 +177,8 @@ class Replay:
         self.has_undo_keys = True
         self.compares_arguments = True
         """False once the function has got a migrated value, from which its recorded steps' arguments may derive."""
+        self.changed_steps: list[str] = []
+        """The recorded steps that have had other arguments since then."""
         self.answer_types: dict[str, bytes] = {}
         self.misfit = ""
         self.is_over = False
@@ -369,9 +371,11 @@ class Replay:
             instead = f"asks for {new}" if new else "asks for nothing more"
             self._fail(f"The journal has step {entry.step} next, but the code here {instead}.")
             return None
-        if entry.digest != ask.digest and self.compares_arguments and entry.digest not in _equal_digests(ask.what):
-            self._fail(f"Step {entry.step} was called with other arguments than the code here gives it.")
-            return None
+        if entry.digest != ask.digest and entry.digest not in _equal_digests(ask.what):
+            if self.compares_arguments:
+                self._fail(f"Step {entry.step} was called with other arguments than the code here gives it.")
+                return None
+            self.changed_steps.append(entry.step)
         ask.digest = entry.digest
         return ask
 
