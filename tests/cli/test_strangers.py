@@ -174,6 +174,7 @@ work tests.app.mail:app
 workflow abandon 1 --who ann --why law
 workflow answer 1 pay true --who ann
 workflow cancel 1 --who ann --why law
+workflow check tests.cli.ordering:OLD
 workflow incidents
 workflow list
 workflow pause 1 --who ann --why law
