@@ -152,7 +152,7 @@ def check(context: click.Context, *, service: str, url: str, named_url: str | No
     else:
         say("1 run fits." if count == 1 else f"{count} runs fit.")
     for step, runs in changed.most_common(_CHANGED_STEPS_MAX):
-        click.echo(
+        say(
             f"Warning: the recorded step {step} would get other arguments, also in its undo. Runs: {runs:,}. "
             "Make sure that the migration of its rows is the only cause.",
             err=True,
