@@ -118,7 +118,14 @@ def operands(tokens: Tokens) -> Iterator[Tokens]:
     """Yield each operand that begins these tokens, or follows a comma, a comparison or a keyword."""
     for start in range(len(tokens)):
         if not start or tokens[start - 1].word in _BOUNDARIES:
-            yield operand_at(tokens, start)
+            match operand_at(tokens, start):
+                case [*_, before, SqlToken("text")] as operand if _is_term(before) and not _takes_text(
+                    before, operand[-1]
+                ):
+                    # An alias may be in single quotes.
+                    yield operand[:-1]
+                case operand:
+                    yield operand
 
 
 def is_binary(tokens: Tokens, at: int) -> bool:
@@ -167,3 +174,8 @@ def _is_alias(tokens: Tokens, at: int) -> bool:
 
 def _is_term(token: SqlToken) -> bool:
     return token.kind != "symbol" and token.word not in _BOUNDARIES
+
+
+def _takes_text(token: SqlToken, text: SqlToken) -> bool:
+    """Return True if a text is a collation's name, or the digits of a blob."""
+    return token.word == "collate" or (token.word == "x" and token.end == text.start)

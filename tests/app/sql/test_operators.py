@@ -50,6 +50,11 @@ def test_integers_texts_and_other_operators_are_as_in_sqlite(expression, a, b):
     assert repr(evaluate(with_exact_operators(statement, "ab"), a, b)) == repr(evaluate(statement, a, b))
 
 
+@pytest.mark.parametrize("alias", ["net", "'net'", '"net"', "AS 'net'"])
+def test_an_alias_is_no_operand(alias):
+    assert evaluate(with_exact_operators(f"SELECT a - b {alias}", "ab"), 39.99, 10) == 29.99
+
+
 @pytest.fixture(scope="module")
 def mirror(tmp_path_factory):
     with Billing(folder := tmp_path_factory.mktemp("operators")) as app:
