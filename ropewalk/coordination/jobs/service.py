@@ -230,7 +230,8 @@ async def _fire_schedules(node: Node, own: Node) -> None:
                 continue
             try:
                 view = await with_moved_job(node, view)
-                delay_ns = await firing_delay_ns(node, schedule, view) if view.last_job else 0
+                may_catch_up = view.last_job and (view.settings.missed, view.settings.overlap) == ("all", "skip")
+                delay_ns = await firing_delay_ns(node, schedule, view) if may_catch_up else 0
             except NotAccepted:
                 # The partition of one queue is down. Other schedules go on.
                 sleep_s = min(sleep_s, _LOOK_S)
