@@ -16,8 +16,8 @@ from hypothesis import settings
 EXAMPLES = 10
 """The examples of a property that doesn't set their number."""
 
-HEAVY_S = 0.2
-"""Processor time. One test in fourteen takes longer, and together they take as long as all others."""
+HEAVY_S = 0.1
+"""Processor time. One test in five takes longer, and together they take longer than all others."""
 
 _HEAVY = Path("tests/heavy.txt")
 _SLOW_FILE = re.compile(r"^pytestmark = .*\bpytest\.mark\.slow\b", re.MULTILINE)
