@@ -141,7 +141,12 @@ async def _freeze(app: str, tables: Sequence[FollowedTable], url: str, code: Reg
             "EXECUTE FUNCTION frozen();"
         ) from error
     if frozen:
-        LOG.warning("%s takes over %s. From now on, PostgreSQL refuses writes there.", app, ", ".join(frozen))
+        LOG.warning(
+            "%s takes over %s. From now on, PostgreSQL refuses writes there, and reads there get outdated rows. "
+            "Let reports read a mirror (--mirror).",
+            app,
+            ", ".join(frozen),
+        )
     for name, left in parts.items():
         LOG.warning(
             "The move of %s leaves behind %s. In %s, only its own indexes, validators and commands enforce rules.",
