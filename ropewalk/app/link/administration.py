@@ -98,6 +98,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             f"FROM {schema}.outbox"
         )
         problems = await _unfollowed_problems(outbox, code, with_changes=False)
+        stop_report = await outbox.stop_report()
         parts = await _left_behind(database, sources, code)
         [[others]] = await database.run(
             "SELECT ARRAY(SELECT DISTINCT tgrelid::regclass::text FROM pg_trigger JOIN pg_proc p ON p.oid = tgfoid "
@@ -109,6 +110,8 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
     if head.is_recreated:
         problems.append("The database was restored, so calls may be lost or repeated. Run `ropewalk link --resume`.")
     elif expects_node:
+        if stop_report:
+            problems.append(stop_report)
         if due := [each.table.source for each in sources if not each.problem and _is_copy_due(head, each)]:
             problems.append(f"A copy of {', '.join(due)} is due. Run the app with --link until it has ended.")
         if age_s is not None and age_s >= STALLED_S:

@@ -65,10 +65,11 @@ CREATE TABLE IF NOT EXISTS {schema}.state (
 INSERT INTO {schema}.state (outbox)
 SELECT '{schema}.outbox'::regclass WHERE NOT EXISTS (SELECT FROM {schema}.state);
 DO $ropewalk$ BEGIN
-    PERFORM used_functions, moved_sources, unfinished_work FROM {schema}.state;
+    PERFORM used_functions, moved_sources, unfinished_work, stop_report FROM {schema}.state;
 EXCEPTION WHEN undefined_column THEN
     ALTER TABLE {schema}.state ADD IF NOT EXISTS used_functions text[], ADD IF NOT EXISTS moved_sources text[],
-        ADD IF NOT EXISTS unfinished_work text, ADD IF NOT EXISTS work_counted_at timestamptz;
+        ADD IF NOT EXISTS unfinished_work text, ADD IF NOT EXISTS work_counted_at timestamptz,
+        ADD IF NOT EXISTS stop_report text[];
 END $ropewalk$;
 
 -- A test suite may truncate all tables of a database to which no app has ever connected.

@@ -194,7 +194,19 @@ class LinkOutbox:
 
     async def store_tables(self, functions: list[str], moved: list[str]) -> bool:
         """Store the trigger functions in use, and the tables that have moved. Return False for an older schema."""
-        values = {"used_functions": functions, "moved_sources": moved}
+        return await self._store_if_present(used_functions=functions, moved_sources=moved)
+
+    async def store_stop(self, report: str) -> None:
+        """Store why this relay has stopped, for `ropewalk link --status`. An empty report clears that."""
+        await self._store_if_present(stop_report=[self.head.token, report] if report else None)
+
+    async def stop_report(self) -> str:
+        """Return why a relay has stopped, unless the link has continued since or is about to."""
+        [[stored]] = await self._run("SELECT to_jsonb(state) -> 'stop_report' FROM {schema}.state")
+        token, report = stored or (None, "")
+        return report if token == self.head.token and not self.head.resumes else ""
+
+    async def _store_if_present(self, **values: list[str] | None) -> bool:
         columns = await self._run(
             "SELECT attname FROM pg_attribute WHERE attrelid = '{schema}.state'::regclass "
             "AND attname = ANY (%(names)s)",

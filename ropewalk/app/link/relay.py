@@ -147,9 +147,13 @@ class _OutboxRelay:
             raise
         self._owes_batch |= bool(self._receiver.moved_sources)
         functions, are_stored = [capture_function(outbox.schema, each) for each in self._tables.values()], False
+        stored_report = None
         while True:
             agrees = await self._agree(outbox)
             self.catch_up.has_stopped = not agrees
+            report = self._outage.text if self._outage and not agrees else ""
+            if report != stored_report:
+                await outbox.store_stop(stored_report := report)
             are_stored = agrees and (are_stored or await outbox.store_tables(functions, self._receiver.moved_sources))
             await self._check_freezes(outbox)
             await self._check_take_backs(outbox)

@@ -79,3 +79,26 @@ def test_a_restored_copy_takes_no_calls_and_needs_attention(app, team, tmp_path)
         link(team.url, "--resume")
         with app.connect(server.url):
             until_sync(lambda: app.rented() == ["a", "b"], every_s=0.05)
+
+
+@pytest.mark.parametrize("remedy", ["resume", "the original"])
+def test_the_status_shows_a_stopped_link_whose_outbox_is_empty(app, team, tmp_path, remedy):
+    def problems():
+        return json.loads(run("link", NAME, team.url, "--status", "--json").stdout)["problems"]
+
+    def serving(folder):
+        return running("serve", NAME, "--engine", f"sqlite:{tmp_path}/{folder}", "--link", team.url)
+
+    with serving("data") as server:
+        until_sync(lambda: not problems(), every_s=0.05)
+        assert run("backup", str(tmp_path / "backup"), "--url", server.url).exit_code == 0
+    assert run("restore", str(tmp_path / "backup"), "--engine", f"sqlite:{tmp_path}/copy").exit_code == 0
+    with serving("copy"):
+        until_sync(problems, every_s=0.05)
+        assert "The app was restored." in " ".join(link(team.url, "--status", exit_code=1).split())
+    if remedy == "resume":
+        link(team.url, "--resume")
+    with serving("copy" if remedy == "resume" else "data"):
+        until_sync(lambda: not problems(), every_s=0.05)
+        until_sync(lambda: team("SELECT stop_report FROM ropewalk_link_rentals.state") == [[None]], every_s=0.05)
+        link(team.url, "--status")

@@ -415,7 +415,7 @@ def test_other_code_leaves_the_triggers_of_the_deployed_app(team, app, engine):
 def test_an_earlier_schema_and_comment_still_work(team, app, tmp_path):
     [[function]] = team("SELECT oid::regproc::text FROM pg_proc WHERE starts_with(proname, 'capture_')")
     team(f"""COMMENT ON FUNCTION {function} IS '{{"key": ["id"], "columns": ["id", "name"]}}'""")
-    team("ALTER TABLE ropewalk_link_rentals.state DROP used_functions, DROP moved_sources")
+    team("ALTER TABLE ropewalk_link_rentals.state DROP used_functions, DROP moved_sources, DROP stop_report")
     for code in app, rentals(follows=None):
         catch_up(team, code, f"sqlite:{tmp_path}")
         assert status(team, code).problems == []
