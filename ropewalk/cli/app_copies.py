@@ -138,6 +138,8 @@ def check(*, code: str, backup: Path | None, url: str, as_json: bool) -> None:
         lines = [f"{code} would start, but the data doesn't fit it:", *tried.problems]
     else:
         lines = [f"{code} would start.", *(tried.changes or ["No table changes."])]
+        if app.code.workflows:
+            lines.append("Unfinished runs were not replayed. Check them with `ropewalk workflow check`.")
     print_result(tried, "\n  ".join(lines), as_json=as_json)
     if tried.problems:
         raise click.exceptions.Exit(1)
