@@ -22,7 +22,7 @@ from ropewalk.cli.archives import as_time_ns, key_option, reading_archive
 from ropewalk.cli.backup import read_whole, services_in, told
 from ropewalk.cli.nodes import FOLDER, NODES_MAX, engine_in
 from ropewalk.cli.repartition import Program, next_step, to_divide
-from ropewalk.cli.restored_work import PendingWork, hold_app_timers, mark_restored_apps, pending_work
+from ropewalk.cli.restored_work import PendingWork, hold_app_timers, mark_restored_apps, note_app_timers, pending_work
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console, say
 from ropewalk.console.backup import restore_console
@@ -260,6 +260,8 @@ async def _restore(
             await mark_restored_apps(engine, done, work)
             if holds_timers:
                 await hold_app_timers(engine, done, work)
+            else:
+                await note_app_timers(engine, done, work)
         finally:
             await engine.close()
         undo.pop_all()

@@ -91,6 +91,7 @@ class PendingWork(msgspec.Struct):
     schedules: list[ActiveSchedule] = []
     stopped_commands: list[str] = []
     mirrored: list[str] = []
+    running_timers: list[str] = []
 
     def lines(self) -> Iterator[str]:
         """Yield the report for people."""
@@ -105,6 +106,9 @@ class PendingWork(msgspec.Struct):
         for app in self.held_timers:
             yield f"The timers, received events and expiry of {app} are held. To resume them, run with its --url:"
             yield f"    ropewalk job resume-timers{app_option(app)}"
+        for app in self.running_timers:
+            yield f"Overdue timers, waits and expiry of {app} fire at its start, before lost calls can be resent."
+            yield "To prevent that, restore again with --hold-timers. --paused is not enough."
         if self.workflows:
             yield "These runs were unfinished. When they continue, they repeat any steps taken after that time:"
         for runs in self.workflows:
@@ -166,6 +170,18 @@ async def pending_work(engine: Engine, head: Head, *, pauses: bool) -> PendingWo
         except RopewalkError as error:
             work.unknown.append(f"The workflow runs of {name} can't be listed: {error}")
     return work
+
+
+async def note_app_timers(engine: Engine, head: Head, work: PendingWork) -> None:
+    """Note the apps in a just-restored engine that have unfinished runs or enqueued commands."""
+    apps = await apps_in(head, engine)
+    with_timers = {each.service for each in work.workflows}
+    for at in head.partitions.values():
+        if at.service in apps and at.service not in with_timers and at.reached.position != START:
+            partition = await recovered_partition(engine, PartitionId(at.service, at.partition, at.partitions))
+            if cast(AppState, partition.machine).queue_head:
+                with_timers.add(at.service)
+    work.running_timers = [app for app in apps if app in with_timers]
 
 
 async def hold_app_timers(engine: Engine, head: Head, work: PendingWork) -> None:

@@ -74,6 +74,11 @@ def subscribe(name: str) -> None:
     approval.using(key=name).enqueue()
 
 
+@app.command
+def renew_tomorrow() -> None:
+    renew.using(after=timedelta(days=1)).enqueue()
+
+
 @app.query
 def trial_counts() -> tuple[int, int]:
     return len(trials), sum(name in trials for name in NAMES)
@@ -134,6 +139,21 @@ def test_an_event_that_is_delivered_again_gives_its_job_the_same_key(tmp_path):
         with subscriber.open(f"sqlite:{tmp_path}/{copy}", together=[source]):
             until_sync(lambda count: len(keys) == count, 2 * copy)
     assert len(set(keys)) == 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("work", ["nothing", "timer", "wait"])
+def test_a_restore_recommends_the_hold_if_an_app_has_timers_or_waits(tmp_path, work):
+    with running("serve", f"{__name__}:app", "--partitions", "3") as node, app.connect(node.url):
+        if work == "timer":
+            renew_tomorrow.call_sync()
+        elif work == "wait":
+            approval.start_sync()
+        assert ropewalk("backup", f"{tmp_path}/backup", "--url", node.url).returncode == 0
+    for number, options in enumerate([(), ("--paused",), ("--hold-timers",)]):
+        restored = ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/{number}", *options)
+        assert restored.returncode == 0, restored.stderr
+        assert ("again with --hold-timers" in restored.stdout) == (work != "nothing" and number < 2)
 
 
 @pytest.mark.slow
