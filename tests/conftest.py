@@ -1,6 +1,7 @@
 """Settings for all tests: none fails because the machine is busy, and none waits for what others need."""
 
 import gc
+import math
 import os
 import signal
 import sys
@@ -23,6 +24,13 @@ settings.load_profile("ropewalk")
 
 # What is imported and collected stays. Nobody looks through it for garbage again and again.
 gc.disable()
+
+
+@pytest.fixture
+def caplog(caplog, monkeypatch):
+    """The log, without the slow-command warning, which any command gets if the machine pauses it for 0.1 s."""
+    monkeypatch.setattr("ropewalk.app.execution.evaluation.SLOW_COMMAND_S", math.inf)
+    return caplog
 
 
 @pytest.hookimpl(tryfirst=True)

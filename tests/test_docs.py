@@ -43,6 +43,8 @@ FENCE = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL
 LINK = re.compile(r"\]\(([^)\s]+)\)|(?:src|href|srcset)=\"([^\"]+)\"")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 COMMAND = re.compile(r"(?:^|[|;&({!]) *(?:(?:do|then|if|until|while|timeout \d+) )*([\w-]+)(?= [^=]|$)", re.MULTILINE)
+# A busy machine can cause this warning for any command.
+SLOW_COMMAND = re.compile(r"^.* ran for [\d.]+ s, and all other calls waited\..*\n", re.MULTILINE)
 MARK = "=== end of command ==="
 PAGE_SECONDS = 180
 PORT = re.compile(
@@ -155,6 +157,7 @@ def run(page_steps: list[Step], folder: Path) -> list[list[str]]:
     output, _ = bash.communicate()
     killed.cancel()
     assert bash.returncode == 0, output
+    output = SLOW_COMMAND.sub("", output)
     printed = replaced(output, {free: named for named, free in ports.items()}).split(f"{MARK}\n")[: len(page_steps)]
     return [without_blanks(each.splitlines()) for each in printed]
 
