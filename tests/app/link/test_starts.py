@@ -247,7 +247,10 @@ def test_a_restored_app_that_lacks_nothing_takes_commands(team, moved, engine, t
 
 
 def test_the_current_data_runs_commands_after_a_restore_of_the_database(team, moved, engine, caplog):
-    team("UPDATE ropewalk_link_rentals.state SET batch = batch - 1, token = previous_token")
+    # The restore must lose a call. The last batch alone may be a heartbeat, whose loss stops nothing.
+    team("CREATE TABLE earlier AS TABLE ropewalk_link_rentals.state")
+    catch_up(team, moved, engine)
+    team("DELETE FROM ropewalk_link_rentals.state; INSERT INTO ropewalk_link_rentals.state TABLE earlier")
     with moved.open(engine, link=team.url):
         until_sync(lambda: "lost or repeated" in caplog.text)
         moved.rent.call_sync("a")
