@@ -328,6 +328,8 @@ class ReplicatedBlobStore(BlobStore):
             if not self._local.has(ref.address) and belongs(ref.address):
                 missing.append(ref)
         count, failed = len(missing), list[str]()
+        # A node that has just started may know its titles before it knows the other nodes.
+        was_alone = {node.name for node in (*edges, *self._peers.publishers())} <= {self._peers.own.name}
 
         async def restore() -> None:
             while missing:
@@ -348,9 +350,7 @@ class ReplicatedBlobStore(BlobStore):
         self._peers.say_complete(not failed)
         if failed:
             self._repair_at_s = self._now_s() + limits.REPAIR_AGAIN_S
-            # A node that has just started may know its titles before it knows the other nodes.
-            is_alone = {node.name for node in (*edges, *self._peers.publishers())} <= {self._peers.own.name}
-            level = logging.INFO if is_alone else logging.WARNING
+            level = logging.INFO if was_alone else logging.WARNING
             LOG.log(level, "%s: %d blobs can't be copied now. %s", self._peers.own.name, len(failed), failed[0])
 
     async def _clear(self, named: Mapping[str, BlobRef], edges: Sequence[Node]) -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from ropewalk.errors import NotAccepted
 from ropewalk.net.rendezvous import Node, in_order
+from ropewalk.replication.blobs.fetcher import Fetcher
 from ropewalk.replication.blobs.limits import COPIES, GRACE_S, REPAIR_EVERY_S
 from ropewalk.testing.conformance.blobs import BLOB_CHECKS, BlobCheck, read_all, stream
 from ropewalk.testing.virtual_time import run_virtual
@@ -70,9 +71,19 @@ def test_copies_come_back_within_10_s_also_without_the_publisher(tmp_path: Path)
     run_virtual(main())
 
 
+@pytest.mark.parametrize("failure_s", [0, REPAIR_EVERY_S + 1], ids=["at once", "after it has met the publisher"])
 def test_a_node_that_knows_no_other_yet_gets_its_copies_later_without_a_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
+    failure_s: float, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    async def failing_late(*args, whole=Fetcher.whole, **options):
+        try:
+            await whole(*args, **options)
+        except NotAccepted:
+            await passed(failure_s)
+            raise
+
+    monkeypatch.setattr(Fetcher, "whole", failing_late)
+
     async def main() -> None:
         nodes = Nodes(tmp_path)
         async with nodes.running(PUBLISHER):
@@ -84,6 +95,18 @@ def test_a_node_that_knows_no_other_yet_gets_its_copies_later_without_a_warning(
                 await passed(REPAIR_EVERY_S)
                 assert nodes.holders(ref) == {"publisher", "edge-0"}
         assert [each.message for each in caplog.records if each.levelname == "WARNING"] == []
+
+    run_virtual(main())
+
+
+def test_a_node_warns_of_a_blob_that_the_known_nodes_lack(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    async def main() -> None:
+        nodes = Nodes(tmp_path)
+        async with nodes.running(PUBLISHER):
+            await nodes.publish(b"content")
+        async with nodes.running(*EDGES[:2]):
+            await passed(REPAIR_EVERY_S)
+        assert any("can't be copied now" in each.message for each in caplog.records if each.levelname == "WARNING")
 
     run_virtual(main())
 
