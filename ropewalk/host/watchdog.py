@@ -4,7 +4,8 @@
 
 One thread watches all functions of the process. The main thread is interrupted by a signal, which also ends a sleep,
 a blocking call and a regular expression's match. Another thread gets an asynchronous exception at its next bytecode.
-Neither is raised inside a `protected` module, whose state other functions share.
+Neither is raised inside a `protected` module, whose state other functions share, nor in a callback of the garbage
+collector, which would swallow the exception.
 
 Promise:    `Interrupted` is raised only inside `run`; a function that exceeds its limit never returns a result.
 Not given:  interrupting native code that doesn't check for signals, or a loop that catches every BaseException.
@@ -12,6 +13,7 @@ Checked by: tests/app/test_timeouts.py
 """
 
 import ctypes
+import gc
 import logging
 import operator
 import os
@@ -21,11 +23,11 @@ import threading
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from functools import cache
+from functools import cache, partial
 from itertools import compress
 from math import inf
 from time import monotonic
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Final, TypeVar
 
 import msgspec
@@ -43,6 +45,9 @@ _IDLE_TICKS: Final = 50
 
 _UNWIND_S: Final = 0.1
 """Time for an interrupted function's `finally` blocks, before it is interrupted again."""
+
+_FINALIZE_S: Final = 1.0
+"""Time after the limit for which no `__del__` is interrupted. It may be closing another function's resource."""
 
 _SIGNAL: Final = signal.SIGVTALRM
 """Programs and test runners use SIGALRM, and profilers SIGPROF."""
@@ -134,7 +139,13 @@ class Watch(msgspec.Struct, eq=False):
             self._spared_until_s = now_s + _UNWIND_S
 
     def _may_interrupt(self, frame: FrameType | None) -> bool:
-        names = [f"{each.f_globals.get('__name__')}.{each.f_code.co_qualname}" for each in _frames_of_work(frame)]
+        frames = _frames_of_work(frame)
+        codes = [each.f_code for each in frames]
+        if any(_code_of(callback) in codes for callback in gc.callbacks):
+            return False
+        if monotonic() < self._began_s + self.limit_s + _FINALIZE_S and any(c.co_name == "__del__" for c in codes):
+            return False
+        names = [f"{each.f_globals.get('__name__')}.{each.f_code.co_qualname}" for each in frames]
         protected = (__name__, *_ALWAYS_PROTECTED, *self.protected)
         return bool(names) and not any(each.startswith(protected) for each in names)
 
@@ -273,6 +284,13 @@ def _raise_in(thread: int, frame: FrameType | None) -> bool:
     innermost = map(operator.methodcaller("get", thread), map(operator.call, [sys._current_frames]))
     threads = compress([ctypes.c_ulong(thread)], map(operator.is_, innermost, [frame]))
     return any(map(ctypes.pythonapi.PyThreadState_SetAsyncExc, threads, [ctypes.py_object(Interrupted)]))
+
+
+def _code_of(function: object) -> CodeType | None:
+    """Return the code of a function, method, partial or callable object, or None if it is native."""
+    while isinstance(function, partial):
+        function = function.func
+    return getattr(function, "__code__", None) or getattr(type(function).__call__, "__code__", None)
 
 
 def _frames_of_work(frame: FrameType | None) -> list[FrameType]:

@@ -8,6 +8,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from itertools import repeat
 from types import SimpleNamespace
 
@@ -124,6 +125,63 @@ def test_a_protected_module_runs_to_its_end(is_in_thread):
     with pytest.raises(Interrupted), ThreadPoolExecutor(1) as thread:
         thread.submit(watch.run, work).result() if is_in_thread else watch.run(work)
     assert ended
+
+
+class Lingering:
+    """A callable that exceeds its watch's limit, and runs until the watchdog has seen that four times."""
+
+    def __init__(self):
+        self.ticks, self.has_ended = [], False
+        self.watch = Watch("work", 3600, on_overdue=lambda: self.ticks.append(1))
+
+    def __call__(self, *_):
+        self.watch.limit_s = 0
+        while len(self.ticks) < 4:
+            pass
+        self.has_ended = True
+
+    def interrupt_loop_after(self, work, is_in_thread):
+        run = partial(self.watch.run, lambda: loop(work()))
+        with pytest.raises(Interrupted), ThreadPoolExecutor(1) as thread:
+            thread.submit(run).result() if is_in_thread else run()
+
+
+@pytest.mark.parametrize("is_in_thread", [False, True])
+@pytest.mark.parametrize(
+    "callback_of",
+    [lambda it: it, lambda it: it.__call__, lambda it: lambda *_: it(), partial],
+    ids=["object", "method", "function", "partial"],
+)
+def test_a_callback_of_the_garbage_collector_runs_to_its_end(callback_of, is_in_thread):
+    lingering = Lingering()
+    gc.callbacks.append(callback := callback_of(lingering))
+    try:
+        lingering.interrupt_loop_after(partial(gc.collect, 0), is_in_thread)
+    finally:
+        gc.callbacks.remove(callback)
+    assert lingering.has_ended
+
+
+@pytest.mark.parametrize("is_in_thread", [False, True])
+def test_a_finalizer_may_end_within_a_grace_period(is_in_thread, monkeypatch):
+    lingering = Lingering()
+
+    class Resource:
+        def __del__(self):
+            lingering()
+
+    monkeypatch.setattr(watchdog, "_FINALIZE_S", 3600)
+    lingering.interrupt_loop_after(lambda: bool(Resource()), is_in_thread)
+    assert lingering.has_ended
+
+
+def test_an_endless_finalizer_is_interrupted(monkeypatch):
+    class Resource:
+        def __del__(self):
+            catch_once(None)
+
+    monkeypatch.setattr(watchdog, "_FINALIZE_S", 0.05)
+    check_interrupted(lambda _: bool(Resource()))
 
 
 def test_the_default_limits_apply_only_with_several_nodes(monkeypatch):
