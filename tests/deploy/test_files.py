@@ -65,8 +65,9 @@ def check_node(arguments: Sequence[str], folder: Path) -> Mapping[str, str]:
     secured_config(folder.parent)
     url = str(given["engine"]).replace(NATS_TLS, f"{folder.parent}/nats-tls/node")
     options = dict(parse_qsl(urlsplit(url).query))
+    url = url.replace(f"folder={options['folder']}", f"folder={folder}")
     # It names the node as its pod is named.
-    asyncio.run(open_nats(url.replace(options["folder"], str(folder)).replace("$(POD)", "seats-0")).close())
+    asyncio.run(open_nats(url.replace("$(POD)", "seats-0")).close())
     return options
 
 
