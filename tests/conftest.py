@@ -33,6 +33,14 @@ def caplog(caplog, monkeypatch):
     return caplog
 
 
+@pytest.fixture(autouse=True, scope="session")
+def records_without_time_budget():
+    """Keep a pause of the machine from ending a record early, which changes the commands that commit together."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ropewalk.app.execution.evaluation.RECORD_RUN_S", math.inf)
+        yield
+
+
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtestloop() -> None:
     """Collect garbage from here on, and only what tests leave. The process that waits for workers does so too."""

@@ -126,6 +126,10 @@ def small_stores(app: App, sizes: dict[str, Any]) -> Iterator[None]:
         patch.setattr("ropewalk.app.testing.forbidding_io", nullcontext)
         patch.setattr(AppMachine, "check", lambda _: None)
         patch.setattr(AppMachine, "check_invariants", lambda *_, **__: None)
+        # A pause of the machine would end a record early. Release 0.4.0 has only some of these modules.
+        for name, module in [*sys.modules.items()]:
+            if name.startswith("ropewalk.app.") and "RECORD_RUN_S" in vars(module):
+                patch.setattr(module, "RECORD_RUN_S", 3_600)
         yield
         assert any(Path(folder).rglob("app-*")), "No memtable was flushed."
 
