@@ -140,11 +140,11 @@ def check(context: click.Context, *, service: str, url: str, named_url: str | No
             raise click.UsageError("Give the URL once, with or without --url.")
         url = named_url
     code = found_service(service)
-    count, rows, changed = 0, [], Counter[str]()
+    count, rows, changed, varying = 0, [], Counter[str](), Counter[str]()
     with open_command_client(_service_url(url, code.name)) as client:
         for run in unended(client):
             count += 1
-            why = misfit(code, run["id"], run["workflow"], list(_journal(client, run["id"])), changed)
+            why = misfit(code, run["id"], run["workflow"], list(_journal(client, run["id"])), changed, varying)
             if why:
                 rows.append({"id": run["id"], "workflow": run["workflow"], "misfit": why})
     if as_json or rows:
@@ -155,6 +155,12 @@ def check(context: click.Context, *, service: str, url: str, named_url: str | No
         say(
             f"Warning: the recorded step {step} would get other arguments, also in its undo. Runs: {runs:,}. "
             "Make sure that the migration of its rows is the only cause.",
+            err=True,
+        )
+    for field, runs in varying.most_common(_CHANGED_STEPS_MAX):
+        say(
+            f"Warning: {field} would have another value at each replay. Runs: {runs:,}. They may get stuck, and a "
+            "step that reads it may see several values. Give it a constant default, or a deterministic `upgrade`.",
             err=True,
         )
     context.exit(1 if rows else 0)
@@ -190,17 +196,26 @@ def _journal(client: CommandClient, id_: str) -> Iterator[Entry]:
 
 
 def misfit(
-    service: Service, id_: str, name: str, journal: Sequence[Entry], changed: Counter[str] | None = None
+    service: Service,
+    id_: str,
+    name: str,
+    journal: Sequence[Entry],
+    changed: Counter[str] | None = None,
+    varying: Counter[str] | None = None,
 ) -> str:
     """Return why a service's code doesn't match a journal (oldest entry first), or an empty string.
 
     `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
+    `varying` counts the fields that have another value at each replay.
     """
     function = next((each for each in WORKFLOWS.of(service) if each.__name__ == name), None)
     if function is None:
         return missing(name)
     replay = replayed(id_, workflow_of(function), journal)
+    replay.check_new_steps()
     replay.close()
+    if varying is not None:
+        varying.update(replay.varying_fields)
     if changed is not None:
         changed.update(f"{step} of {name}" for step in replay.changed_steps)
     return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")

@@ -28,6 +28,7 @@ from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
 from ropewalk.app.calls.stored_results import stamped_result
 from ropewalk.app.calls.type_stamps import check_answer, migrated_answer, renames_since
+from ropewalk.app.calls.varying_fields import differences, varying_in_result
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import KEY_REUSED, RESULT_OUTDATED, value_in
@@ -66,6 +67,7 @@ def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
             _encode_refusal,
             _decode_refusal,
             undo_keys=True,
+            differences=differences,
         )
         for name, workflow in code.workflows.items()
     }
@@ -82,9 +84,11 @@ async def _run(
     JOB_BACKEND.set((code, None))
     MISTAKES.set(mistakes)
     try:
-        arguments = workflow.arguments_of_run(json := to_json(given))
+        arguments, run = workflow.arguments_of_run(json := to_json(given)), cast(replay.Replay, flow._asks)
         if UPGRADES in given and workflow.arguments.rows.missed_upgrades(json):
-            cast(replay.Replay, flow._asks).compares_arguments = False
+            run.compares_arguments = False
+        if workflow.arguments.has_factories or not run.compares_arguments:
+            run.varying_fields |= differences(arguments, workflow.arguments_of_run(json))
         result = await cast(Any, workflow.function)(_AppFlow(flow.id, flow._asks), **arguments)
         json = _encoded(workflow.results.encode, result, workflow.function)
         if is_child_id(flow.id):
@@ -285,6 +289,8 @@ def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
     value, is_upgraded = read_recorded(results, json)
     if is_upgraded:
         run.compares_arguments = False
+    if results.codec.has_factories or is_upgraded:
+        run.varying_fields |= varying_in_result(results, json, value)
     return value
 
 

@@ -67,6 +67,7 @@ class Arguments:
         self._required = {name for name, each in self._parameters.items() if each.default is each.empty}
         self._has_decimals = any(each.has_decimals for each in self._codecs.values())
         self.has_code = any(each.has_code and each.classes for each in self._codecs.values())
+        self.has_factories = any(each.has_factories for each in self._codecs.values())
         self.restored = [name for name, each in self._codecs.items() if is_stored_row(each.type)]
         """The parameters of type `Stored[…]`."""
         self.has_private = any(

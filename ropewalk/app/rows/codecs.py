@@ -327,7 +327,11 @@ def varying_defaults(kind: Any) -> set[str]:
         fields = {each.encode_name: each for each in msgspec.structs.fields(kind)}
     else:
         fields = getattr(kind, "model_fields", getattr(kind, "__dataclass_fields__", {}))
-    factories = {name: each.default_factory for name, each in fields.items()}
+    # In a dataclass, Pydantic's `Field` stands in the place of the default.
+    factories = {
+        name: (each.default if type(each.default).__name__ == "FieldInfo" else each).default_factory
+        for name, each in fields.items()
+    }
     return {name for name, each in factories.items() if callable(each) and each not in CONSTANT_FACTORIES}
 
 

@@ -291,6 +291,7 @@ class _Run:
                 self._replay.take(entry)
             if self._misfit and not self._replay.is_over:
                 self._replay.fail(self._misfit)
+            self._replay.check_new_steps()
             self._begin()
         self._changed.set()
         self._check_waiting()

@@ -59,7 +59,8 @@ class Workflow(msgspec.Struct, frozen=True):
     """A workflow definition: its name, its async function, and its input type.
 
     `encode_refusal` returns JSON that is stored with a refusal, or empty bytes. `decode_refusal` restores the error.
-    With `undo_keys`, an undo has another idempotency key than its step.
+    With `undo_keys`, an undo has another idempotency key than its step. `differences` names the fields in which two
+    values differ, as in `Replay.varying_fields`.
     """
 
     name: str
@@ -68,6 +69,7 @@ class Workflow(msgspec.Struct, frozen=True):
     encode_refusal: Callable[[Rejected], bytes] = lambda _: b""
     decode_refusal: Callable[[bytes], Rejected] | None = None
     undo_keys: bool = False
+    differences: Callable[[Any, Any], set[str]] = lambda *_: set()
 
     @property
     def __name__(self) -> str:
@@ -147,6 +149,11 @@ class StepRequest:
         self.had_undo = False
 
     @property
+    def arguments(self) -> object:
+        """The positional and the named arguments."""
+        return (self.args, self.what.kwargs) if isinstance(self.what, Do) else ()
+
+    @property
     def lost_undo(self) -> str:
         """A message if the step began with an undo that the code no longer has, else an empty string."""
         if self.had_undo and isinstance(self.what, Do) and self.what.undo is None:
@@ -179,6 +186,8 @@ class Replay:
         """False once the function has got a migrated value, from which its recorded steps' arguments may derive."""
         self.changed_steps: list[str] = []
         """The recorded steps that have had other arguments since then."""
+        self.varying_fields: set[str] = set()
+        """The fields of the input and of recorded results that have another value at each replay."""
         self.answer_types: dict[str, bytes] = {}
         self.misfit = ""
         self.is_over = False
@@ -191,11 +200,16 @@ class Replay:
         self._turns = WorkflowEventLoop()
         self._main: asyncio.Task[Any] | None = None
         self._waits_for = 0
+        self._second: Replay | None = None
+        self._unchecked: list[Entry] | None = []
+        """The entries that `_second` has not had yet, or None once it is known that none is needed."""
 
     def take(self, entry: Entry) -> None:
         """Feed the next journal entry to the function and resume it. The first entry starts it."""
         if self.misfit:
             return
+        if self._unchecked is not None:
+            self._unchecked.append(entry)
         if entry.what in (What.BEGUN, What.COMPENSATING) and entry.value != UNDO_KEYS:
             self.has_undo_keys = False
         match entry.what:
@@ -263,6 +277,31 @@ class Replay:
         self._fail(why)
         self._go_on()
 
+    def check_new_steps(self) -> None:
+        """Fail if the function has put a value of `varying_fields` into a step that is about to run.
+
+        A second replay shows that. An object that merely has such a field passes, since its step may not read it.
+        """
+        if self._main is not None and not self.varying_fields:
+            # Later entries come from today's code.
+            self._unchecked = None
+        if self._unchecked is None or not self.new or self.is_over or self.cancelled:
+            return
+        second = self._second = self._second or Replay(self._id, self._workflow)
+        for entry in self._unchecked:
+            second.take(entry)
+        self._unchecked.clear()
+        for ask in self.new:
+            if isinstance(ask.what, Do) and ask.ended is None and not ask.is_delegated:
+                other = second.asked.get(ask.name)
+                if other is None or self._workflow.differences(ask.arguments, other.arguments) - self.varying_fields:
+                    fields = ", ".join(sorted(self.varying_fields))
+                    advice = "Declare a constant default, or a deterministic `upgrade`, and retry."
+                    self.fail(
+                        f"Step {ask.name} would differ at each replay: the run has stored no {fields}. {advice}"
+                    )
+                    return
+
     def misread(self, why: str) -> WorkflowUsageError:
         """Return an error to raise inside the function. The run is stuck even if the function catches it."""
         self._fail(why)
@@ -274,11 +313,13 @@ class Replay:
             self._is_closed = True
             with suppress(UnavailableInWorkflow, SystemExit):
                 self._turns.close()
+            if self._second is not None:
+                self._second.discard()
 
     def discard(self) -> None:
         """Close, and drop the steps. They may refer to this replay, so only the garbage collector would free it."""
         self.close()
-        self.asked, self.new, self._main = {}, [], None
+        self.asked, self.new, self._main, self._unchecked = {}, [], None, None
 
     def take_new(self) -> list[StepRequest]:
         """Return and clear `new`. A wait takes an early answer as it begins, so these are in order of arrival."""
