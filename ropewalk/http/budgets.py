@@ -128,10 +128,11 @@ def hold_bytes(scope: Scope, size: int, *, has_effect: bool = False) -> None:
 class Claim:
     """One open request's part of its caller's budget."""
 
-    __slots__ = ("_accounts", "_budgets", "_results", "_size")
+    __slots__ = ("_accounts", "_budgets", "_reserved", "_results", "_size")
 
     def __init__(self, budgets: Budgets, path: _Path) -> None:
         self._budgets, self._size, known = budgets, 0, budgets.accounts
+        self._reserved = 0
         self._results: Sequence[_SharedResult] = ()
         self._accounts: list[_Account] = []
         for name, share in path:
@@ -194,6 +195,13 @@ class Claim:
             for result in self._results:
                 result.account.size += result.size
 
+    def reserve(self, size: int) -> None:
+        """Count a body from now until `send` has sent it, so that the next request's check sees it."""
+        if size > UNCOUNTED_BYTES:
+            self._reserved += size
+            self._size += size
+            self._charge(size)
+
     async def send(self, send: Send, message: Message) -> None:
         """Send an ASGI message, and count its body until the connection has taken it."""
         if len(body := message.get("body", b"")) <= UNCOUNTED_BYTES:
@@ -201,14 +209,15 @@ class Claim:
             return
         self._charge(uncounted := max(0, len(body) - self._size))
         self._size += uncounted
+        released, self._reserved = uncounted + self._reserved, 0
         try:
             for start in range(0, len(body), _PIECE_BYTES):
                 await send({**message, "body": body[start : start + _PIECE_BYTES], "more_body": True})
             # A server waits for room before a write, not after it.
             await send({**message, "body": b""})
         finally:
-            self._size -= uncounted
-            self._charge(-uncounted)
+            self._size -= released
+            self._charge(-released)
 
     def close(self) -> None:
         """Release everything. Later calls do nothing."""

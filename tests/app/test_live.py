@@ -46,6 +46,7 @@ def store(factor=1):
         "count": lambda _: [len(items)],
         "chained": lambda n: [int(n in items and items[n].shelf in items)],
         "many": lambda n: [each for each in range(n) if each in items],
+        "large": lambda n: [10**18 + n] * 60_000,
         "inverse": lambda n: [100 // items[n].price],
     }
 
@@ -150,6 +151,25 @@ def test_watchers_share_a_run_unless_their_callers_differ_and_a_slow_one_gets_th
             assert ([await anext(each) for each in watchers], s.runs.total()) == ([[4], [4]], 4)
             watchers = [s.me.using(caller=Caller(name)).watch() for name in ("ada", "ben")]
             assert [await anext(each) for each in watchers] == ["ada", "ben"]
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("is_behind", [False, True], ids=["a new feed", "a feed that is behind"])
+def test_large_first_results_are_passed_on_before_many_more_are_computed(is_behind):
+    async def runs_before_result(s, n):
+        assert (await anext(s.view.watch("large", n)))[0] == 10**18 + n
+        return s.runs.total()
+
+    async def main():
+        async with opened(store(), "embedded") as s:
+            if is_behind:
+                assert await anext(other := s.view.watch("count")) == [0]
+                for id_ in range(3):
+                    await s.put.call(id_)
+            runs = sorted(await asyncio.gather(*(runs_before_result(s, n) for n in range(40))))
+            assert max(count - taken for taken, count in enumerate(runs)) < 20
+            assert not is_behind or await anext(other) == [3]
 
     run_virtual(main())
 

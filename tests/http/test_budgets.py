@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 import resource
+import signal
 import socket
 import subprocess
 import sys
@@ -95,6 +96,18 @@ def test_a_claim_that_is_closed_during_a_write_leaves_no_bytes():
     assert {each.size for each in budgets.accounts.values()} == {0}
 
 
+def test_a_reserved_body_counts_once_until_it_is_sent():
+    async def send(_):
+        sizes.update(each.size for each in budgets.accounts.values())
+
+    budgets, sizes = Budgets(), set()
+    claim = admit({BUDGETS: budgets}, None)
+    claim.reserve(100_000)
+    for body in b":", bytes(100_000):
+        asyncio.run(claim.send(send, {"body": body}))
+    assert (sizes, {each.size for each in budgets.accounts.values()}) == ({100_000}, {0})
+
+
 @pytest.mark.parametrize("value", ["0", "101", "50%", "-1"])
 def test_an_invalid_setting_is_refused(monkeypatch, value):
     monkeypatch.setenv("ROPEWALK_LIMITED_PERCENT", value)
@@ -134,7 +147,7 @@ class Served:
         return f"{method.upper()} {target} HTTP/1.1\r\n{own}{length}{headers}\r\n".encode() + body
 
     @contextmanager
-    def flooded(self, requests):
+    def flooded(self, requests, *, at_once=False):
         """Send each request on its own connection, and read nothing. Afterwards the budget must be free again."""
         with ExitStack() as stack:
             lines = []
@@ -144,7 +157,13 @@ class Served:
                 line.settimeout(60)
                 with suppress(ConnectionError):
                     line.connect(("127.0.0.1", self.port))
-                    line.sendall(request)
+                    line.sendall(request[:-1] if at_once else request)
+            if at_once:
+                self.ask("/health", "")
+                self.process.send_signal(signal.SIGSTOP)
+                for line, request in zip(lines, requests, strict=True):
+                    line.sendall(request[-1:])
+                self.process.send_signal(signal.SIGCONT)
             # A request is counted one turn of the node's event loop after it has arrived.
             self.ask("/health", "")
             yield lines
@@ -221,8 +240,10 @@ def test_a_greedy_caller_stays_within_a_cap_on_memory(tmp_path, monkeypatch, cap
             "bodies": [node.request("POST", "/commands/echo", body=b" " * 1_000_000)[:-1]] * 300,
             "replies": [post("/commands/-/batch", [{"name": "echo", "arguments": large}] * 128)] * 3,
         }
+        for name in "answers", "live results", "one live result":
+            floods[f"{name} at once"] = floods[name]
         for name, requests in floods.items():
-            with node.flooded(requests) as lines:
+            with node.flooded(requests, at_once=name.endswith("at once")) as lines:
                 answered(lines[-1:] if name == "bodies" else lines)
                 if name == "growing results":
                     assert node.ask("/commands/pad", node.admin, large | {"size": 4_000_000})[0] == 200

@@ -129,8 +129,10 @@ class _EventStream(Response):
 
 
 def _hold(scope: Scope, body: bytes) -> None:
-    if CLAIM in scope:
-        scope[CLAIM].hold_result((scope["path"], scope["query_string"]), len(body))
+    """Count the shared result, and this stream's copy of it until that is sent."""
+    if (claim := scope.get(CLAIM)) is not None:
+        claim.hold_result((scope["path"], scope["query_string"]), len(body))
+        claim.reserve(len(body))
 
 
 def _data(json: bytes) -> bytes:

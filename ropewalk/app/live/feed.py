@@ -175,13 +175,20 @@ class _Feed:
                     ticks_s = began_s + LIVE_CLOCK_S
                     self.runs.invalidate([CLOCK])
                 stale = sorted(self.runs.stale - self._running)
-                await self._run_all(deque(stale), tasks)
-                if not self._is_partitioned:
-                    self.runs.admit(self._cursors[self._number].position)
+                await self._run_all(deque(filter(self._is_due, stale)), tasks)
+                self._admit()
                 # Commands keep at least half of the time, and writes that nobody watches are examined in bulk.
                 await asyncio.sleep(max(LIVE_PAUSE_S, now_s() - began_s) if stale else 2 * LIVE_PAUSE_S)
                 self._start_polls(tasks)
                 await self.has_work.wait()
+
+    def _is_due(self, query: bytes) -> bool:
+        """Return False while no watcher could take the result, which would then count in no budget."""
+        return self._is_partitioned or self.runs.has_taker(query, self._cursors[self._number].position)
+
+    def _admit(self) -> None:
+        if not self._is_partitioned:
+            self.runs.admit(self._cursors[self._number].position)
 
     async def _run_all(self, queries: deque[bytes], tasks: Tasks) -> None:
         async def run_next() -> None:
@@ -194,6 +201,7 @@ class _Feed:
             for slow in (await asyncio.wait(runs, timeout=_SLOW_RUN_S if self._is_partitioned else None))[1]:
                 slow.add_done_callback(lambda _: self.has_work.set())
             if queries and self._new_bytes >= _BURST_BYTES:
+                self._admit()
                 await asyncio.sleep(LIVE_PAUSE_S)
                 self._new_bytes = 0
 

@@ -67,6 +67,11 @@ class SharedRuns:
         """Return True if a query's last run has read another partition."""
         return self._index.has_key(partition_tag(other))
 
+    def has_taker(self, query: bytes, through: int) -> bool:
+        """Return True if a query has a watcher, or one that `admit` would accept at this position."""
+        run = self.queries[query]
+        return bool(run.watchers) or any(position <= through for position in run.joining.values())
+
     def publish(self, query: bytes, answer: bytes, token: str) -> None:
         """Keep the machine's answer to a run, and pass its reply on if that has changed."""
         if (run := self.queries.get(query)) is None:
