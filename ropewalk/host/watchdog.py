@@ -4,8 +4,8 @@
 
 One thread watches all functions of the process. The main thread is interrupted by a signal, which also ends a sleep,
 a blocking call and a regular expression's match. Another thread gets an asynchronous exception at its next bytecode.
-Neither is raised inside a `protected` module, whose state other functions share, nor in a callback of the garbage
-collector, which would swallow the exception.
+Neither is raised inside a `protected` module, whose state other functions share. A finalizer or a callback of the
+garbage collector, which would swallow the exception, gets a grace period.
 
 Promise:    `Interrupted` is raised only inside `run`; a function that exceeds its limit never returns a result.
 Not given:  interrupting native code that doesn't check for signals, or a loop that catches every BaseException.
@@ -47,7 +47,10 @@ _UNWIND_S: Final = 0.1
 """Time for an interrupted function's `finally` blocks, before it is interrupted again."""
 
 _FINALIZE_S: Final = 1.0
-"""Time after the limit for which no `__del__` is interrupted. It may be closing another function's resource."""
+"""Grace period for a `__del__`, which may be closing another function's resource, and for the collector's callbacks.
+
+It is bounded since a callback is known only by its code, which all functions with the same decorator share.
+"""
 
 _SIGNAL: Final = signal.SIGVTALRM
 """Programs and test runners use SIGALRM, and profilers SIGPROF."""
@@ -83,6 +86,7 @@ class Watch(msgspec.Struct, eq=False):
     took_s: float = 0.0
     _began_s: float = msgspec.field(default_factory=monotonic)
     _spared_until_s: float = 0.0
+    _finalizing_since_s: float = inf
     _stacks_logged: int = 0
     _has_signal: bool = False
 
@@ -141,10 +145,10 @@ class Watch(msgspec.Struct, eq=False):
     def _may_interrupt(self, frame: FrameType | None) -> bool:
         frames = _frames_of_work(frame)
         codes = [each.f_code for each in frames]
-        if any(_code_of(callback) in codes for callback in gc.callbacks):
-            return False
-        if monotonic() < self._began_s + self.limit_s + _FINALIZE_S and any(c.co_name == "__del__" for c in codes):
-            return False
+        if any(each.co_name == "__del__" for each in codes) or any(_code_of(each) in codes for each in gc.callbacks):
+            self._finalizing_since_s = min(self._finalizing_since_s, now_s := monotonic())
+            if now_s < self._finalizing_since_s + _FINALIZE_S:
+                return False
         names = [f"{each.f_globals.get('__name__')}.{each.f_code.co_qualname}" for each in frames]
         protected = (__name__, *_ALWAYS_PROTECTED, *self.protected)
         return bool(names) and not any(each.startswith(protected) for each in names)

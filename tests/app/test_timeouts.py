@@ -152,8 +152,9 @@ class Lingering:
     [lambda it: it, lambda it: it.__call__, lambda it: lambda *_: it(), partial],
     ids=["object", "method", "function", "partial"],
 )
-def test_a_callback_of_the_garbage_collector_runs_to_its_end(callback_of, is_in_thread):
+def test_a_callback_of_the_garbage_collector_runs_to_its_end(callback_of, is_in_thread, monkeypatch):
     lingering = Lingering()
+    monkeypatch.setattr(watchdog, "_FINALIZE_S", 3600)
     gc.callbacks.append(callback := callback_of(lingering))
     try:
         lingering.interrupt_loop_after(partial(gc.collect, 0), is_in_thread)
@@ -182,6 +183,27 @@ def test_an_endless_finalizer_is_interrupted(monkeypatch):
 
     monkeypatch.setattr(watchdog, "_FINALIZE_S", 0.05)
     check_interrupted(lambda _: bool(Resource()))
+
+
+def test_a_function_with_the_decorator_of_a_collectors_callback_is_interrupted(monkeypatch):
+    def decorated(function):
+        return lambda *arguments: function(*arguments)
+
+    def long_loop(_):
+        ends_s = time.monotonic() + 30
+        while time.monotonic() < ends_s:
+            pass
+        ended.append(True)
+
+    ended = []
+    monkeypatch.setattr(watchdog, "_FINALIZE_S", 0.05)
+    gc.callbacks.append(callback := decorated(lambda *_: None))
+    try:
+        with pytest.raises(Interrupted):
+            Watch("work", 0.05).run(decorated(long_loop), None)
+    finally:
+        gc.callbacks.remove(callback)
+    assert not ended
 
 
 def test_the_default_limits_apply_only_with_several_nodes(monkeypatch):
