@@ -21,6 +21,7 @@ from nats.aio.subscription import Subscription
 from nats.errors import (
     ConnectionClosedError,
     Error,
+    FlushTimeoutError,
     MaxPayloadError,
     NoRespondersError,
     NoServersError,
@@ -66,7 +67,7 @@ _CERTIFICATE_ALERTS: Final = (
 """OpenSSL's names of the alerts with which a server rejects a client's certificate."""
 
 _API_TRIES: Final = 5
-"""The maximum attempts at a JetStream request whose connection keeps getting lost."""
+"""The maximum attempts at a JetStream request or a subscription whose connection keeps getting lost."""
 
 _READY_S: Final = 0.5
 """How long a server may take to show that it is ready."""
@@ -197,10 +198,7 @@ class Connection:
             async with AsyncExitStack() as undoing:
                 subscription = await client.subscribe(subject, cb=callback)
                 undoing.push_async_callback(subscription.unsubscribe)
-                with heeding_cancellation():
-                    # Twice: nats.py may send a flush's PING ahead of the commands in its buffer.
-                    await client.flush()
-                    await client.flush()
+                await self._flush()
                 if client.subscriptions_refused > refused:
                     raise NotAccepted(
                         f"NATS refused to subscribe to {subject}. Increase max_subscriptions for this account."
@@ -209,6 +207,20 @@ class Connection:
         except Error as error:
             raise NotAccepted(f"Can't subscribe to {subject} at NATS. {_reason(error)}") from error
         return subscription
+
+    async def _flush(self) -> None:
+        """Wait until the server has all subscriptions. A reconnection repeats them, but drops a flush's PING."""
+        for left in reversed(range(_API_TRIES)):
+            connections = self.client.stats["reconnects"]
+            try:
+                with heeding_cancellation():
+                    # Twice: nats.py may send a flush's PING ahead of the commands in its buffer.
+                    await self.client.flush()
+                    await self.client.flush()
+                break
+            except FlushTimeoutError:
+                if not left or self.client.stats["reconnects"] == connections:
+                    raise
 
     async def close(self) -> None:
         """Close the connection, even if its server has just disappeared."""

@@ -4,7 +4,7 @@ import asyncio
 import json
 import logging
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -198,6 +198,36 @@ def test_it_connects_again_after_an_error_of_the_server(tmp_path: Path, caplog: 
     with configured(tmp_path, account_with("max_payload: 64KB")) as server:
         asyncio.run(main(server.addresses[0]))
     assert "maximum payload violation" in caplog.text.lower()
+
+
+@pytest.mark.parametrize("reconnects", [True, False])
+def test_a_subscription_whose_confirmation_is_lost_fails_unless_the_client_has_reconnected(
+    reconnects: bool, one_server: LocalServers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def main() -> None:
+        servers, received = [f"nats://{one_server.addresses[0]}"], asyncio.Queue()
+        connection = await connect(servers, name="returning", timeout_s=60)
+        client = connection.client
+        client._ping_interval_task.cancel()
+
+        async def lose_ping(pong: asyncio.Future[bool]) -> None:
+            monkeypatch.undo()
+            client._pongs.append(pong)
+            if reconnects:
+                await client.force_reconnect()
+
+        monkeypatch.setattr(client, "_send_ping", lose_ping)
+        async with asyncio.timeout(60), AsyncExitStack() as stack:
+            stack.push_async_callback(connection.close)
+            if reconnects:
+                await connection.subscribe("news", received.put)
+                await client.publish("news", b"hello")
+                assert (await received.get()).data == b"hello"
+            else:
+                with pytest.raises(NotAccepted, match="No answer came in time"):
+                    await connection.subscribe("news", received.put)
+
+    asyncio.run(main())
 
 
 def test_a_refused_subscription_names_the_limit_and_costs_no_other(tmp_path: Path) -> None:
