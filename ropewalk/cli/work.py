@@ -52,6 +52,7 @@ def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[s
 
     MODULE:APP is the app that the nodes at --url serve, for example mail:app. Its jobs' calls of commands and queries
     go to the same nodes. On SIGTERM or Ctrl-C, running jobs get 20 seconds to finish, and the rest are handed back.
+    Workflow steps are cancelled at once, and run again elsewhere.
     """
     found_service(name, "MODULE:APP")
     if (app := app_named(name)) is None or not app.code.queued:
