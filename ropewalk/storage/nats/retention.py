@@ -89,14 +89,14 @@ class Members:
 
         await connection.client.subscribe(self._full_subject, cb=note)
 
-    async def hold(self, log: str, through: Position) -> None:
-        """Record that this member needs a log's records after `through`.
+    async def hold(self, log: str, through: Position) -> int:
+        """Record that this member needs a log's records after `through`, and return the message's sequence number.
 
-        Full storage is not an error: `repeat_holds` retries later. If the others trim the log meanwhile, this member
-        copies a snapshot.
+        Full storage is not an error: the number is 0, and `repeat_holds` retries later. If the others trim the log
+        meanwhile, this member copies a snapshot.
         """
         async with self._holding[log]:
-            await self._store(log, through)
+            return await self._store(log, through)
 
     async def repeat_holds(self) -> None:
         """Retry storing the retention positions that were refused."""
@@ -105,7 +105,7 @@ class Members:
                 if log in self._unstored:
                     await self._store(log, self._unstored[log])
 
-    async def _store(self, log: str, through: Position) -> None:
+    async def _store(self, log: str, through: Position) -> int:
         connection = await self._connected()
         await self._create(connection)
         said = msgspec.json.encode(_Needs(through, time.time()))
@@ -117,19 +117,19 @@ class Members:
                     f"NATS does not keep what this node needs of {log}: {error.description} ({error.err_code})"
                 )
             self._unstored[log] = through
-        else:
-            self._unstored.pop(log, None)
+            return 0
+        self._unstored.pop(log, None)
+        return int(answer["seq"])
 
     async def release(self, log: str, through: Position) -> Position:
         """Release this member's hold on a log up to `through`, and return how far it can be trimmed."""
-        await self.hold(log, through)
+        sequence = await self.hold(log, through)
         connection, now_s = await self._connected(), time.time()
         if self._capacity.is_refusing:
             with suppress(Error):
                 await connection.client.publish(self._full_subject, self._member.encode())
-        needs = {
-            each: await self._needs(connection, f"{self._subject}.{log}.{each}") for each in await self.others(log)
-        }
+        others = await self.others(log, at_least=sequence)
+        needs = {each: await self._needs(connection, f"{self._subject}.{log}.{each}") for each in others}
         holds = {member: each.through for member, each in needs.items() if each.said_s > now_s - _GONE_S}
         if self._capacity.nearly_full.is_set():
             asked = await asyncio.gather(
@@ -197,15 +197,21 @@ class Members:
         needs_fallback = len(kept) < SNAPSHOTS_KEPT and not self._capacity.full.is_set()
         return START if needs_fallback else min(kept, default=START)
 
-    async def others(self, log: str) -> list[str]:
-        """Return the names of the other members that have recorded a retention position for a log."""
+    async def others(self, log: str, *, at_least: int = 0) -> list[str]:
+        """Return the names of the other members that have recorded a retention position for a log.
+
+        Raises NotAccepted unless the answer includes the sequence number `at_least`.
+        """
         connection = await self._connected()
         await self._create(connection)
-        members = [subject.rpartition(".")[2] for subject in await self._subjects(connection, log)]
+        members = [subject.rpartition(".")[2] for subject in await self._subjects(connection, log, at_least)]
         return [member for member in members if member != self._member]
 
-    async def _subjects(self, connection: Connection, log: str) -> list[str]:
+    async def _subjects(self, connection: Connection, log: str, at_least: int = 0) -> list[str]:
         told = await connection.api(f"STREAM.INFO.{self._stream}", {"subjects_filter": f"{self._subject}.{log}.*"})
+        # While a stream has no leader, any of its replicas may answer.
+        if told["state"]["last_seq"] < at_least:
+            raise NotAccepted(f"NATS answered for {self._stream} from a replica that is behind.", retry_after_s=0.1)
         return sorted(told["state"].get("subjects") or {})
 
     async def _needs(self, connection: Connection, subject: str) -> _Needs:

@@ -523,3 +523,32 @@ def test_a_start_waits_until_the_servers_know_a_new_stream() -> None:
     assert run_virtual(main(3)) == 3
     with pytest.raises(Refused, match="stream not found"):
         run_virtual(main(1_000_000))
+
+
+def test_nothing_is_trimmed_by_a_list_of_members_from_a_replica_that_is_behind(
+    one_server: LocalServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    api, first_answers = Connection.api, {}
+
+    async def api_behind(self: Connection, verb: str, body: Any = None, **options: Any) -> Mapping[str, Any]:
+        answer = await api(self, verb, body, **options)
+        if body and "subjects_filter" in body:
+            return first_answers.setdefault(body["subjects_filter"], answer)
+        return answer
+
+    async def main() -> None:
+        urls, service = [f"nats://{one_server.addresses[0]}"], f"behind{next(NUMBERS)}"
+        engines = [NatsEngine(urls, tmp_path / name, replicas=1, streams=1) for name in ("one", "other")]
+        monkeypatch.setattr(Connection, "api", api_behind)
+        try:
+            one, other = [(await each.open(service, 0)).log for each in engines]
+            for _ in range(4):
+                await one.append(b"record")
+            with pytest.raises(NotAccepted, match="replica that is behind"):
+                await one.trim(through=Position(3))
+            assert len(await other.read(after=START, limit=9)) == 4
+        finally:
+            for each in engines:
+                await each.close()
+
+    asyncio.run(main())
