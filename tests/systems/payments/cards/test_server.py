@@ -19,13 +19,13 @@ from ropewalk.systems.payments.cards.codec import Codec, Fields
 from ropewalk.systems.payments.cards.commands import Answer, Origin, Reverse, encode_command
 from ropewalk.systems.payments.cards.framing import Frames, framed
 from ropewalk.systems.payments.cards.issuers import Desk, Issuers
-from ropewalk.systems.payments.cards.limits import IN_FLIGHT_MAX
+from ropewalk.systems.payments.cards.limits import IN_FLIGHT_MAX, UNREAD_BYTES_MAX
 from ropewalk.systems.payments.cards.reasons import Reason
 from ropewalk.systems.payments.cards.server import Connection, Host, Terms, serving_cards
 from ropewalk.systems.payments.cards.specification import Encoding, Framing, load_specification
 from tests.systems.payments.cards.bank import KEY
 from tests.systems.payments.cards.served import card_port, management, message, naming, service
-from tests.waiting import Wait, until
+from tests.waiting import LIMIT_S, Wait, until
 
 ASCII = load_specification("1987-ascii")
 CODEC = Codec(ASCII)
@@ -170,25 +170,32 @@ def test_connections_sign_on_and_off_and_are_told_that_we_are_here() -> None:
     assert asyncio.run(main()) == ["00", "00", "00", "00", "58", "00", "40", "00", "00", "40"]
 
 
-@pytest.mark.slow
-def test_who_does_not_fetch_answers_is_read_no_further_and_others_go_on() -> None:
+@pytest.fixture
+def accepted(monkeypatch):
+    """The server's transports. Their send buffers are small: the kernel's default holds 70,000 unread answers."""
+    transports, made = [], Connection.connection_made
+
+    def connection_made(self, transport):
+        transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4_096)
+        transports.append(transport)
+        made(self, transport)
+
+    monkeypatch.setattr(Connection, "connection_made", connection_made)
+    return transports
+
+
+def test_who_does_not_fetch_answers_is_read_no_further_and_others_go_on(accepted) -> None:
     async def main() -> None:
-        async with (
-            card_port() as (_, address),
-            connected_cards(*address, ASCII) as other,
-            wire(address) as (_, writer),
-        ):
+        async with card_port() as (_, address), wire(address) as (_, writer):
             echo = framed(CODEC.pack(management("301")), ASCII.framing)
-            writer.transport.set_write_buffer_limits(high=0)
             writer.write(echo * (FLOOD_BYTES // len(echo)))
-            left, before = writer.transport.get_write_buffer_size(), 0
-            while left != before:
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(writer.drain(), 0.5)
-                left, before = writer.transport.get_write_buffer_size(), left
-            assert left > 0
-            assert (await other.ask(message("0100", 0, 1)))["39"] == "00"
-            writer.transport.abort()
+            [flooded] = await until(lambda: accepted)
+            await until(lambda: flooded.get_write_buffer_size() > UNREAD_BYTES_MAX)
+            unread = flooded.get_write_buffer_size()
+            async with connected_cards(*address, ASCII) as other:
+                assert (await other.ask(message("0100", 0, 1)))["39"] == "00"
+            assert flooded.get_write_buffer_size() <= unread
+            assert not flooded.is_reading()
 
     asyncio.run(main())
 
@@ -241,6 +248,7 @@ def test_retrying_on_a_closed_connection_lets_other_tasks_run() -> None:
     asyncio.run(main())
 
 
+@pytest.mark.usefixtures("accepted")
 def test_who_fetches_no_answers_for_too_long_is_cut_off() -> None:
     async def main() -> None:
         async with card_port(idle_s=0.3, connections_max=1) as (_, address), wire(address) as (_, writer):
@@ -248,7 +256,7 @@ def test_who_fetches_no_answers_for_too_long_is_cut_off() -> None:
             writer.write(echo * (FLOOD_BYTES // len(echo)))
             try:
                 with pytest.raises(ConnectionError):
-                    await asyncio.wait_for(writer.drain(), 10)
+                    await asyncio.wait_for(writer.drain(), LIMIT_S)
             finally:
                 writer.transport.abort()
             wait = Wait()
