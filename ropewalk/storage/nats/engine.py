@@ -224,8 +224,8 @@ class NatsEngine:
         if archive is not None and oldest > START:
             # Nodes of release 0.2.0 know of no checkpoints, but they respect this hold.
             oldest = min(oldest, (await _patiently(archive.catalog)).trim_limit)
-        await _patiently(partial(self._members.hold, names.stream, oldest))
-        members = await _patiently(partial(self._members.others, names.stream))
+        sequence = await _patiently(partial(self._members.hold, names.stream, oldest))
+        members = await _patiently(partial(self._members.others, names.stream, at_least=sequence))
         self._first_start.report(service, members)
         others = [RemoteSnapshots(self.switchboard, f"{names.stream}/{each}") for each in members]
         capacity = self._capacity

@@ -525,15 +525,16 @@ def test_a_start_waits_until_the_servers_know_a_new_stream() -> None:
         run_virtual(main(1_000_000))
 
 
-def test_nothing_is_trimmed_by_a_list_of_members_from_a_replica_that_is_behind(
+def test_neither_a_start_nor_a_trim_trusts_a_list_of_members_from_a_replica_that_is_behind(
     one_server: LocalServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    api, first_answers = Connection.api, {}
+    api, answers, stale = Connection.api, [], []
 
     async def api_behind(self: Connection, verb: str, body: Any = None, **options: Any) -> Mapping[str, Any]:
         answer = await api(self, verb, body, **options)
         if body and "subjects_filter" in body:
-            return first_answers.setdefault(body["subjects_filter"], answer)
+            answers.append(answer)
+            return stale.pop() if stale else answer
         return answer
 
     async def main() -> None:
@@ -541,7 +542,12 @@ def test_nothing_is_trimmed_by_a_list_of_members_from_a_replica_that_is_behind(
         engines = [NatsEngine(urls, tmp_path / name, replicas=1, streams=1) for name in ("one", "other")]
         monkeypatch.setattr(Connection, "api", api_behind)
         try:
-            one, other = [(await each.open(service, 0)).log for each in engines]
+            one = (await engines[0].open(service, 0)).log
+            stale.append({"state": {"last_seq": 0}})
+            opened = await engines[1].open(service, 0)
+            other = opened.log
+            assert (len(opened.others), stale) == (1, [])
+            stale.append(answers[0])
             for _ in range(4):
                 await one.append(b"record")
             with pytest.raises(NotAccepted, match="replica that is behind"):
