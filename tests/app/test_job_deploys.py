@@ -1,7 +1,7 @@
 """A deploy that can't run the waiting jobs is refused before it changes anything."""
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, make_dataclass
 from datetime import timedelta
 
 import pytest
@@ -59,6 +59,23 @@ def test_a_start_is_refused_while_jobs_wait_that_the_code_cannot_run(tmp_path, o
             return await client.await_end(node, run.id, wait_s=120)
 
     assert asyncio.run(dropped()).state == "cancelled"
+
+
+def test_a_missing_migration_is_suggested_before_giving_up_the_jobs_with_its_rows():
+    def mail(field, **migration):
+        app, row = App("mail"), make_dataclass("Address", [("id", str), (field, str)])
+        app.table(row, **migration)
+
+        def send(to: row) -> None: ...
+
+        return app, app.job(send), row
+
+    app, send, row = mail("town")
+    with app.test(work=False) as test:
+        send.start_sync(row("ada", "Bath"))
+        with pytest.raises(Rejected, match=r"job send wait.* If Address has changed, add its migration.* dropped="):
+            test.restart(mail("city")[0])
+        test.restart(mail("city", renamed={"town": "city"})[0])
 
 
 def test_a_test_deploys_as_a_node_does_and_too_many_jobs_to_check_are_refused():

@@ -252,6 +252,8 @@ def _problems(
     advice = (
         f"Keep the old function until they have ended, and give the new one another name. {discard} in its place."
     )
+    if tables := " or ".join(function.arguments.rows.tables):
+        advice = f"If {tables} has changed, add its migration, which converts these runs too. Otherwise: {advice}"
     return [f"{function.line}: {waiting}, and may no longer fit. {misfit} {advice}"]
 
 
