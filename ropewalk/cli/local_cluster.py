@@ -77,7 +77,8 @@ class LocalCluster:
         """
 
         async def compared() -> bool | None:
-            partitions = (await self._ask("/cluster/replicas"))["partitions"]
+            # The digests of large states take long, and each abandoned request would go on computing its own.
+            partitions = (await self._ask("/cluster/replicas", timeout_s=_BACK_S))["partitions"]
             replicas = min(REPLICAS, len(self.names))
             if any(len(each["digests"]) < replicas or (reads_logs and each["unread"]) for each in partitions):
                 return None
@@ -93,13 +94,14 @@ class LocalCluster:
 
         await soon(are_back)
 
-    async def _ask(self, path: str, body: object = None) -> Any:
+    async def _ask(self, path: str, body: object = None, *, timeout_s: float = _ANSWER_S) -> Any:
         """GET a path from each node in turn, or POST `body`, and return the first successful JSON response."""
+        method = "GET" if body is None else "POST"
 
         async def answer() -> Any:
             for url in self.urls:
                 with suppress(httpx.TransportError):
-                    answer = await self._http.request("GET" if body is None else "POST", f"{url}{path}", json=body)
+                    answer = await self._http.request(method, f"{url}{path}", json=body, timeout=timeout_s)
                     if answer.is_success:
                         return answer.json()
             return None

@@ -8,7 +8,9 @@ from typing import Literal
 import pytest
 
 from ropewalk.core.chain import Position
+from ropewalk.core.machine import NO_ID, Request
 from ropewalk.errors import NotAccepted
+from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.node import open_node
 from ropewalk.storage.log import LogRecord
 from ropewalk.storage.shared_memory import SharedMemory
@@ -69,7 +71,7 @@ class Simulation:
     async def run(self) -> Ran:
         transfers = TransfersOnNodes(1, coordinators=1)
         async with self.node:
-            await self.node.enter_async_context(open_node(transfers.service, self.shared.engine()))
+            self.opened = await self.node.enter_async_context(open_node(transfers.service, self.shared.engine()))
             return await run_on_nodes(
                 transfers.service,
                 transfers,
@@ -98,6 +100,23 @@ def test_clients_ask_again_after_a_fault_that_outlasts_them() -> None:
 
     assert ran(lambda simulation: simulation.have_asked.wait()).promises[Promise.BACK] is State.HELD
     assert ran(end_for_good).promises[Promise.BACK] is State.BROKEN
+
+
+@pytest.mark.parametrize(("writes", "state"), [(False, State.HELD), (True, State.BROKEN)])
+def test_a_service_is_at_rest_despite_strong_reads_but_not_despite_commands(writes, state) -> None:
+    async def poll(simulation):
+        bank = simulation.opened.partitions[0]
+        commands = (each for log, each in TransfersOnNodes(1, coordinators=1).opening() if log == "bank/0")
+        command = next(commands).command
+        while True:
+            await asyncio.sleep(1.5)
+            await (bank.submit([Request(NO_ID, command)]) if writes else bank.position())
+
+    async def begin(simulation):
+        await simulation.have_asked.wait()
+        await simulation.node.enter_async_context(background_tasks(poll(simulation)))
+
+    assert ran(begin).promises[Promise.BACK] is state
 
 
 def test_ctrl_c_in_a_fault_breaks_no_promise_and_leaves_one_unknown() -> None:

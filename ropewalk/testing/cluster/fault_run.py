@@ -28,11 +28,12 @@ import httpx
 import msgspec
 
 from ropewalk.core.chain import START, Position
-from ropewalk.core.codec import encode_value
+from ropewalk.core.codec import VERSION_MAX, Kind, decode_record, encode_value
 from ropewalk.core.machine import Machine
+from ropewalk.core.mailbox import Result
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.core.vector_clock import VectorClock
-from ropewalk.errors import Bug, Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
+from ropewalk.errors import Bug, Damaged, Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.operations import BYTES, DEADLINE, TOKEN
@@ -617,11 +618,13 @@ class _Run:
         """Read all logs until they stop growing. Return False if an app goes on working, as with retries of jobs.
 
         Read errors are retried: a log may be unreadable for some seconds after a fault that Ctrl-C interrupted.
+        A service is also at rest if only empty records come, as they do for the Strong reads of idle subscriptions.
         """
         unread: RopewalkError | None = None
-        is_idle = self.app is None
+        is_idle, was_quiet = self.app is None, False
         for attempt in range(_RESTS_MAX + (_CUTS_MAX if self.app else 0)):
             news, unread = 0, None
+            known = [(each, len(each)) for each in self._payloads.values()]
             for name, storage in self._storages.items():
                 try:
                     news += await _read_on(storage.log, self._payloads[name])
@@ -632,6 +635,13 @@ class _Run:
             # Even without a pause, a pass that finds nothing new ends at a consistent cut.
             if not news and unread is None and (is_idle or attempt >= _RESTS_MAX):
                 return attempt < _RESTS_MAX
+            is_quiet = unread is None and all(_is_empty(new) for each, count in known for new in each[count:])
+            if is_quiet and was_quiet and self.app is None:
+                # The cut is the pass before: one of these records may have fired a timer whose message is in transit.
+                for each, count in known:
+                    del each[count:]
+                return True
+            was_quiet = is_quiet
             if attempt < _RESTS_MAX:
                 is_idle = self.app is None or await self.app.is_idle(self._engine.switchboard)
                 await asyncio.sleep(_REST_S)
@@ -645,6 +655,15 @@ class _Subscriptions:
 
     def __init__(self, services: Sequence[Service]) -> None:
         self.subscriptions = subscriptions_among(services)
+
+
+def _is_empty(payload: bytes) -> bool:
+    """Return True for a record that has no command or message, and opens no term."""
+    try:
+        record = decode_record(START, payload, machine_version_max=VERSION_MAX).record
+    except Damaged:
+        return False
+    return record.kind is Kind.BATCH and not record.requests and all(type(each) is Result for each in record.notes)
 
 
 async def _read_on(log: Log, payloads: list[bytes]) -> int:
