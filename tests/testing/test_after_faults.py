@@ -19,6 +19,7 @@ from ropewalk.testing.promises import Promise, State
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.virtual_time import run_virtual
 from ropewalk.testing.workloads.transactions import TransfersOnNodes
+from tests.runtime.test_replicas import passed
 
 SECONDS = 1.0
 
@@ -109,7 +110,7 @@ def test_a_service_is_at_rest_despite_strong_reads_but_not_despite_commands(writ
         commands = (each for log, each in TransfersOnNodes(1, coordinators=1).opening() if log == "bank/0")
         command = next(commands).command
         while True:
-            await asyncio.sleep(1.5)
+            await passed(1.5)
             await (bank.submit([Request(NO_ID, command)]) if writes else bank.position())
 
     async def begin(simulation):
