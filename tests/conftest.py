@@ -28,7 +28,11 @@ gc.disable()
 
 @pytest.fixture
 def caplog(caplog, monkeypatch):
-    """The log, without the slow-command warning, which any command gets if the machine pauses it for 0.1 s."""
+    """The log, without the slow-command warning, which any command gets if the machine pauses it for 0.1 s.
+
+    Garbage of earlier tests is collected first, because asyncio logs abandoned tasks when they are finalized.
+    """
+    gc.collect()
     monkeypatch.setattr("ropewalk.app.execution.evaluation.SLOW_COMMAND_S", math.inf)
     return caplog
 

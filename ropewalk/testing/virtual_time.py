@@ -52,6 +52,7 @@ class _NoWait(selectors.SelectSelector):
             self._second, self._turns = int(self._loop.now_s), 0
         self._turns += 1
         if self._turns > _TURNS_MAX:
+            self._turns = 0  # The loop runs again to cancel its tasks.
             raise Livelock(f"{_TURNS_MAX} turns of the event loop within one second: a task never waits")
         return []
 

@@ -25,13 +25,17 @@ def test_a_task_that_nobody_will_wake_is_reported() -> None:
 
 
 @pytest.mark.parametrize("shuffle", [None, Random(1)])
-def test_a_task_that_never_waits_is_reported(shuffle: Random | None) -> None:
+def test_a_task_that_never_waits_is_reported_and_cancelled(shuffle: Random | None) -> None:
+    tasks = []
+
     async def main() -> None:
+        tasks.append(asyncio.current_task())
         while True:
             await asyncio.sleep(0)
 
     with pytest.raises(Livelock):
         run_virtual(main(), shuffle=shuffle)
+    assert tasks[0].cancelled()
 
 
 def order(seed: int) -> list[int]:

@@ -1,5 +1,6 @@
 """Simulated simulations: a bounded number of seeds here, thousands in `make prove`."""
 
+import gc
 import logging
 import os
 import subprocess
@@ -60,6 +61,7 @@ def test_no_simulation_asks_what_time_it_really_is(name: str, monkeypatch: pytes
     def refuse() -> float:
         raise AssertionError("a simulation asked for the real time")
 
+    gc.collect()  # Finalizers of what other tests left may log, which reads the clock.
     for clock in ("time", "time_ns", "monotonic", "monotonic_ns", "perf_counter", "perf_counter_ns"):
         monkeypatch.setattr(time, clock, refuse)
     verdict = run_single_partition(WORKLOADS[name](4), 4)
