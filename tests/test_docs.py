@@ -14,12 +14,10 @@ Every port that a page names behind a host or in a port option is replaced by a 
 import os
 import re
 import signal
-import socket
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping
-from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
@@ -30,6 +28,7 @@ from benchmarks.environment import look_around
 from benchmarks.measures import Measure, Result
 from benchmarks.report import Report, to_json
 from ropewalk.host.system import free_ports
+from tests.ports import consecutive_ports
 from tests.programs import PROGRAMS
 from tests.requirements import require
 from tools.reference.measured import HEADLINES
@@ -120,18 +119,9 @@ def replaced(text: str, words: Mapping[str, str]) -> str:
 
 def free_ports_for(script: str) -> dict[str, str]:
     """Return a free port for each port that a script uses."""
-    first = next(port for port in iter(lambda: free_ports(1)[0], None) if is_free(port + 1) and is_free(port + 2))
-    nodes = range(first, first + len(NODE_PORTS))
+    nodes = consecutive_ports(len(NODE_PORTS))
     named = sorted(set(PORT.findall(script)).difference(NODE_PORTS))
-    others = [port for port in free_ports(len(named) + len(nodes)) if port not in nodes][: len(named)]
-    return dict(zip([*NODE_PORTS, *named], map(str, [*nodes, *others]), strict=True))
-
-
-def is_free(port: int) -> bool:
-    with suppress(OSError), socket.socket() as probe:
-        probe.bind(("127.0.0.1", port))
-        return True
-    return False
+    return dict(zip([*NODE_PORTS, *named], map(str, [*nodes, *free_ports(len(named))]), strict=True))
 
 
 def run(page_steps: list[Step], folder: Path) -> list[list[str]]:

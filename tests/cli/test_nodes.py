@@ -24,6 +24,7 @@ from ropewalk.cli.supervisor import Running, keep_running
 from ropewalk.cli.up import up
 from ropewalk.storage.memory import MemoryEngine
 from tests.cli.running import ROOT
+from tests.ports import consecutive_ports
 from tests.runtime.test_backup import back_up
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.waiting import Wait
@@ -142,8 +143,8 @@ def is_running(pid: int) -> bool:
 
 
 def test_a_node_that_can_not_start_ends_all_and_says_why(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as taken:
-        port = taken.getsockname()[1]
+    port = consecutive_ports(3)[0]
+    with socket.create_server(("127.0.0.1", port)):
         words = ["serve", SERVICE, "--nodes", "3", "--folder", str(tmp_path / "cluster"), "--port", str(port)]
         ran = subprocess.run([sys.executable, "-m", "ropewalk", *words], cwd=ROOT, capture_output=True, text=True)
     assert ran.returncode == 1
