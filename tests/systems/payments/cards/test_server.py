@@ -184,14 +184,27 @@ def accepted(monkeypatch):
     return transports
 
 
-def test_who_does_not_fetch_answers_is_read_no_further_and_others_go_on(accepted) -> None:
+@pytest.fixture
+def paused(accepted, monkeypatch):
+    """The first connection's unread bytes at each pause. A poll can miss the peak, as the kernel takes more later."""
+    sizes, pause = [], Connection.pause_writing
+
+    def pause_writing(self):
+        sizes.append(accepted[0].get_write_buffer_size())
+        pause(self)
+
+    monkeypatch.setattr(Connection, "pause_writing", pause_writing)
+    return sizes
+
+
+def test_who_does_not_fetch_answers_is_read_no_further_and_others_go_on(accepted, paused) -> None:
     async def main() -> None:
         async with card_port() as (_, address), wire(address) as (_, writer):
             echo = framed(CODEC.pack(management("301")), ASCII.framing)
             writer.write(echo * (FLOOD_BYTES // len(echo)))
-            [flooded] = await until(lambda: accepted)
-            await until(lambda: flooded.get_write_buffer_size() > UNREAD_BYTES_MAX)
-            unread = flooded.get_write_buffer_size()
+            [unread] = await until(lambda: paused)
+            [flooded] = accepted
+            assert UNREAD_BYTES_MAX < unread < 2 * UNREAD_BYTES_MAX
             async with connected_cards(*address, ASCII) as other:
                 assert (await other.ask(message("0100", 0, 1)))["39"] == "00"
             assert flooded.get_write_buffer_size() <= unread
