@@ -185,12 +185,12 @@ def accepted(monkeypatch):
 
 
 @pytest.fixture
-def paused(accepted, monkeypatch):
-    """The first connection's unread bytes at each pause. A poll can miss the peak, as the kernel takes more later."""
+def paused(monkeypatch):
+    """A connection's unread bytes at each pause. A poll can miss the peak, as the kernel takes more later."""
     sizes, pause = [], Connection.pause_writing
 
     def pause_writing(self):
-        sizes.append(accepted[0].get_write_buffer_size())
+        sizes.append(self._transport.get_write_buffer_size())
         pause(self)
 
     monkeypatch.setattr(Connection, "pause_writing", pause_writing)
@@ -209,6 +209,24 @@ def test_who_does_not_fetch_answers_is_read_no_further_and_others_go_on(accepted
                 assert (await other.ask(message("0100", 0, 1)))["39"] == "00"
             assert flooded.get_write_buffer_size() <= unread
             assert not flooded.is_reading()
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("accepted")
+def test_a_paused_connection_is_answered_in_full_once_it_reads_again(paused) -> None:
+    async def main() -> None:
+        async with card_port() as (_, address), wire(address) as (reader, writer):
+            echo = framed(CODEC.pack(management("301")), ASCII.framing)
+            unanswered = 2 * UNREAD_BYTES_MAX // len(echo)
+            writer.write(echo * unanswered)
+            await until(lambda: paused)
+            frames = Frames(ASCII.framing)
+            async with asyncio.timeout(LIMIT_S):
+                while unanswered:
+                    received = await reader.read(UNREAD_BYTES_MAX)
+                    assert received
+                    unanswered -= len(list(frames.feed(received)))
 
     asyncio.run(main())
 
