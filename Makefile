@@ -35,7 +35,7 @@ uncompiled: .venv/ready  ## the tests of the compiled modules, with their source
 
 quick: compile .venv/collected  ## a sample of the tests, with no outside program; TEST=tests/app for all but its slow ones
 	@$(COMPILE_LEDGER)
-	$(BIN)/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(or $(TEST),--sample)
+	$(BIN)/python -m pytest -q -n 2 --dist worksteal --tier $(if $(TEST),unit $(TEST),quick)
 
 programs:  ## install the outside programs that tests need; uses sudo for Debian's packages
 	@$(PYTHON) tests/programs.py
@@ -69,7 +69,7 @@ newest:  ## all but the slow tests, with the newest release of every dependency
 	$(NEWEST_INSTALL) --upgrade --upgrade-strategy eager -r .venv-newest/newest.txt
 	ROPEWALK_COMPILED=0 $(NEWEST_INSTALL) --no-deps --no-build-isolation --editable .
 	@CFLAGS=-O0 $(call compile,.venv-newest/bin)
-	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal -m "not slow" $(TEST)
+	.venv-newest/bin/python -m pytest -q -n 2 --dist worksteal --tier unit $(TEST)
 
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
 EXAMPLE_TESTS := tests/systems/test_story.py tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
@@ -79,7 +79,7 @@ APP_TESTS := tests/app/test_earlier_rows.py tests/app/test_running.py tests/app/
 newest-python: export EARLIER_PYTHON := $(CURDIR)/$(BIN)/python
 newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=tests/app adds all slow tests
 	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="tests/app $(EXAMPLE_TESTS)"
-	.venv-newest/bin/python -m pytest -q -n 4 --dist worksteal -m slow $(APP_TESTS) $(EXAMPLE_TESTS)
+	.venv-newest/bin/python -m pytest -q -n 4 --dist worksteal $(APP_TESTS) $(EXAMPLE_TESTS)
 	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or first-)"
 
 .tools/python3.14/bin/python:

@@ -2,16 +2,13 @@
 
 import gc
 import math
-import os
 import signal
 import sys
-from itertools import islice
-from pathlib import Path
 
 import pytest
 from hypothesis import settings
 
-pytest_plugins = ["tests.requirements", "tests.sampling"]
+pytest_plugins = ["tests.requirements", "tests.tiers"]
 
 # Hundreds of processes read the bytecode that this one leaves, also where Python is told to leave none.
 sys.dont_write_bytecode = False
@@ -51,22 +48,3 @@ def pytest_runtestloop() -> None:
     gc.freeze()
     gc.set_threshold(10_000, 10, 10)
     gc.enable()
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Give each worker an equal part of the tests, which begins with its share of the files marked `slowest`.
-
-    At the end of a run one worker would have those files, and the others nothing.
-    """
-    workers = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
-    if workers == 1:
-        return
-    slowest: dict[Path, list[pytest.Item]] = {}
-    for item in items:
-        if item.get_closest_marker("slowest"):
-            slowest.setdefault(item.path, []).append(item)
-    files = [*slowest.values()]
-    rest = iter([item for item in items if not item.get_closest_marker("slowest")])
-    parts = [[item for file in files[number::workers] for item in file] for number in range(workers)]
-    share = -(-len(items) // workers)
-    items[:] = [item for part in parts for item in (*part, *islice(rest, max(0, share - len(part))))] + [*rest]

@@ -3,8 +3,7 @@
 A test that looks up or starts a program of `tests.programs` is skipped if that is missing. Call `require` only for a
 program that another process starts. The run ends with the number of skipped tests, and how to get what they need.
 
-Promise:    with CI=true a skip is a failure, except by `skip_as_impossible`. A test that starts a process or needs a
-            program fails unless it is marked `slow`, so `make quick` runs no outside program.
+Promise:    with CI=true a skip is a failure, except by `skip_as_impossible`.
 Checked by: tests/test_requirements.py
 """
 
@@ -87,6 +86,13 @@ def script(path: str) -> str:
     return (NODE_MODULES / path).read_text()
 
 
+def programs_used_by(item: pytest.Function) -> tuple[str, ...]:
+    """Return the outside programs of the running test and its fixtures, with `python` for any other process."""
+    fixtures = [each[-1] for each in item._fixtureinfo.name2fixturedefs.values()]
+    used = [*_used, *(name for each in fixtures for name in _used_by_fixture.get(each, ()))]
+    return tuple({name if name in PROGRAMS else "python" for name in used})
+
+
 @cache
 def _allows_namespaces() -> bool:
     try:
@@ -145,17 +151,8 @@ def pytest_fixture_setup(fixturedef: pytest.FixtureDef[Any]) -> Generator[None, 
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Function) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    report = yield
-    if report.when == "call" and report.passed and not item.get_closest_marker("slow"):
-        fixtures = [each[-1] for each in item._fixtureinfo.name2fixturedefs.values()]
-        if used := {*_used, *(name for each in fixtures for name in _used_by_fixture.get(each, ()))}:
-            report.outcome = "failed"
-            report.longrepr = (
-                f"The test passed, but it runs {', '.join(sorted(used))}, which `make quick` must not. "
-                "Mark it with @pytest.mark.slow."
-            )
-    return _failed_if_skipped_in_ci(report)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _failed_if_skipped_in_ci((yield))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -24,8 +24,6 @@ from ropewalk.systems.payments.processing.messages import FileAccepted, GetRetur
 from ropewalk.testing.workloads.message_bank import ACCOUNTS, PLACES, Branches, Bring
 from tests.systems.payments.processing.town import HARBOR, MEADOW, Town, batch_of, file_of
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[1]
 HASH_SEEDS = ("1", "2", "3")
 

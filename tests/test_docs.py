@@ -34,8 +34,6 @@ from tests.requirements import require
 from tools.reference.measured import HEADLINES
 from tools.reference.pages import GENERATED, filled_readme, pages
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 ROOT = Path(__file__).parents[1]
 PAGES = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 FENCE = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -15,8 +15,6 @@ import pytest
 from ropewalk.extensions import FOLDER, MANIFEST, SWITCH, is_compiled
 from tests.requirements import require, require_extensions
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[1]
 COPIED = """
 pyproject.toml README.md LICENSE SECURITY.md examples/story/*.py tools/*.py ropewalk/*.py ropewalk/compat/*.*

@@ -15,8 +15,6 @@ from packaging.utils import canonicalize_name
 
 from ropewalk import extras
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[1]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 LOCKED = (ROOT / "constraints.txt").read_text()

@@ -11,8 +11,6 @@ import pytest
 from examples import first_service
 from tests import patient_httpx as httpx
 
-pytestmark = pytest.mark.slow
-
 GUIDE = Path(__file__).parents[1] / "docs" / "guides" / "service-deployment.md"
 
 

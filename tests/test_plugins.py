@@ -137,7 +137,6 @@ def test_a_broken_engine_is_reported_when_it_is_opened(site: Path, monkeypatch: 
         open_engine("torn:here")
 
 
-@pytest.mark.slow
 def test_an_outside_system_is_served_on_an_outside_engine(site: Path, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ropewalk", "up", "tally", "--engine", "vapour:data", "--port", "0", "--json"]
     environment = os.environ | {"PYTHONPATH": str(site)}
@@ -150,7 +149,6 @@ def test_an_outside_system_is_served_on_an_outside_engine(site: Path, tmp_path: 
     assert (reply.status_code, reply.json()["reply"]) == (200, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "printed"), [("demo tally", "2 sheep"), ("prove tally --seed 0", "every promise held")]
 )
@@ -159,7 +157,6 @@ def test_an_outside_system_is_demonstrated_and_proved(words: str, printed: str, 
     assert (ran.returncode, printed in ran.stdout) == (0, True), ran.stdout + ran.stderr
 
 
-@pytest.mark.slow
 def test_help_lists_the_working_systems_and_warns_of_the_others(site: Path) -> None:
     ran = ropewalk(site, "--help")
     listed = [line.split()[0] for line in ran.stdout.partition("Systems:\n")[2].partition("\n\n")[0].splitlines()]
@@ -169,7 +166,6 @@ def test_help_lists_the_working_systems_and_warns_of_the_others(site: Path) -> N
     assert [ran.stderr.count(each) for each in warnings] == [1, 1, 1, 1], ran.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["torn", "hollow", "up hollow", "demo hollow --once", "prove hollow"])
 def test_a_command_of_a_broken_system_says_what_failed(words: str, site: Path) -> None:
     ran = ropewalk(site, words)
@@ -178,7 +174,6 @@ def test_a_command_of_a_broken_system_says_what_failed(words: str, site: Path) -
     assert "Traceback" not in ran.stderr
 
 
-@pytest.mark.slow
 def test_the_rest_works_without_the_folders_of_media_clinical_and_logistics(tmp_path: Path) -> None:
     deleted = ("media", "clinical", "logistics")
     shutil.copytree(ROOT / "ropewalk", tmp_path / "ropewalk", ignore=shutil.ignore_patterns(*deleted))

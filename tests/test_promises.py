@@ -51,7 +51,6 @@ def named_in(paragraph: str) -> Iterator[Path]:
             yield path
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", MODULES, ids=relative)
 def test_what_checks_a_promise_exists(path: Path) -> None:
     text = docstring(path)

@@ -65,13 +65,11 @@ def test_a_package_exports_the_names_that_type_checkers_see(name: str) -> None:
     assert not hasattr(package, "no_such_name")
 
 
-@pytest.mark.slow
 def test_importing_the_packages_loads_no_dependency() -> None:
     program = f"import sys, {', '.join(PACKAGES)}; print({{'asyncio', 'msgspec', 'numpy'}} & set(sys.modules))"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "set()\n"
 
 
-@pytest.mark.slow
 def test_an_exported_module_can_be_the_first_import() -> None:
     program = "from ropewalk.storage import audit_journal; print(audit_journal.__name__)"
     assert subprocess.check_output([sys.executable, "-c", program], text=True) == "ropewalk.storage.audit_journal\n"

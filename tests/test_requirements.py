@@ -1,4 +1,4 @@
-"""A test that lacks a program is skipped in plain sight, and none that starts a process is in the quick tier."""
+"""A test that lacks a program is skipped in plain sight."""
 
 import os
 import subprocess
@@ -6,8 +6,6 @@ import sys
 from pathlib import Path
 
 import pytest
-
-pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[1]
 PLUGIN = """
@@ -31,23 +29,10 @@ from tests.requirements import require_folder
 
 require_folder(Path("absent-folder"))
 """
-STARTING = """
-import subprocess, sys
-import pytest
-
-@pytest.fixture(scope="module")
-def started(): subprocess.run([sys.executable, "-V"])
-
-@pytest.mark.slow
-def test_marked(started): pass
-def test_shares_the_fixture(started): pass
-def test_starts_one_itself(): subprocess.run([sys.executable, "-V"])
-def test_starts_nothing(): pass
-"""
 
 
 def run_pytest(folder: Path, *sources: str, ci: str = "") -> tuple[int, list[str]]:
-    (folder / "pytest.ini").write_text("[pytest]\nmarkers = slow\n")
+    (folder / "pytest.ini").touch()
     (folder / "conftest.py").write_text(PLUGIN)
     for number, source in enumerate(sources):
         (folder / f"test_{number}.py").write_text(source)
@@ -84,10 +69,3 @@ def test_in_ci_a_test_that_lacks_a_privilege_is_still_skipped(tmp_path: Path) ->
     source = "from tests.requirements import skip_as_impossible\ndef test_mounts(): skip_as_impossible('not root')"
     code, lines = run_pytest(tmp_path, source, ci="true")
     assert (code, lines[-1]) == (0, "     1  impossible here: not root")
-
-
-def test_a_test_that_starts_a_process_fails_unless_it_is_marked_slow(tmp_path: Path) -> None:
-    _, lines = run_pytest(tmp_path, STARTING)
-    failed = [line.split()[1] for line in lines if line.startswith("FAILED")]
-    assert failed == ["test_0.py::test_shares_the_fixture", "test_0.py::test_starts_one_itself"]
-    assert any("Mark it with @pytest.mark.slow." in line for line in lines)

@@ -20,8 +20,6 @@ from tests.tidy_rules import (
     text_findings,
 )
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[1]
 FOLDERS = ("ropewalk", "tests", "benchmarks", "examples", "tools")
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ".sql", ".json", ".html", ".css", ".js", ".svg", ".yaml", ".yml", ""}

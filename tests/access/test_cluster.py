@@ -9,15 +9,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
 from click.testing import CliRunner, Result
 
 from ropewalk.cli.main import main
 from tests.access.secured import access_folder
 from tests.cli.running import ROOT
 from tests.waiting import Wait
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 SERVICE = "tests.runtime.test_handles:COUNTERS"
 

@@ -6,8 +6,6 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-import pytest
-
 from ropewalk import Service, open_engine
 from ropewalk.access import open_guarded_nodes
 from ropewalk.console.application import PAGES, console_on
@@ -129,7 +127,6 @@ def test_a_trace_is_followed_into_a_system_of_the_same_group_under_tls(tmp_path,
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_the_command_invites_with_an_admins_key(tmp_path, monkeypatch) -> None:
     folder = access_folder(tmp_path / "acc")
     monkeypatch.setenv("ROPEWALK_CA", str(folder / "ca.pem"))

@@ -18,7 +18,7 @@ from tests.access.issuer import open_issuer
 from tests.access.secured import access_folder, secured
 from tests.access.test_tokens import SERVICE, me, until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 
 async def open_unguarded(url: str, **options: object) -> str | None:

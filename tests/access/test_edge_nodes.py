@@ -188,7 +188,6 @@ def test_gossip_needs_the_group_key_and_follows_its_rotation(tmp_path: Path) -> 
     asyncio.run(run())
 
 
-@pytest.mark.slow
 def test_the_commands_for_edges_take_access(tmp_path: Path) -> None:
     folder = access_folder(tmp_path / "acc")
     with (

@@ -85,7 +85,6 @@ def test_a_node_that_stays_cut_off_refuses_at_once(tmp_path) -> None:
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_responses_under_way_wait_for_the_keys_and_reach_only_callers_that_are_still_valid(
     tmp_path, monkeypatch
 ) -> None:

@@ -167,7 +167,6 @@ def test_a_purge_fails_while_any_node_has_not_done_its_part(tmp_path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("engine", ["nats", "postgresql"])
 def test_a_follower_purges_every_node_and_the_log_and_checkpoints_of_the_engine(engine, request, tmp_path) -> None:
     if engine == "nats":
@@ -246,7 +245,6 @@ def forget(id: str) -> None:
 """
 
 
-@pytest.mark.slow
 def test_the_command_purges_a_served_app_and_no_key_is_in_its_files(tmp_path) -> None:
     folder = access_folder(tmp_path / "acc")
     key = (folder / "admin.key").read_text().strip()

@@ -18,8 +18,6 @@ from tests.access.secured import access_folder, bearer, running, trusting
 from tests.systems.clinical.sites import consent, patient
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 # Written out, so that a mistake in the product's table is not repeated here.
 PERMISSIONS = {
     "monitor": {"monitor"},

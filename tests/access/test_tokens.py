@@ -141,7 +141,6 @@ async def test_keys_follow_the_provider_and_outlast_its_outage(tmp_path) -> None
             assert (await me(node, second)).status_code == 401
 
 
-@pytest.mark.slow
 async def test_a_token_of_a_real_provider_is_accepted(tmp_path) -> None:
     require("oidc-provider")
     command = ["node", Path(__file__).with_name("provider.cjs"), NODE_MODULES]

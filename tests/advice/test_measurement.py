@@ -19,8 +19,6 @@ from ropewalk.advice.measurement.postgresql import Database, installed, own_para
 from ropewalk.cli.main import main
 from ropewalk.errors import NotAccepted, Rejected
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def place() -> Iterator[Path]:

@@ -19,8 +19,6 @@ from ropewalk.advice.workload_file import workload_of
 from ropewalk.storage import read_levels
 from tests.advice.workloads import answers, workload
 
-pytestmark = pytest.mark.slow
-
 STRONG = {"name": "pay", "checks": True}
 MERGED = {"name": "count", "merges": True}
 

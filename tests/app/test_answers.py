@@ -179,7 +179,6 @@ def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test, c
     assert (len(seen), test._due_times_ns()) == (5, [])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", [None, "7"])
 def test_an_answer_and_a_cancellation_wait_for_the_start_of_another_app(held, key):
     async def main():
@@ -198,7 +197,6 @@ def test_an_answer_and_a_cancellation_wait_for_the_start_of_another_app(held, ke
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_cancellation_waits_for_the_command_of_another_app(held):
     seen.clear()
@@ -225,7 +223,6 @@ def test_a_kept_cancellation_spares_a_later_command_and_is_removed(test):
     assert not any(each.store.page(b"k", b"l", limit=1) for each in test._machines)
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_an_answer_waits_for_the_restart_of_a_cancelled_key_unless_it_is_older(held):
     async with app.open("memory:", together=[shop]) as node:

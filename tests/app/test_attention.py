@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from datetime import timedelta
 from types import SimpleNamespace
 
-import pytest
-
 from ropewalk import App, Flow, open_node
 from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import PauseQueue, PauseSchedule, RetryJobs
@@ -25,8 +23,6 @@ from tests.runtime.served import counters
 from tests.runtime.test_placement import virtual
 from tests.runtime.test_replicas import passed
 from tests.splitting import begin_split
-
-pytestmark = pytest.mark.slow
 
 
 @dataclass

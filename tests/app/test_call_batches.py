@@ -25,8 +25,6 @@ from tests.access.secured import secured
 from tests.access.test_apps import credits
 from tests.app.bank import bank
 
-pytestmark = pytest.mark.slow
-
 COMMANDS, QUERIES = "/commands/-/batch", "/queries/-/batch"
 
 

@@ -169,7 +169,6 @@ def test_a_subscriber_does_not_open_without_its_source():
         pass
 
 
-@pytest.mark.slow
 def test_served_apps_reach_each_other():
     async def main():
         services = [each.service(partitions=2) for each in (sales, points, mail)]
@@ -184,7 +183,6 @@ def test_served_apps_reach_each_other():
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_events_and_commands_keep_their_order_while_all_apps_are_split_and_reopened(tmp_path):
     async def main():
         engine, rounds = f"sqlite:{tmp_path}", 0
@@ -210,7 +208,6 @@ def test_events_and_commands_keep_their_order_while_all_apps_are_split_and_reope
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_apps_that_have_exchanged_messages_are_not_split_offline(tmp_path):
     with sales.open(f"sqlite:{tmp_path}/data", together=[mail]):
         plan.using(deadline_s=60).call_sync("ada", "thank")
@@ -222,8 +219,6 @@ def test_apps_that_have_exchanged_messages_are_not_split_offline(tmp_path):
         assert "can't be split offline" in ran.output
 
 
-@pytest.mark.slow
-@pytest.mark.slowest
 def test_each_event_takes_effect_once_when_a_cluster_s_leader_is_killed(one_server, tmp_path):  # noqa: F811
     def node(name):
         engine = f"nats://{one_server.addresses[0]}?folder={tmp_path / name}&replicas=1&name={name}"
@@ -283,7 +278,7 @@ class Seat:
 
 
 @pytest.mark.parametrize("partitions", [1, 3])
-@pytest.mark.parametrize("count", [4, pytest.param(300, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [4, 300])
 def test_events_keep_their_order_while_a_handler_waits_for_an_index(partitions, count):
     shop = App("shop")
 
@@ -336,7 +331,6 @@ def test_a_command_that_a_leader_of_an_old_release_has_logged_is_a_dead_letter_o
         assert not machine.queue_head
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["command", "job"])
 @pytest.mark.parametrize("order", [1, -1], ids=["sender first", "receiver first"])
 def test_a_deploy_checks_the_calls_in_another_app_s_outbox(tmp_path, monkeypatch, kind, order):
@@ -372,7 +366,6 @@ def test_a_deploy_checks_the_calls_in_another_app_s_outbox(tmp_path, monkeypatch
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_a_purge_waits_for_events_and_commands_between_apps_and_erases_them(tmp_path, monkeypatch, partitions):
     shop, audit, received = App("shop", partitions=partitions), App("audit", partitions=partitions), set()
@@ -412,7 +405,6 @@ def test_a_purge_waits_for_events_and_commands_between_apps_and_erases_them(tmp_
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_backup_under_load_restores_each_event_and_command_once(tmp_path):
     async def copy(node, url):
         async with open_backup(node) as backup:

@@ -72,7 +72,6 @@ def drain_by_loops(t, count):
             break
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("work", [join, join_and_change, drain, drain_by_loops])
 def test_lookups_in_a_command_take_linear_work(work):
     def calls(count):
@@ -182,7 +181,6 @@ def test_a_long_query_that_changes_a_row_fails_even_if_it_catches_the_error(is_l
     ],
     ids=["add", "change", "publish", "enqueue"],
 )
-@pytest.mark.slow
 def test_a_command_that_outgrows_its_record_is_refused_before_its_end(step):
     t, done = tickets(), []
     with t.app.test():

@@ -21,7 +21,7 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.waiting import until
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 app, desk, seen = App("deadlines"), App("desk"), []
 HOUR_S = 3_600

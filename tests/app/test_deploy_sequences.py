@@ -176,13 +176,11 @@ def _long_migrations(monkeypatch):
     monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_no_sequence_of_deploys_changes_a_value_or_admits_a_duplicate(seed):
     run_virtual(run_sequence(seed))
 
 
-@pytest.mark.slow
 def test_the_sequences_catch_schemas_without_an_order(monkeypatch):
     # Once the migration and the waiting copies have ended, only the order of schemas refuses old code.
     sequence = partial(run_sequence, 0, changes=("upgrade",), deploys=1, quiet_s=30)

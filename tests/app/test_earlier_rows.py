@@ -16,8 +16,6 @@ from tests.app import generated_rows
 from tests.app.generated_rows import BOX, UNDECIDED, generated_app, migrated_machine
 from tests.requirements import skip_as_impossible
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[2]
 COMMITS = {"0.3.0": "4a3177f0", "0.4.0": "3ca85b60"}
 # Those releases do not run on Python 3.14, so `make newest-python` reads what an older Python has written.

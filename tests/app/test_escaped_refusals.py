@@ -43,14 +43,12 @@ def test_a_test_raises_for_a_job_that_calls_an_internal_command():
         refund.start_sync("internal")
 
 
-@pytest.mark.slow
 def test_a_job_that_calls_an_internal_command_becomes_a_dead_letter():
     app, _, refund = refunds()
     with app.open("memory:"), pytest.raises(Failed, match="dead letter"):
         refund.call_sync("internal")
 
 
-@pytest.mark.slow
 def test_a_job_that_calls_a_command_that_the_server_lacks_becomes_a_dead_letter():
     app, newer = App("caller"), refunds()[0]
 
@@ -80,7 +78,6 @@ def test_a_refusal_reaches_the_caller_and_is_logged_once_unless_it_is_the_jobs_o
     assert "secret" not in caplog.text
 
 
-@pytest.mark.slow
 def test_a_step_whose_call_is_rejected_is_undone():
     (app, mark, _), effects = refunds(), []
 
@@ -100,7 +97,6 @@ def test_a_step_whose_call_is_rejected_is_undone():
     assert effects == ["charged", "repaid"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("how", "kinds"), [("own", []), ("invalid", ["refused_jobs"])])
 def test_a_job_that_a_call_has_ended_needs_attention(how, kinds):
     app, _, refund = refunds()

@@ -16,8 +16,6 @@ from tests.app.test_deploys import AB, BA, times_100
 from tests.app.test_type_stamps import FEE, GROWN, RENAMED_FEE, STATE, SWAPPED
 from tests.runtime.partition.test_leader import seconds_pass
 
-pytestmark = pytest.mark.slow
-
 CHARGE, REFUND = (make_dataclass(name, [("cents", int)]) for name in ("Charge", "Refund"))
 
 

@@ -50,7 +50,6 @@ def url():
         yield server.url
 
 
-@pytest.mark.slow
 def test_a_backup_is_exported_as_a_database_with_typed_columns(url, tmp_path):
     run("backup", tmp_path / "backup", "--url", url)
     words = ("export", "--format", "sqlite", "--output", tmp_path / "shop.db", "--backup", tmp_path / "backup")
@@ -66,7 +65,6 @@ def test_a_backup_is_exported_as_a_database_with_typed_columns(url, tmp_path):
     assert sorted(each.name for each in tmp_path.iterdir()) == ["backup", "shop.db"]
 
 
-@pytest.mark.slow
 def test_exported_cells_stay_text_and_are_imported_as_they_were(url, tmp_path):
     run("export", "--format", "csv", "--output", tmp_path / "csv", "--url", url)
     assert "'007,'=1+1,-12.50,0," in (tmp_path / "csv" / "Customer.csv").read_text()
@@ -76,7 +74,6 @@ def test_exported_cells_stay_text_and_are_imported_as_they_were(url, tmp_path):
     assert read_back(tmp_path / "jsonl") == ROWS
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("code", "exit_code", "message"),
     [

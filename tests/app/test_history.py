@@ -223,7 +223,6 @@ def test_the_largest_row_can_change_and_too_many_versions_are_refused():
         assert b.cents(0) == [2, 1]
 
 
-@pytest.mark.slow
 def test_a_purge_erases_the_versions_and_keys_of_deleted_rows_from_all_files(tmp_path):
     async def main():
         b = books()
@@ -263,7 +262,6 @@ def test_a_leader_with_earlier_code_keeps_the_history_and_a_purge_reaches_every_
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_a_split_gives_each_version_to_one_partition(tmp_path):
     async def main():
         one, two, urls = books(), books(partitions=2), [f"sqlite:{tmp_path}/{name}" for name in "ab"]

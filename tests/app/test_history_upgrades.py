@@ -152,7 +152,6 @@ def test_a_dropped_nested_field_is_not_kept():
         assert b.replaced.call_sync(1) == [(1, {"blanked": {"note": [{"text": "a"}]}})]
 
 
-@pytest.mark.slow
 def test_a_replaced_secret_is_in_no_result_and_a_purge_erases_it(tmp_path):
     async def main():
         b = books()
@@ -173,7 +172,6 @@ def test_a_replaced_secret_is_in_no_result_and_a_purge_erases_it(tmp_path):
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_the_console_shows_an_upgrade_and_reverts_it():
     async def main():
         b, engine, page = books(), MemoryEngine(), f"/console/tables/books/Account/{encode_key(1).hex()}"

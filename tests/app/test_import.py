@@ -166,7 +166,6 @@ def test_only_one_of_several_concurrent_batches_reports_a_row_as_new(partitions)
     assert [sum("is_repeat" not in each for each in results) for results in by_row] == [1, 1, 1]
 
 
-@pytest.mark.slow
 def test_a_second_run_applies_only_the_rows_that_the_first_did_not(tmp_path):
     def imported(command, name, text):
         (tmp_path / name).write_text(text)

@@ -77,7 +77,6 @@ def test_a_file_continues_a_run_or_is_new_or_needs_a_flag(story, sent):
     assert sent_by(story) == sent
 
 
-@pytest.mark.slow
 def test_a_table_that_refers_to_itself_loads_its_export_and_what_sql_prints(served, tmp_path):  # noqa: F811
     def load(file, *options):
         cli("repair", "Invoice", "--select", "select id from Invoice", "--delete", "--reason", "a test", "--yes")
@@ -101,7 +100,6 @@ def test_a_table_that_refers_to_itself_loads_its_export_and_what_sql_prints(serv
     assert served.all_invoices.call_sync()[150:] == [Invoice(200, due=DUE)]
 
 
-@pytest.mark.slow
 def test_the_counts_are_true_after_an_interruption_and_a_lost_response(served, tmp_path, monkeypatch):  # noqa: F811
     def send(transport, request):
         (response := original(transport, request)).read()
@@ -124,7 +122,6 @@ def test_the_counts_are_true_after_an_interruption_and_a_lost_response(served, t
     assert "Imported 0 rows. Skipped 1 " in served.cli("import", "load", file)
 
 
-@pytest.mark.slow
 def test_only_a_repeat_of_an_old_import_at_a_terminal_waits_for_ctrl_c(served, tmp_path, monkeypatch):  # noqa: F811
     def press_ctrl_c(_):
         raise KeyboardInterrupt

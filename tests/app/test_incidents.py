@@ -107,7 +107,6 @@ def test_a_run_keeps_only_its_first_incidents():
         assert [each.value for each in kept(test)] == list(range(1, INCIDENTS_MAX + 1))
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_an_abandoned_run_leaves_the_answers_since_its_pause(caplog):
     async def waits():
@@ -123,7 +122,6 @@ async def test_an_abandoned_run_leaves_the_answers_since_its_pause(caplog):
         await until(lambda: "an answer that no run has read" in caplog.text)
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_retry_turns_the_dead_letter_of_an_unclaimed_answer_into_an_incident():
     engine = MemoryEngine()
@@ -147,7 +145,6 @@ def test_a_refusal_is_an_incident_if_a_failed_attempt_may_need_the_undo(form, fa
         assert [each.step for each in kept(test)] == steps
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["plain", "job"])
 def test_a_step_that_uses_up_its_tries_is_an_incident_and_is_logged(form, caplog):
     async def main():
@@ -163,7 +160,6 @@ def test_a_step_that_uses_up_its_tries_is_an_incident_and_is_logged(form, caplog
     assert "failed at attempt 10" in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("form", ["plain", "job"])
 def test_a_refusal_after_an_interrupted_attempt_is_an_incident(form):
     async def main():

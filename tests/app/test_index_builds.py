@@ -77,7 +77,6 @@ def test_a_row_on_which_the_key_function_fails_is_named_and_the_others_are_index
         )
 
 
-@pytest.mark.slow
 def test_a_row_takes_a_few_calls_although_the_table_has_another_index(steps):
     old, new = release(), release(lambda notes: notes.index("size"))
     with old.app.test() as test:

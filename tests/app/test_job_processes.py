@@ -5,15 +5,11 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-import pytest
-
 from tests.access.secured import access_folder
 from tests.app import gated
 from tests.cli.running import ROOT, asked, ropewalk, running
 from tests.storage.nats.conftest import one_server  # noqa: F401 - a fixture
 from tests.waiting import until_sync
-
-pytestmark = pytest.mark.slow
 
 APP = "tests.app.gated:app"
 
@@ -48,7 +44,6 @@ def test_a_worker_needs_its_role_and_finishes_its_jobs_at_sigterm(tmp_path, monk
             assert [gated.hold.run_with_id(each).result_sync(timeout_s=0) for each in ids] == [worker.pid] * 2
 
 
-@pytest.mark.slowest
 def test_at_once_schedules_and_workflows_hold_when_the_queue_s_leader_is_killed(one_server, tmp_path):  # noqa: F811
     def node(name, *words):
         engine = f"nats://{one_server.addresses[0]}?folder={tmp_path / name}&replicas=1&name={name}"

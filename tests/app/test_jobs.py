@@ -221,7 +221,6 @@ def test_a_bad_schedule_is_refused_with_its_cause_and_line(cron, options, job, c
         m.app.schedule(cron, **options)(getattr(m, job))
 
 
-@pytest.mark.slow
 def test_a_worker_runs_the_jobs_of_a_node_without_work_and_ends_at_sigterm():
     m = mail()
     with served(work=False) as url, m.app.connect(url), socket.socket() as down:

@@ -101,7 +101,6 @@ async def collect(results, into):
 EVERYWHERE = pytest.mark.parametrize("how", ["test", "embedded", "follower"])
 
 
-@pytest.mark.slow
 @EVERYWHERE
 def test_watchers_equal_a_fresh_query_after_each_command_and_unrelated_writes_run_nothing(how):
     async def main():
@@ -239,7 +238,6 @@ def test_a_watcher_sees_a_command_that_another_partition_has_enqueued(how):
     run_virtual(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leader_is_old", [False, True])
 def test_a_process_without_a_replica_watches_through_the_leader_and_its_own_takeover(
     tmp_path, monkeypatch, leader_is_old

@@ -26,8 +26,6 @@ from tests.app.bank import bank
 from tests.app.test_live import store
 from tests.app.test_workers import start
 
-pytestmark = pytest.mark.slow
-
 LIVE = {"accept": "text/event-stream"}
 
 

@@ -6,13 +6,9 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-import pytest
-
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
 from tests.systems.logistics.map.browser import opened
-
-pytestmark = pytest.mark.slow
 
 
 def test_the_page_shows_seats_as_they_are_taken_also_after_a_restart(tmp_path):

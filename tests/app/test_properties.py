@@ -175,8 +175,8 @@ def operation(random):
     ("seed", "kind", "partitions"),
     [
         *[(seed, kind, 1) for seed, kind in enumerate(KINDS)],
-        pytest.param(1, "dataclass", 2, marks=pytest.mark.slow),
-        pytest.param(2, "struct", 8, marks=pytest.mark.slow),
+        (1, "dataclass", 2),
+        (2, "struct", 8),
     ],
 )
 def test_random_commands_and_queries_do_what_they_do_in_sqlite(seed, kind, partitions):

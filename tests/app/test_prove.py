@@ -155,7 +155,6 @@ def test_an_option_that_does_not_apply_is_refused(words, message):
     assert message in result.output
 
 
-@pytest.mark.slow
 def test_the_command_counts_the_calls_and_names_those_that_never_succeed():
     result = CliRunner().invoke(prove, [f"{__name__}:sound", "--seed", "0"])
     assert result.exit_code == 0, result.output

@@ -98,7 +98,6 @@ def records(test):
     return sum(map(len, test._logs))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 4])
 @pytest.mark.parametrize("seed", range(6))
 def test_every_command_that_can_run_does_once_and_in_order(seed, partitions):

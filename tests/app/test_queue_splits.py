@@ -24,8 +24,6 @@ from tests.coordination.jobs.test_operating import command
 from tests.runtime.test_replicas import passed
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 APP = "tests.app.dispatching:app"
 PATIENT = {"deadline_s": 60}
 
@@ -142,7 +140,6 @@ def test_running_jobs_limits_priorities_and_schedules_carry_on():
     run_virtual(asyncio.wait_for(main(), 3_600))
 
 
-@pytest.mark.slowest
 def test_workers_split_queues_and_the_app_under_load_and_a_backup_restores_them(tmp_path):
     ids, restored = [], f"sqlite:{tmp_path}/restored"
 
@@ -183,7 +180,6 @@ def test_workers_split_queues_and_the_app_under_load_and_a_backup_restores_them(
     asyncio.run(after(run))
 
 
-@pytest.mark.slowest
 def test_a_split_survives_the_kill_of_its_leader_and_the_queues_have_different_leaders(tmp_path):
     async def main(nodes):
         ids, urls = [], {each["name"]: each["url"] for each in nodes}

@@ -31,8 +31,6 @@ from tests.app.test_deploys import taking
 from tests.app.test_type_stamps import deploy_unchecked, returning
 from tests.runtime.partition.test_leader import seconds_pass
 
-pytestmark = pytest.mark.slow
-
 
 def model(*names, **fields):
     return create_model("Refund", **dict.fromkeys(names, (int, 0)), **fields)

@@ -115,7 +115,6 @@ def test_a_request_key_that_is_used_again_gives_new_keys():
     assert len({key for _, key in charges}) == 3 * 7
 
 
-@pytest.mark.slow
 def test_an_event_that_is_delivered_again_gives_its_job_the_same_key(tmp_path):
     source, subscriber, keys = App("source"), App("subscriber"), []
 
@@ -141,7 +140,6 @@ def test_an_event_that_is_delivered_again_gives_its_job_the_same_key(tmp_path):
     assert len(set(keys)) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("work", ["nothing", "timer", "wait"])
 def test_a_restore_recommends_the_hold_if_an_app_has_timers_or_waits(tmp_path, work):
     with running("serve", f"{__name__}:app", "--partitions", "3") as node, app.connect(node.url):
@@ -156,7 +154,6 @@ def test_a_restore_recommends_the_hold_if_an_app_has_timers_or_waits(tmp_path, w
         assert ("again with --hold-timers" in restored.stdout) == (work != "nothing" and number < 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("options", [(), (f"{__name__}:app", "--partitions", "4")])
 def test_held_timers_outlast_a_restart_and_a_split_until_they_are_resumed(tmp_path, options):
     engine = "--engine", f"sqlite:{tmp_path}/new"

@@ -12,8 +12,6 @@ from pydantic import AwareDatetime, BeforeValidator, create_model
 from ropewalk import App
 from ropewalk.errors import Rejected
 
-pytestmark = pytest.mark.slow
-
 NUMBERS_TO_TIMES = [
     (int, 3, timedelta),
     (int, 11, time),

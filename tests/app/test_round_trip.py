@@ -12,8 +12,6 @@ from tests.app.archive import ROWS, Comment, Copied, Entry, Open, Packed, Plain,
 from tests.app.test_export import run
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def url():

@@ -187,7 +187,6 @@ def received(hint, values):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize("seed", range(40))
-@pytest.mark.slow
 def test_generated_values_arrive_equal_as_arguments(kind, seed, monkeypatch):
     # A workflow refuses longer integers.
     monkeypatch.setitem(SCALARS, int, [0, 1, -(2**63)])

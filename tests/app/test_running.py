@@ -181,7 +181,6 @@ def test_a_test_answers_instead_of_a_connection(dead_url):
     connection.close()
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
 def test_a_forked_process_uses_a_connection_but_not_an_embedded_app():
     b = bank()
@@ -197,7 +196,6 @@ def test_a_forked_process_uses_a_connection_but_not_an_embedded_app():
         assert b.account.call_sync("ben").id == "ben"
 
 
-@pytest.mark.slow
 def test_a_started_app_is_closed_when_the_process_exits(tmp_path):
     script = f"""
 import atexit, threading

@@ -179,7 +179,6 @@ async def post(http, path, **body):
     return response.json()
 
 
-@pytest.mark.slow
 @MIGRATIONS
 def test_results_are_migrated_over_http(changes, fee):
     engine = MemoryEngine()
@@ -210,7 +209,6 @@ async def answer_across(first, value, second, path="/workflow-runs/main/answer")
     return second.seen
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ["/workflow-runs/main/answer", "/workflows/main:k/answer"])
 @pytest.mark.parametrize(("before", "x"), [(None, 500), (times_100, 5)])
 def test_an_answer_over_http_is_upgraded_once_and_may_be_retried(path, before, x):
@@ -218,14 +216,12 @@ def test_an_answer_over_http_is_upgraded_once_and_may_be_retried(path, before, x
     assert asyncio.run(answer_across(first, {"id": 1, "x": 5}, second, path)) == [FEE(1, x)]
 
 
-@pytest.mark.slow
 def test_an_answer_with_an_alias_is_renamed():
     old, new = (model(**{name: (int, Field(0, alias=name.upper()))}) for name in "xy")
     first, second = answering(old, None, old), answering(new, None, new, **RENAME)
     assert asyncio.run(answer_across(first, {"id": 1, "X": 5}, second)) == [new(id=1, Y=5)]
 
 
-@pytest.mark.slow
 def test_an_upgrade_reaches_an_encoded_field_of_an_answer():
     first, second = (answering(ENCODED, None, ENCODED, upgrade=each) for each in (None, times_100))
     assert asyncio.run(answer_across(first, {"id": 1, "x": 5}, second)) == [ENCODED(id=1, x=500)]
@@ -234,7 +230,6 @@ def test_an_upgrade_reaches_an_encoded_field_of_an_answer():
 CROSSED = model(name=(str, Field("", alias="title")), login=(str, Field("", alias="name")))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hint", "row", "value", "expected"),
     [
@@ -254,21 +249,18 @@ def test_objects_that_lack_a_required_field_are_not_all_validated():
     assert (stamp_of_plain_answer([{"id": each} for each in range(100)], code), len(seen)) == (b"", 1)
 
 
-@pytest.mark.slow
 def test_an_answer_that_only_resembles_a_row_is_left_alone():
     row, value = model(x=(int, 0)), {"id": "1", "by": "ada"}
     first, second = (answering(dict[str, str], None, row, upgrade=each) for each in (None, times_100))
     assert asyncio.run(answer_across(first, value, second)) == [value]
 
 
-@pytest.mark.slow
 def test_a_renumbered_enum_in_an_answer_over_http_makes_its_run_stuck():
     first, second = (answering(each, None, model(x=(each, ...))) for each in (STATE, SWAPPED))
     with pytest.raises(Failed, match="stuck"):
         asyncio.run(answer_across(first, 2, second))
 
 
-@pytest.mark.slow
 @MIGRATIONS
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_a_dead_letter_gets_only_the_migrations_that_it_has_missed(changes, fee, partitions):

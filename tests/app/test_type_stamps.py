@@ -225,7 +225,6 @@ def test_an_answer_may_have_two_enums_of_one_name():
     assert code.seen == [value]
 
 
-@pytest.mark.slow
 def test_an_answer_keeps_its_stamp_on_a_node():
     first, second, engine = answering(STATE), answering(SWAPPED), MemoryEngine()
 
@@ -252,7 +251,6 @@ def test_the_code_that_wrote_a_call_can_be_deployed_again(kind):
         assert first.seen == [STATE.PAID]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["plain", "job", "internal", "child"])
 def test_a_result_keeps_its_stamp_on_a_node(kind):
     first, second, engine = returning(STATE, kind, STATE.PAID), returning(SWAPPED, kind, None), MemoryEngine()
@@ -269,7 +267,6 @@ def test_a_result_keeps_its_stamp_on_a_node(kind):
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_no_view_shows_a_stamp():
     app = App("shop")
 

@@ -34,7 +34,6 @@ def payments(charge):
     return app, order, cancel, effects
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_test", [True, False])
 @pytest.mark.parametrize("result", [None, "x" * 200_000], ids=["misfit", "large"])
 def test_a_job_whose_result_cannot_be_stored_is_undone(result, is_test):
@@ -44,7 +43,6 @@ def test_a_job_whose_result_cannot_be_stored_is_undone(result, is_test):
     assert effects == ["charge", "refund"]
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_cancelled_run_waits_for_a_thread_before_it_undoes_the_step(monkeypatch):
     def charge():
@@ -70,7 +68,6 @@ async def test_a_cancelled_run_waits_for_a_thread_before_it_undoes_the_step(monk
     assert effects == ["charge", "refund"]
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 async def test_a_cancelled_run_stops_an_async_job_behind_a_plain_function():
     async def hang():

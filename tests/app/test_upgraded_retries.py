@@ -27,7 +27,7 @@ from tests.runtime.test_replicas import two_nodes
 
 ADD = {"counter": "a", "amount": 1}
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 ADA, BOB = (Caller("proxy:admin", ("client",), {"card": each}) for each in ("ada", "bob"))
 EARLIER_ADA = replace(ADA, shares_keys=True)

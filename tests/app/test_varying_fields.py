@@ -169,7 +169,6 @@ BEFORE, AFTER = shop(rental()), shop(rental(default_factory=token))
 OLD, NEW = BEFORE.app, AFTER.app
 
 
-@pytest.mark.slow
 def test_the_command_warns_of_the_field_only_for_the_new_code():
     with running("serve", f"{__name__}:OLD", "--engine", "memory:") as server:
 

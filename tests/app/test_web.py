@@ -173,7 +173,6 @@ def test_the_operators_paths_work_under_a_prefix(tmp_path, caplog):
     assert "has no data" not in caplog.text
 
 
-@pytest.mark.slow
 def test_a_mounted_console_ends_its_streams_so_that_the_server_can_stop():
     with local(program(bank())) as client:
         assert "event: time" in client.get("/my/ops/console/live?of=/console").text
@@ -226,7 +225,6 @@ def test_results_can_have_aliases_without_being_serialized_twice():
     assert [*api.openapi()["components"]["schemas"]["Offer"]["properties"]] == ["byShop", "shopCount"]
 
 
-@pytest.mark.slow
 def test_a_python_caller_reads_with_the_token_of_its_write():
     b = bank("pydantic")
     with local(program(b)) as client:

@@ -6,12 +6,8 @@ import subprocess
 import sys
 from contextlib import ExitStack
 
-import pytest
-
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT
-
-pytestmark = pytest.mark.slow
 
 WORKER = """
 import socket, sys, uvicorn

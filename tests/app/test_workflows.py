@@ -230,7 +230,6 @@ def test_a_run_survives_a_restart_and_a_deploy_that_lacks_it_is_refused(tmp_path
         pass
 
 
-@pytest.mark.slow
 def test_a_worker_runs_the_workflows_of_a_node_without_work():
     o = onboarding()
     with served(onboarding().app, work=False) as url, o.app.connect(url):
@@ -248,7 +247,6 @@ def test_a_worker_runs_the_workflows_of_a_node_without_work():
                 worker.kill()
 
 
-@pytest.mark.slow
 def test_an_ended_run_is_freed_without_the_garbage_collector(monkeypatch):
     app, alive, take = App("mail"), WeakSet(), Replay.take
 

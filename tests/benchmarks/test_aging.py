@@ -12,7 +12,6 @@ from benchmarks.aging import Step, Workload, compare_ages
 from benchmarks.measures import Scale, Setting
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leaks", [False, True])
 def test_only_a_system_that_keeps_its_files_misses_the_limits(
     leaks: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -33,7 +33,6 @@ def tree(folder: Path, source: str) -> Path:
     return folder
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("can_pause", "order"), [(True, "2.0 6.0 2.1 6.1"), (False, "2.0 2.1 6.0 6.1")])
 def test_each_side_runs_its_own_source_in_turn(can_pause: bool, order: str, tmp_path: Path) -> None:
     old, new, steps = tree(tmp_path / "old", "RATE = 2"), tree(tmp_path / "new", "RATE = 6"), list[str]()
@@ -44,7 +43,6 @@ def test_each_side_runs_its_own_source_in_turn(can_pause: bool, order: str, tmp_
     assert [step.split()[-1] for step in steps] == order.split()
 
 
-@pytest.mark.slow
 def test_a_side_that_fails_is_named_and_the_paused_side_is_ended(tmp_path: Path) -> None:
     old, new = tree(tmp_path / "old", "RATE = 2"), tree(tmp_path / "new", "")
     failure = compare(Row("rate", 120, can_pause=True), QUICK, old, new, runs=1, folder=tmp_path, tell=print)
@@ -69,7 +67,6 @@ def test_ratios_are_of_medians_and_need_a_figure_on_both_sides() -> None:
         ("--only keyed --runs 2", "needs --against"),
     ],
 )
-@pytest.mark.slow
 def test_options_that_cannot_work_are_refused(arguments: str, message: str) -> None:
     result = CliRunner().invoke(main, arguments.split())
     assert (result.exit_code, message in result.output) == (2, True), result.output

@@ -30,7 +30,6 @@ def measured(row: str, folder: Path) -> Result | Failure:
 
 
 # Not PostgreSQL, which is not on every machine, and not the rows that wait for a server.
-@pytest.mark.slow
 @pytest.mark.parametrize("row", ["disk", "keyed", "ledger-callers", "ledger-two-phase", "ledger-growth"])
 def test_a_row_measures_something_in_a_process_of_its_own_and_leaves_nothing(row: str, tmp_path: Path) -> None:
     result = measured(row, tmp_path)
@@ -45,7 +44,6 @@ def test_every_row_has_a_module_that_can_be_run(row: str) -> None:
     assert callable(getattr(import_module(f"benchmarks.rows.{ROWS[row].module}"), ROWS[row].function))
 
 
-@pytest.mark.slow
 def test_a_row_that_takes_too_long_is_given_up(tmp_path: Path) -> None:
     slow = Scale(rounds=1, seconds=1_000.0, share=1.0)
     result = run_row(Row("disk", bound_s=0.5), slow, folder=tmp_path, tell=lambda _: None)
@@ -53,7 +51,6 @@ def test_a_row_that_takes_too_long_is_given_up(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-@pytest.mark.slow
 def test_a_row_whose_process_fails_is_reported_and_not_measured(tmp_path: Path) -> None:
     result = run_row(Row("no_such_module", bound_s=60.0), TINY, folder=tmp_path, tell=lambda _: None)
     assert isinstance(result, Failure)
@@ -136,7 +133,6 @@ def test_the_table_shows_what_missed_and_what_could_not_be_measured() -> None:
     assert "it broke" in shown
 
 
-@pytest.mark.slow
 def test_the_same_points_draw_the_same_picture(tmp_path: Path) -> None:
     points = [Point("Ropewalk, 4 callers", size, 1000.0 * size, 1.0 + size) for size in (1, 64, 8_190)]
     points.append(Point("PostgreSQL 15", 1, 5_000.0, 3.0))

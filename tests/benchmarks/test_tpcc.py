@@ -17,8 +17,6 @@ from ropewalk.advice.measurement.postgresql import installed
 from tests import patient_httpx as httpx
 from tests.requirements import require
 
-pytestmark = pytest.mark.slow
-
 
 def outcome(response):
     if response.status_code != 200:

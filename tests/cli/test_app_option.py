@@ -29,7 +29,6 @@ async def ship(flow: Flow, number: int) -> None:
     await flow.sleep(number)
 
 
-@pytest.mark.slow
 def test_commands_reach_the_named_app(tmp_path):
     def cli(url, app, *words):
         return CliRunner().invoke(main, [*words, "--url", url, "--app", app], catch_exceptions=False)

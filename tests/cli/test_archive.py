@@ -19,8 +19,6 @@ from tests.cli.running import asked, running
 from tests.object_store import object_store
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 SERVE = "serve", "tests.cli.archived_app:app"
 
 

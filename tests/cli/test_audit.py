@@ -16,8 +16,6 @@ from tests.cli.running import ROOT, ropewalk, running
 from tests.runtime.counter import Add
 from tests.runtime.test_node import counters
 
-pytestmark = pytest.mark.slow
-
 
 def fill(folder: Path) -> None:
     async def main() -> None:

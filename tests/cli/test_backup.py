@@ -13,8 +13,6 @@ from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import asked, ropewalk, running
 
-pytestmark = pytest.mark.slow
-
 PURSES = [f"purse-{number}" for number in range(8)]
 
 

@@ -73,7 +73,6 @@ def problem(name: str, detail: str) -> Mapping[str, Any]:
 HINT = "`ropewalk payments ach validate FILE` shows where"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "answer", "verdict", "code"),
     [
@@ -104,7 +103,6 @@ def test_a_file_is_refused_only_if_it_is_for_good(
     assert (HINT in shown.stderr) == (row.get("problem") == "file_invalid") == (status == 422)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("words", ["payments ledger account 1", "coordination counter add hits/a", "webhooks list"])
 @pytest.mark.parametrize(
     ("status", "answer", "code"),

@@ -9,8 +9,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 
 def test_an_operator_sees_what_raised_and_tries_it_again() -> None:
     with running("serve", "tests.coordination.rooms:ROOMS") as server:

@@ -7,11 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 from tests.cli.answering import BEHIND_A_PROXY
-
-pytestmark = pytest.mark.slow
 
 REPOSITORY = Path(__file__).parents[2]
 

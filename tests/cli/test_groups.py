@@ -12,8 +12,6 @@ from ropewalk.cli.main import COMMANDS, OLD, SYSTEMS, main
 from ropewalk.cli_toolkit.groups import Group, LazyGroup
 from tests.cli.walking import every_command
 
-pytestmark = pytest.mark.slow
-
 CONTEXT = click.Context(main)
 
 

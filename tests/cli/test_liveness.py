@@ -22,7 +22,6 @@ def hold_the_gil() -> int:
 """
 
 
-@pytest.mark.slow
 def test_a_slow_command_commits_and_one_that_cannot_be_interrupted_ends_the_node_by_name(tmp_path, capfd):
     (tmp_path / "hanging_shop.py").write_text(SOURCE)
     environment = {"ROPEWALK_LIVENESS_TIMEOUT": "6"}

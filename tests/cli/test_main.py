@@ -19,8 +19,6 @@ from tests.cli.running import ROOT
 from tests.cli.running import ropewalk as forked
 from tests.cli.walking import every_command
 
-pytestmark = pytest.mark.slow
-
 
 def test_every_listed_command_can_be_loaded_and_explains_itself() -> None:
     commands = dict(every_command())

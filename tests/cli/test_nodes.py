@@ -29,8 +29,6 @@ from tests.runtime.test_backup import back_up
 from tests.runtime.test_handles import COUNTERS, Add
 from tests.waiting import Wait
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 SERVICE = "tests.runtime.test_handles:COUNTERS"
 
 

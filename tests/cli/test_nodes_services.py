@@ -7,8 +7,6 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-import pytest
-
 from ropewalk.cli.local_cluster import local_cluster_of, soon
 from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.sagas.messages import TaskView
@@ -19,8 +17,6 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.http.client import connect
 from tests import patient_httpx as httpx
 from tests.events.webhooks.receiver import Receiver, receiving
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 SERVICES = ("tests.coordination.bakery:bakery", "tests.coordination.bakery:heard")
 LOCKS = "ropewalk.coordination.locks.service:coordination"

@@ -30,8 +30,6 @@ from tests.cli import tenants
 from tests.cli.running import ROOT, asked, ropewalk, running
 from tests.runtime.test_handles import COUNTERS
 
-pytestmark = pytest.mark.slow
-
 SPLIT = "/cluster/split"
 Tier = Enum("Tier", {"GOLD": "gold"})
 

@@ -19,8 +19,6 @@ from ropewalk.cli_toolkit.environment import without_access
 from ropewalk.errors import NotAccepted
 from tests.cli.test_namespaces import folder as folder_of_a_run
 
-pytestmark = pytest.mark.slow
-
 
 def leave(free_mb: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=free_mb * 1_000_000))

@@ -9,8 +9,6 @@ from ropewalk.cli.prove import prove
 from ropewalk.core.reply_store import ReplyStore
 from tests.cli.running import ropewalk
 
-pytestmark = pytest.mark.slow
-
 
 def test_simulations_that_hold_are_counted() -> None:
     ran = ropewalk("prove", "bank", "--seeds", "6", "--first", "40")

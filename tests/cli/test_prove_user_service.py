@@ -16,8 +16,6 @@ from ropewalk.cli.prove import prove
 from ropewalk.testing.verdict import Passed
 from tests.cli.running import ROOT, ropewalk
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 MISTAKEN = "tests.testing.canaries.mistaken"
 
 

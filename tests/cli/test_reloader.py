@@ -4,11 +4,7 @@ import json
 import subprocess
 import sys
 
-import pytest
-
 from tests import patient_httpx as httpx
-
-pytestmark = pytest.mark.slow
 
 SOURCE = """
 from ropewalk import App

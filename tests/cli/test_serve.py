@@ -21,8 +21,6 @@ from ropewalk.cli.main import main
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running
 
-pytestmark = pytest.mark.slow
-
 SERVICE = "tests.cli.served:SERVICE"
 
 

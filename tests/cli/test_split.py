@@ -19,8 +19,6 @@ from ropewalk.testing.workloads.transactions import Deposit, Move, bank
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 
-pytestmark = pytest.mark.slow
-
 SERVICE = """
 from ropewalk import Applied, Service
 from ropewalk.core.effects import Send

@@ -241,7 +241,6 @@ def test_every_command_that_asks_a_url_is_here() -> None:
     assert {words for words in asking if not any(f"{each} ".startswith(f"{words} ") for each in COMMANDS)} == set()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("content", ANSWERS, ids=repr)
 @pytest.mark.parametrize("words", COMMANDS)
 def test_what_a_stranger_answers_is_told_as_one(words: str, content: bytes, url: str, tmp_path: Path) -> None:

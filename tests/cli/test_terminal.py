@@ -61,7 +61,6 @@ def run(command: str, url: str) -> Result:
     return CliRunner().invoke(main, words)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", COMMANDS)
 def test_a_refusal_is_text_in_every_command(url: str, command: str, tmp_path) -> None:
     ran = run(command.replace("TMP", str(tmp_path)).replace("STRANGER", url), url)

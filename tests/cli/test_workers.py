@@ -14,8 +14,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 SERVICE = "tests.cli.four_partitions:SERVICE"
 KEYS = [f"c{number}" for number in range(16)]
 

@@ -3,8 +3,6 @@
 import random
 from pathlib import Path
 
-import pytest
-
 from ropewalk.compat.chunked_map import ChunkedMap
 from ropewalk.compat.scratch_table import SqliteTable
 from ropewalk.storage.memory import MemorySegmentStore
@@ -23,7 +21,6 @@ def changed(map_: ChunkedMap, told: dict[str, bytes], chance: random.Random) -> 
         map_[key] = told[key] = chance.randbytes(chance.randrange(30))
 
 
-@pytest.mark.slow
 def test_it_has_what_a_dict_has_also_after_it_was_saved(tmp_path: Path) -> None:
     shelf, chance = MemorySegmentStore(), random.Random(7)
     map_, told = table(shelf, tmp_path), dict[str, bytes]()

@@ -9,8 +9,6 @@ import pytest
 
 from ropewalk.compat import MODULES, NAMES
 
-pytestmark = pytest.mark.slow
-
 RELEASED = [line.split() for line in Path(__file__).with_name("names-0.2.0.txt").read_text().splitlines()[1:]]
 
 

@@ -2,7 +2,6 @@
 
 import asyncio
 
-import pytest
 from click.testing import CliRunner
 
 from ropewalk import open_node
@@ -18,8 +17,6 @@ from tests.runtime.town import town
 from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
-
-pytestmark = pytest.mark.slow
 
 STORED = (
     b'{"type":"Restore","users":[{"type":"User","name":"ada","role":"admin","invited_by":"root","invited_ns":1,'

@@ -18,8 +18,6 @@ from tests.requirements import script
 from tests.systems.logistics.map.browser import Page, opened
 from tests.waiting import until_sync
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 PATHS = (
     "", "/services", "/services/flights", "/sagas", "/sagas/t1", "/locks", "/events?service=flights-sagas", "/traces",
     "/nodes", "/actions", "/users", "/sign-in", "/find?q=none", "/act/retry?service=flights&saga=t1",

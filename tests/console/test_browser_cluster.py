@@ -18,8 +18,6 @@ from tests.console.pictures import check_picture
 from tests.console.test_browser import arrive, show, wait_for
 from tests.systems.logistics.map.browser import Page, opened
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 WELL = "document.getElementById('now').textContent.includes('Each has all of its 3 copies up to date')"
 
 

@@ -11,8 +11,6 @@ from ropewalk.storage.sqlite import partitions_in
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_user_is_invited_signs_in_is_listed_and_removed() -> None:
     with running("up", "coordination", "--engine", "memory:") as node, httpx.Client(base_url=node.url) as browser:

@@ -5,8 +5,6 @@ from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any
 
-import pytest
-
 from ropewalk.storage.shared_memory import SharedMemory
 from tests.console.consoles import Opened, consoled
 from tests.console.test_actions import act
@@ -47,7 +45,6 @@ def test_every_node_shows_all_and_drains_any_for_a_user_of_another() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_node_that_stops_is_told_on_the_others() -> None:
     async def main() -> None:
         async with three() as (nodes, stops):

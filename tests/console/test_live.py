@@ -5,8 +5,6 @@ import json
 from collections.abc import AsyncIterator
 from typing import Any
 
-import pytest
-
 from ropewalk.console.limits import STREAMS_MAX
 from ropewalk.testing.workloads.travel_services import travel
 from tests import patient_httpx as httpx
@@ -65,7 +63,6 @@ def test_a_page_that_is_gone_and_a_user_who_is_removed_are_told() -> None:
             assert [event async for event in heard][-1] == ("end", "You are signed out")
 
 
-@pytest.mark.slow
 def test_only_so_many_pages_are_live_and_each_that_closes_makes_room() -> None:
     @with_console(counters())
     async def _(console: Opened) -> None:

@@ -53,7 +53,6 @@ def site():
     return SimpleNamespace(**locals())
 
 
-@pytest.mark.slow
 def test_a_meter_finds_a_periodic_key_among_many_and_forgets_it():
     s, clock = site(), [0.0]
     with s.app.test() as test:
@@ -113,7 +112,6 @@ def test_the_advice_says_by_how_much_a_split_would_lower_capacity():
     assert advice(spanning=500).reason.startswith("A split would lower capacity, to about 75%")
 
 
-@pytest.mark.slow
 def test_keys_are_shown_as_text_to_operators_only_and_purged(tmp_path):
     async def main():
         async with consoled(tmp_path, site().app.service(partitions=2)) as (served, _):

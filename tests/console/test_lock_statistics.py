@@ -4,7 +4,6 @@ import asyncio
 from contextlib import suppress
 
 import msgspec
-import pytest
 
 from ropewalk import open_node
 from ropewalk.console.discovery import LONG_LEAST_S, LONG_UNKNOWN_S, Sources, usual_ms
@@ -33,7 +32,6 @@ def test_the_median_of_names_that_differ_in_their_last_part_is_usual() -> None:
     assert usual_ms(events) == {"orders": 300}
 
 
-@pytest.mark.slow
 def test_a_lock_stands_out_when_others_wait_for_it_for_far_longer_than_usual() -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()

@@ -92,7 +92,6 @@ def test_a_saga_is_a_timeline_with_who_did_what_and_leads_to_its_trace() -> None
         assert '{"type":"Cancel","house":"F1","trip":"t1"}' in unescape(page)
 
 
-@pytest.mark.slow
 def test_sagas_come_in_pages_with_filters() -> None:
     @with_console(travel(partitions=2))
     async def _(console: Opened) -> None:
@@ -209,7 +208,6 @@ def test_the_search_leads_to_a_saga_a_lock_a_key_or_says_that_there_is_none() ->
             assert (missing.status_code, "Nothing here has the id" in missing.text) == (404, True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "status", "told"),
     [

@@ -238,7 +238,6 @@ def test_a_long_history_has_pages():
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_rows_that_the_code_cannot_read_are_repaired(tmp_path):
     async def main():
         old, url = books(), f"sqlite:{tmp_path}"
@@ -268,8 +267,6 @@ def test_a_secret_moves_with_its_item_and_nothing_is_saved_cut_off():
             unmasked(edited, shown, stored)
 
 
-@pytest.mark.slow
-@pytest.mark.slowest
 def test_a_wrong_row_is_traced_and_reverted_by_keyboard_in_a_browser():
     with running("serve", "tests.console.test_rows:app") as node, app.connect(node.url):
         issue.call_sync("2027-0042", 1)

@@ -24,8 +24,6 @@ from tests.console.test_pages import with_console
 from tests.runtime.served import counters
 from tests.systems.logistics.map.browser import Page, opened
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def browser() -> Iterator[Page]:

@@ -92,7 +92,6 @@ def test_webhooks_send_every_event() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_of_several_nodes_one_sends_webhooks_and_another_goes_on_when_it_leads() -> None:
     async def main() -> None:
         async with two_nodes(with_webhooks(sales(), sender=Sent)) as (first, second):

@@ -141,7 +141,6 @@ EVENTS = st.lists(
 )
 
 
-@pytest.mark.slow
 @given(EVENTS)
 def test_a_decision_is_made_once_and_committed_only_if_everybody_said_yes_in_time(
     events: list[tuple[str, str | int, str]],

@@ -42,7 +42,6 @@ def test_a_record_that_follows_one_that_does_not_count_is_damage() -> None:
         follow(head(1), link(3, 2))
 
 
-@pytest.mark.slow
 @given(st.lists(st.integers(0, 8), max_size=9))
 def test_each_counting_record_has_at_most_one_counting_successor(behind: list[int]) -> None:
     """Writers follow what counted when they last read the log: the newest such record, or one of those before."""

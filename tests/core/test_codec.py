@@ -53,7 +53,6 @@ records = st.builds(
 RECORD = Record(Kind.BATCH, 1, 2, 3, Head(Position(4), b"f" * 16), b"w" * 16, [Request(b"r" * 16, b"command")])
 
 
-@pytest.mark.slow
 @given(records)
 def test_a_record_is_read_back(record: Record) -> None:
     payload, digest = encode_record(record)
@@ -132,7 +131,6 @@ def test_long_commands_that_end_with_rows_take_less_room() -> None:
     assert bytes_of(stored, payload) > len(TABLE)
 
 
-@pytest.mark.slow
 @given(
     st.lists(
         st.tuples(st.sampled_from([NO_ID, b"r" * 16]), st.sampled_from([b"", b"c", b"d"]), st.integers(0, 40)),

@@ -21,7 +21,6 @@ def rows_of(count: int, *columns: object) -> bytes:
     return table.tobytes()
 
 
-@pytest.mark.slow
 @given(tables, st.binary(max_size=ROW_BYTES - 1))
 def test_rows_of_any_values_come_back(table: np.ndarray, prefix: bytes) -> None:
     command = prefix + table.tobytes()

@@ -2,7 +2,6 @@
 
 from collections.abc import Sequence
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -29,7 +28,6 @@ def request(number: int, command: int = 0) -> Request:
 batches = st.lists(st.lists(st.builds(request, st.integers(0, 4), st.integers(0, 2)), max_size=5), max_size=8)
 
 
-@pytest.mark.slow
 @given(batches)
 def test_within_the_window_an_id_takes_effect_once_and_gets_the_first_answer(given_: list[list[Request]]) -> None:
     sessions, service = DeduplicationWindow(requests_max=100), Service()
@@ -48,7 +46,6 @@ def test_within_the_window_an_id_takes_effect_once_and_gets_the_first_answer(giv
     )
 
 
-@pytest.mark.slow
 @given(batches)
 def test_a_saved_memory_goes_on_as_the_original_does(given_: list[list[Request]]) -> None:
     sessions, service = DeduplicationWindow(requests_max=3), Service()

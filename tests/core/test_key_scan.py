@@ -16,7 +16,6 @@ def page(state: Mapping[str, object], *, after: str | None, limit: int) -> list[
     return list(found)
 
 
-@pytest.mark.slow
 @given(st.dictionaries(st.text(), st.none()), st.none() | st.text(), st.integers(1, 5))
 def test_a_page_has_the_first_keys_behind_a_key(state: dict[str, None], after: str | None, limit: int) -> None:
     behind = sorted(key for key in state if after is None or key > after)

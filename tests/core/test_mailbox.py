@@ -89,7 +89,6 @@ def test_what_was_saved_goes_on_where_it_was() -> None:
     assert delivery(again) == delivery(mailbox)
 
 
-@pytest.mark.slow
 @given(st.integers(1, 20), st.lists(st.tuples(st.integers(0, 20), st.integers(1, 6), st.booleans()), max_size=60))
 def test_whatever_is_lost_repeated_or_overtaken_each_message_takes_effect_once_and_in_order(
     count: int, rounds: Sequence[tuple[int, int, bool]]
@@ -115,7 +114,6 @@ def test_of_a_log_each_receiver_takes_in_its_own_numbers_and_passes_over_the_oth
     assert receiver.taken_in(SENDER) == 9
 
 
-@pytest.mark.slow
 @given(
     st.lists(st.integers(0, 2), min_size=1, max_size=20),
     st.lists(st.tuples(st.integers(0, 2), st.integers(0, 20), st.integers(1, 8)), max_size=60),

@@ -48,7 +48,6 @@ opened = st.lists(st.tuples(st.integers(0, WRITERS - 1), st.booleans()), max_siz
 )
 
 
-@pytest.mark.slow
 @given(opened, st.integers(0, 20))
 def test_a_replica_that_begins_at_any_snapshot_ends_as_one_from_the_start(
     choices: list[tuple[int, bool]], place: int

@@ -105,7 +105,6 @@ def test_a_store_that_is_freed_gives_its_memory_back():
     assert sys.getrefcount(value) < references
 
 
-@pytest.mark.slow
 def test_threads_that_evict_each_other_read_their_own_values_and_keep_the_count():
     cache, interval_s = ReadCache(20_000), sys.getswitchinterval()
 

@@ -11,7 +11,6 @@ from ropewalk.errors import Rejected
 clocks = st.dictionaries(st.sampled_from("abc"), st.integers(0, 3).map(Position)).map(VectorClock)
 
 
-@pytest.mark.slow
 @given(clocks, clocks, clocks)
 def test_covering_is_a_partial_order(one: VectorClock, two: VectorClock, three: VectorClock) -> None:
     assert one.covers(one)
@@ -19,7 +18,6 @@ def test_covering_is_a_partial_order(one: VectorClock, two: VectorClock, three: 
     assert not (one.covers(two) and two.covers(three)) or one.covers(three)
 
 
-@pytest.mark.slow
 @given(clocks, clocks, clocks)
 def test_a_merged_clock_is_the_least_that_covers_both(one: VectorClock, two: VectorClock, other: VectorClock) -> None:
     merged = one.merged(two)
@@ -28,13 +26,11 @@ def test_a_merged_clock_is_the_least_that_covers_both(one: VectorClock, two: Vec
     assert not (other.covers(one) and other.covers(two)) or other.covers(merged)
 
 
-@pytest.mark.slow
 @given(clocks, clocks)
 def test_two_clocks_are_concurrent_when_neither_covers_the_other(one: VectorClock, two: VectorClock) -> None:
     assert one.is_concurrent_with(two) == (not one.covers(two) and not two.covers(one))
 
 
-@pytest.mark.slow
 @given(clocks)
 def test_a_token_is_read_back_from_its_text(clock: VectorClock) -> None:
     assert VectorClock.parse(str(clock)) == clock

@@ -13,8 +13,6 @@ from ropewalk.cli.serve import serve
 from tests.deploy.api_server import api_server
 from tests.deploy.test_files import DEPLOY, PROGRAMS, said
 
-pytestmark = pytest.mark.slow
-
 CHART = DEPLOY / "helm"
 SECRETS, OPEN, SECURED, RUNNING = {"seats-access", "seats-nats"}, {"open"}, {"secured"}, {"running"}
 

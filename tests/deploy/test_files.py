@@ -25,8 +25,6 @@ from tests import patient_httpx as httpx
 from tests.access.test_certificates import redate
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 DEPLOY = Path(__file__).parents[2] / "deploy"
 CONFIG = DEPLOY / "helm" / "nats.conf"
 NATS_TLS = "/etc/ropewalk/nats"

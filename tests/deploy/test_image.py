@@ -3,11 +3,7 @@
 import re
 from pathlib import Path
 
-import pytest
-
 from tests.deploy.test_files import DEPLOY, said
-
-pytestmark = pytest.mark.slow
 
 DOCKERFILE = DEPLOY / "Dockerfile"
 

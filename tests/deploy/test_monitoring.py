@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 import msgspec
-import pytest
 from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models.dashboard import Dashboard
 
@@ -21,8 +20,6 @@ from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
 from ropewalk.observability.metrics import REGISTRY, SubscriberMetrics, WebhookMetrics, certificate_expiry
 from tests.deploy.test_files import DEPLOY, said
 from tests.runtime.served import Add, counters
-
-pytestmark = pytest.mark.slow
 
 MONITORING: Final = DEPLOY / "monitoring"
 ALERTS: Final = MONITORING / "alerts.yaml"

@@ -13,8 +13,6 @@ from tests.differential.comparison import first_difference, released_histories
 from tests.differential.histories import history
 from tests.requirements import skip_as_impossible
 
-pytestmark = pytest.mark.slow
-
 SEEDS, CALLS = (0, 1, 2, 3, 4, 6), 90
 
 

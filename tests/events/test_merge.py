@@ -91,7 +91,6 @@ def test_a_merge_keeps_the_order_of_growing_logs_whatever_is_slow_or_fails(seed)
     assert list(emitted) == [each for each in range(90) if each % 3]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_old_leader", [False, True])
 def test_a_subscriber_catches_up_in_order_and_in_few_records_although_the_clock_stands(monkeypatch, is_old_leader):
     async def refuse(*_):
@@ -113,7 +112,6 @@ def test_a_subscriber_catches_up_in_order_and_in_few_records_although_the_clock_
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_a_subscriber_waits_for_a_partition_that_it_cannot_read_and_names_it(monkeypatch):
     read, down = LocalPartition.read_events, set()
 
@@ -143,7 +141,6 @@ def test_a_subscriber_waits_for_a_partition_that_it_cannot_read_and_names_it(mon
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_a_webhook_with_one_message_in_flight_gets_them_in_order(monkeypatch):
     read, has_counted = LocalPartition.read_events, asyncio.Event()
 
@@ -169,7 +166,6 @@ def test_a_webhook_with_one_message_in_flight_gets_them_in_order(monkeypatch):
     assert asyncio.run(main()) == COUNTS
 
 
-@pytest.mark.slow
 def test_the_order_holds_across_restarts_although_the_clock_stands():
     async def main():
         engine = Disks()
@@ -187,7 +183,6 @@ def test_the_order_holds_across_restarts_although_the_clock_stands():
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_a_subscriber_continues_through_a_stuck_split_its_cancellation_and_the_next_split():
     async def main():
         async with (

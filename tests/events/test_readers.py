@@ -100,7 +100,6 @@ def test_a_stored_cursor_is_read():
     assert {name: (*each.cursor, each.moved_ns) for name, each in table.known.items()} == {"a": (1, 2, 42, 7)}
 
 
-@pytest.mark.slow
 def test_a_remote_subscriber_misses_nothing_while_its_source_is_restored_and_split():
     async def main():
         own_engine, restored, divided = MemoryEngine(), MemoryEngine(), MemoryEngine()
@@ -121,7 +120,6 @@ def test_a_remote_subscriber_misses_nothing_while_its_source_is_restored_and_spl
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_an_online_split_keeps_events_for_an_absent_reader_and_a_purge_erases_them(tmp_path):
     app, bill = billing()
 
@@ -191,7 +189,6 @@ def test_a_viewer_slows_no_source_and_nobody_does_with_events_kept(kept):
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_an_operator_is_warned_and_forgets_a_reader_whose_loss_is_then_listed():
     async def main():
         async with open_node(sales(1), MemoryEngine()) as source, serving(source, port=0) as url:
@@ -213,7 +210,6 @@ def test_an_operator_is_warned_and_forgets_a_reader_whose_loss_is_then_listed():
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_disabled_webhook_endpoint_is_listed_and_misses_nothing():
     async def story(shop, receiver):
         await shop.add(receiver)
@@ -229,7 +225,6 @@ def test_a_disabled_webhook_endpoint_is_listed_and_misses_nothing():
     play(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_a_subscriber_waits_neither_for_timers_nor_for_another_source(partitions, monkeypatch):
     monkeypatch.setattr("ropewalk.app.background.event_delivery.PATIENCE_S", 4)

@@ -222,7 +222,6 @@ class Killed(Exception):
     pass
 
 
-@pytest.mark.slow
 def test_it_is_killed_anywhere_and_nothing_counts_twice_or_not_at_all() -> None:
     for seed in range(30):
         random, engine = Random(seed), MemoryEngine()
@@ -265,7 +264,6 @@ def test_each_event_takes_effect_once_in_the_partition_of_its_key() -> None:
     asyncio.run(main(range(31, 41), 820))
 
 
-@pytest.mark.slow
 def test_partitions_are_killed_anywhere_and_nothing_counts_twice_or_not_at_all() -> None:
     for seed in range(30):
         random, engine = Random(seed), MemoryEngine()
@@ -423,7 +421,6 @@ def test_what_was_set_aside_is_tried_again_before_a_split() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_events_are_followed_from_a_url_and_by_several_at_once(partitions: int) -> None:
     async def main() -> None:
@@ -446,7 +443,6 @@ def test_events_are_followed_from_a_url_and_by_several_at_once(partitions: int) 
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_it_stops_before_events_that_are_kept_no_more_and_may_begin_behind_them(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -476,7 +472,6 @@ def test_it_stops_before_events_that_are_kept_no_more_and_may_begin_behind_them(
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("over_http", [False, True])
 def test_it_may_go_on_without_what_it_has_missed_and_hears_the_rest_once(
     over_http: bool, caplog: pytest.LogCaptureFixture

@@ -125,7 +125,6 @@ def test_a_newer_version_that_would_lack_something_does_not_serve(caplog: pytest
     assert "View totals: The rebuilt view totals would lack 2 events" in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_a_view_that_begins_with_the_state_is_rebuilt_whatever_is_kept(partitions: int, tmp_path: Path) -> None:
     async def main() -> None:
@@ -160,7 +159,6 @@ def test_a_view_without_a_beginning_is_replaced_by_one_that_has_all() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_what_happened_while_nobody_folded_is_taken_from_the_state() -> None:
     async def main() -> None:
         tables = MemoryTables()

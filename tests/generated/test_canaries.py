@@ -2,8 +2,6 @@
 
 from itertools import count
 
-import pytest
-
 from ropewalk.app.partitions.commit_clock import CommitClock
 from ropewalk.app.partitions.speculation import SpeculativeView
 from ropewalk.app.query_runner import QueryRunner
@@ -11,8 +9,6 @@ from ropewalk.events.merge import TimeMerge
 from tests.generated.apps import FOCUSES
 from tests.generated.checks import violations
 from tests.generated.histories import GeneratedHistory
-
-pytestmark = pytest.mark.slow
 
 
 def missed(checks, first, incidents=()):

@@ -6,8 +6,6 @@ from tests.generated.apps import FOCUSES
 from tests.generated.checks import violations
 from tests.generated.histories import GeneratedHistory
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("seed", range(len(FOCUSES)))
 def test_partitions_change_no_answer(seed):

@@ -6,8 +6,6 @@ import socket
 import subprocess
 import sys
 
-import pytest
-
 from ropewalk.host.system import claim_port, free_ports
 
 
@@ -23,7 +21,6 @@ def test_successive_calls_return_different_ports() -> None:
     assert len(set(ports)) == 1_000
 
 
-@pytest.mark.slow
 def test_another_process_gets_different_ports_whatever_its_temporary_folder(tmp_path) -> None:
     # Random choices alone would have about 44 ports in common.
     ours = free_ports(1_000)
@@ -32,14 +29,12 @@ def test_another_process_gets_different_ports_whatever_its_temporary_folder(tmp_
     assert set(ours).isdisjoint(theirs)
 
 
-@pytest.mark.slow
 def test_a_process_releases_its_ports_when_it_ends() -> None:
     theirs = in_another_process("free_ports(100)")
     # Other tests may have claimed a few by now.
     assert sum(map(claim_port, theirs)) > 50
 
 
-@pytest.mark.slow
 def test_a_process_releases_its_oldest_ports() -> None:
     ours = free_ports(2_100)
     assert in_another_process(f"sum(map(claim_port, {ours[:100]}))") > 50
@@ -51,7 +46,6 @@ def test_a_port_in_use_is_not_claimed() -> None:
         assert not claim_port(server.getsockname()[1])
 
 
-@pytest.mark.slow
 def test_ports_are_found_without_the_lock_file(tmp_path) -> None:
     missing = str(tmp_path / "missing" / "ports.lock")
     assert len(in_another_process(f"globals().update(_PORT_LOCKS={missing!r}) or free_ports(3)")) == 3

@@ -3,10 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
-pytestmark = pytest.mark.slow
-
 SCRIPT = """
 import resource
 from ropewalk.host.open_files import open_files_max, raise_open_files

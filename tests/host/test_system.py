@@ -3,10 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
-pytestmark = pytest.mark.slow
-
 
 def test_a_process_ends_though_its_parent_was_killed_before_it_asked() -> None:
     # Its parent is never itself.

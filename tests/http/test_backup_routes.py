@@ -114,7 +114,6 @@ def test_a_stop_does_not_wait_for_whoever_reads_a_backup() -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 def test_who_goes_away_keeps_nothing_from_being_forgotten() -> None:
     async def body(node: Node, url: str, http: httpx.AsyncClient) -> None:
         for number in range(20):

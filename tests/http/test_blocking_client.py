@@ -24,7 +24,6 @@ def at_a_library(use: Callable[[BlockingClient], None]) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_code_without_asyncio_is_answered() -> None:
     def use(client: BlockingClient) -> None:
         client.ask(ADD_BOOKS, Catalogue(b"isbn,title\n1,Emma\n2,Dracula\n"))

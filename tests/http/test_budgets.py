@@ -183,7 +183,6 @@ def served(folder, monkeypatch, *words, kind="tenant", connections=CONNECTIONS):
             process.kill()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "kind"),
     [
@@ -215,7 +214,6 @@ def test_others_get_answers_while_a_limited_caller_holds_connections_on_each_rou
             node.check_others("half a head")
 
 
-@pytest.mark.slow
 def test_a_greedy_caller_stays_within_a_cap_on_memory(tmp_path, monkeypatch, capfd):
     def post(path, body):
         return node.request("POST", path, body=json.dumps(body).encode())
@@ -254,7 +252,6 @@ def test_a_greedy_caller_stays_within_a_cap_on_memory(tmp_path, monkeypatch, cap
     assert "MemoryError" not in capfd.readouterr().err
 
 
-@pytest.mark.slow
 def test_a_connected_app_gets_all_of_more_answers_than_its_budget_holds(tmp_path, monkeypatch):
     async def ask_all(node):
         async with app.connect(f"http://127.0.0.1:{node.port}"):
@@ -265,7 +262,6 @@ def test_a_connected_app_gets_all_of_more_answers_than_its_budget_holds(tmp_path
         assert [len(each) - 1_000_000 for each in asyncio.run(ask_all(node))] == [*range(64)]
 
 
-@pytest.mark.slow
 def test_streams_through_a_router_count_for_the_caller_that_a_dependency_names():
     async def sign_in(request: Request, tenant: str):
         request.state.caller = user(tenant)

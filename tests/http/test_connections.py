@@ -182,7 +182,6 @@ def test_what_comes_behind_a_large_body_is_the_next_request() -> None:
     run(story)
 
 
-@pytest.mark.slow
 def test_requests_in_line_wait_unread_and_are_all_answered_in_order() -> None:
     """Most of what is sent stays with the sender while the first request is being answered."""
     count, longest = 5_000, 0
@@ -360,7 +359,6 @@ def upgrading(protocol: bytes, headers: bytes) -> bytes:
     return b"%bConnection: Upgrade, HTTP2-Settings\r\nUpgrade: %b\r\n%b\r\n\r\n" % (line, protocol, headers)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("piece", [1, 7, 1_000_000])
 @pytest.mark.parametrize("protocol", [b"h2c", b"websocket"])
 def test_a_request_that_asks_for_an_upgrade_is_served_with_its_body(protocol: bytes, piece: int) -> None:

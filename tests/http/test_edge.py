@@ -197,7 +197,6 @@ class Note(msgspec.Struct, frozen=True, tag=True):
     text: object
 
 
-@pytest.mark.slow
 def test_what_is_nested_too_deep_is_refused_before_it_is_written_however_deep_it_is() -> None:
     """Whoever applies it reads it from another depth of calls than whoever takes it on."""
 

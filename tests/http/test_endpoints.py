@@ -92,7 +92,6 @@ def everywhere(check: Callable[[ServiceClient], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_fields_are_told_wherever_an_offer_is_asked() -> None:
     async def check(client: ServiceClient) -> None:
         assert await client.ask(RAISE, Raise("a/b c?é", 3)) == 3

@@ -87,7 +87,6 @@ def test_what_is_gone_is_said_to_be_gone(monkeypatch: pytest.MonkeyPatch) -> Non
     run(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "status", "told"),
     [

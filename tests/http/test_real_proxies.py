@@ -21,8 +21,6 @@ from tests.http.tenants_app import app, pad, report
 from tests.http.test_budgets import SERVE, served
 from tests.waiting import pause_thread, until_sync
 
-pytestmark = pytest.mark.slow
-
 GUIDE = (Path(__file__).parents[2] / "docs/guides/reverse-proxies.md").read_text()
 
 

@@ -122,7 +122,6 @@ def test_where_nothing_listens_nothing_happened_and_the_target_is_sick() -> None
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_what_a_request_costs_does_not_grow_with_the_connections_there_are(monkeypatch: pytest.MonkeyPatch) -> None:
     looked_at: list[httpcore.AsyncHTTPConnection] = []
     is_idle = httpcore.AsyncHTTPConnection.is_idle

@@ -2,13 +2,10 @@
 
 from collections import Counter
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from ropewalk.net.rendezvous import Node, in_order
-
-pytestmark = pytest.mark.slow
 
 NODES = st.dictionaries(
     st.text("abcdefgh", min_size=1, max_size=4), st.sampled_from(["eu", "us", "asia"]), min_size=1

@@ -63,7 +63,6 @@ async def test_a_request_ends_at_its_own_deadline_or_with_the_connection(tmp_pat
     assert [*map(type, patient + hasty)] == [OutcomeUnknown] * 4
 
 
-@pytest.mark.slow
 async def test_a_frozen_peer_gets_a_bounded_buffer_and_new_calls_are_refused_until_it_reads():
     loop, (near, far), rpc, received = asyncio.get_running_loop(), socket.socketpair(), UnixRpc(), []
     transport, connection = await loop.create_unix_connection(UnixConnection, sock=near)

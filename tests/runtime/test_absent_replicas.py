@@ -252,7 +252,6 @@ async def test_a_worker_backs_up_purges_and_rewinds_the_partitions_of_the_others
         assert [(each.log, each.digests) for each in await cluster.verify()] == [("reminders/0", {})]
 
 
-@pytest.mark.slow
 def test_a_node_on_nats_streams_a_backup_that_is_larger_than_a_message(one_server, tmp_path):  # noqa: F811
     async def main():
         async with asyncio.timeout(120), AsyncExitStack() as stack:

@@ -92,7 +92,6 @@ def test_a_node_shows_the_oldest_of_its_workers_equal_entries(attention, clock):
     assert [each.since.timestamp() for each in merge_workers(workers)[0].attention] == [100]
 
 
-@pytest.mark.slow
 def test_health_status_the_console_and_the_metric_show_the_same_entry():
     entry = {"kind": "link", "subject": "x", "problem": "It stopped.", "reason": "It broke.", "action": "Mend it."}
 

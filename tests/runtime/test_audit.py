@@ -128,7 +128,6 @@ def test_a_changed_snapshot_is_found(folder: Path) -> None:
     assert "damaged part" in audited(folder).damages[0]
 
 
-@pytest.mark.slow
 def test_a_changed_record_is_found(folder: Path) -> None:
     with sqlite3.connect(folder / "hoard/0000/log.db") as database:
         last, payload = database.execute("SELECT position, payload FROM log ORDER BY position DESC").fetchone()

@@ -16,8 +16,6 @@ from tests.storage.nats.conftest import configured
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.waiting import Wait, until
 
-pytestmark = pytest.mark.slow
-
 # With more partitions, the balancer would move some.
 COUNTER_SERVICE = replace(COUNTERS, partitions=1)
 

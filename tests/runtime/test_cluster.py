@@ -127,7 +127,6 @@ def test_a_process_that_stops_hands_over_first() -> None:
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 def test_a_process_of_an_engine_for_one_is_alone() -> None:
     async def scenario() -> None:
         async with open_node(COUNTERS, MemoryEngine()) as node:
@@ -303,7 +302,6 @@ def test_an_older_process_counts_though_it_is_too_busy_to_answer_in_time() -> No
     asyncio.run(scenario())
 
 
-@pytest.mark.slow
 def test_the_last_older_process_hands_over_all_of_many_partitions() -> None:
     class Waiting(MemoryRpcTransport):
         async def gather(self, name: str, request: bytes, *, wait_s: float) -> list[bytes]:
@@ -326,7 +324,6 @@ def test_the_last_older_process_hands_over_all_of_many_partitions() -> None:
     run_virtual(scenario())
 
 
-@pytest.mark.slow
 def test_a_partition_that_has_stopped_on_one_node_is_led_and_compared_by_the_others() -> None:
     async def scenario() -> None:
         shared, loop = SharedMemory(), asyncio.get_running_loop()
@@ -399,7 +396,6 @@ class Hanging(MemoryRpcTransport):
         return await super().ask(name, request, deadline_s=deadline_s)
 
 
-@pytest.mark.slow
 def test_a_process_that_hangs_delays_nobody_and_is_told_of(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(membership, "_GONE_S", 30)
 

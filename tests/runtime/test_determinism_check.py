@@ -21,8 +21,6 @@ from ropewalk.storage.memory import MemorySegmentStore
 from tests.runtime import hall
 from tests.runtime.hall import Come, sound
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[2]
 PLACE = PartitionId("hall")
 BUYERS = ("ada", "ben", "cleo")

@@ -109,7 +109,6 @@ def test_a_subject_that_ends_with_a_slash_stands_for_all_below_it() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_those_who_went_away_are_forgotten() -> None:
     def kept() -> int:
         gc.collect()

@@ -73,7 +73,6 @@ async def told(node: ServiceHandle, partition: int = 0) -> list[int]:
     return found
 
 
-@pytest.mark.slow
 def test_they_are_there_after_every_crash(tmp_path: Path) -> None:
     class Crash(Exception):
         """The process dies."""
@@ -116,7 +115,6 @@ def test_a_new_replica_has_them_too() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_split_leaves_them_where_they_are(tmp_path: Path) -> None:
     async def main() -> None:
         whole, divided = SqliteEngine(tmp_path / "whole"), SqliteEngine(tmp_path / "divided")
@@ -129,7 +127,6 @@ def test_a_split_leaves_them_where_they_are(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_blobs_that_nobody_needs_go(tmp_path: Path) -> None:
     async def main() -> None:
         for kept, events in ((AN_HOUR, True), (None, False)):

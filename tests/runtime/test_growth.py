@@ -31,8 +31,6 @@ from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 SERVICE = app.service()
 KEYS = [f"page-{number}" for number in range(24)]
 

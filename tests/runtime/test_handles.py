@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Mapping
 
 import msgspec
-import pytest
 
 from ropewalk import Applied, Entry, Publish, Service, open_node
 from ropewalk.core.codec import encode_value
@@ -40,7 +39,6 @@ def added_by_message(amount: int) -> list[Envelope]:
     return [Envelope(encode_value(Add("visits", amount)))]
 
 
-@pytest.mark.slow
 def test_a_service_handle_finds_the_partition_of_a_key() -> None:
     async def scenario() -> None:
         async with open_node(COUNTERS, MemoryEngine()) as node:

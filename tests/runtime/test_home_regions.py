@@ -21,8 +21,6 @@ from tests.runtime.test_handles import COUNTERS, Add
 from tests.runtime.test_placement import Nodes, virtual
 from tests.runtime.test_replicas import passed
 
-pytestmark = pytest.mark.slow
-
 SERVICE = replace(COUNTERS, partitions=3, followers=[Companion(replace(COUNTERS, name="tally", partitions=1))])
 LOGS = ["counters/0", "counters/1", "counters/2", "tally/0"]
 STORED = b'{"regions":{"shop":"eu-west","shop/3":"us-east","shop/4":""}}'

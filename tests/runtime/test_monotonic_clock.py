@@ -114,7 +114,6 @@ async def hold_and_die(together: Coordination) -> None:
     await together.lease("jobs/a", ttl_s=10)
 
 
-@pytest.mark.slow
 def test_the_lock_of_a_dead_holder_is_free_in_time_though_the_clock_was_set_back(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -28,8 +28,6 @@ from tests.runtime.counter import Add, Command, apply
 from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import passed
 
-pytestmark = pytest.mark.slow
-
 
 def key(command: Add) -> str:
     return command.key

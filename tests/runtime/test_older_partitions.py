@@ -14,8 +14,6 @@ from ropewalk.storage.start_stamps import older_among
 from tests.runtime.town import SOURCE, TARGET, Fill, Pay, town
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 def run(folder, *commands):
     async def body():

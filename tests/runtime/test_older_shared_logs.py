@@ -18,8 +18,6 @@ from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import Cluster, cluster  # noqa: F401
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 async def logs_after_each_payment():
     copies = []

@@ -49,7 +49,6 @@ def divided(service: Service, source: MemoryEngine, partitions: int) -> tuple[Me
     return target, parts
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 4), (2, 6), (3, 12)])
 def test_every_value_is_found_where_its_key_is_looked_for(before: int, after: int) -> None:
     source = MemoryEngine()
@@ -79,7 +78,6 @@ def test_timers_and_positions_go_on() -> None:
     asyncio.run(later())
 
 
-@pytest.mark.slow
 @settings(max_examples=20, deadline=None)
 @given(st.lists(st.tuples(st.text(), st.integers(1, 9)), max_size=20), st.integers(1, 3), st.integers(2, 3))
 def test_nothing_is_lost_or_doubled(filled: list[tuple[str, int]], before: int, times: int) -> None:
@@ -98,7 +96,6 @@ def test_nothing_is_lost_or_doubled(filled: list[tuple[str, int]], before: int, 
     assert sum(part.things for part in parts) == len({purse for purse, _ in filled})
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 2, 3, 5, 4_096])
 def test_a_number_that_is_no_multiple_is_refused(partitions: int) -> None:
     source = MemoryEngine()

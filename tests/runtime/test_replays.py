@@ -13,8 +13,6 @@ from ropewalk import Applied, Entry, Publish, Service, open_engine, open_node
 from ropewalk.errors import Damaged, NotDeterministic
 from ropewalk.runtime.node import Node
 
-pytestmark = pytest.mark.slow
-
 
 class Come(msgspec.Struct, frozen=True, tag=True):
     buyer: str

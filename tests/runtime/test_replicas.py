@@ -714,7 +714,6 @@ class Synced(CommonLog):
         return await super().append(payload)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_drained", [True, False], ids=["drained", "stopped"])
 def test_a_lead_is_handed_over_within_a_tenth_of_a_second_and_no_call_fails(*, is_drained: bool) -> None:
     async def main() -> None:

@@ -73,7 +73,6 @@ async def move_all(node: Node, moved: dict[str, int], *, begin: int) -> None:
             moved[f"m{number}"] = number
 
 
-@pytest.mark.slow
 def test_transactions_that_were_open_end_and_new_ones_begin() -> None:
     async def total(node: Node) -> int:
         accounts: Mapping[str, Account] = {name: (await node.get(name)).value for name in NAMES}

@@ -121,7 +121,6 @@ def test_a_mistake_in_rewound_changes_nothing(rewound: Callable[[int, int], int]
     play(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("service", "name"),
     [
@@ -165,7 +164,6 @@ def test_the_stored_note_stays_readable() -> None:
     assert msgspec.msgpack.decode(stored, type=Note) == Rewind(1_700_000_000 * S)
 
 
-@pytest.mark.slow
 def test_the_command_brings_back_a_folder_that_is_ahead(tmp_path: Path) -> None:
     async def run_ahead() -> None:
         async with open_node(REMINDERS, SqliteEngine(tmp_path), clock_ns=lambda: time.time_ns() + YEAR_S * S):

@@ -73,7 +73,6 @@ def test_saved_results_become_the_ratios(tmp_path):
     ]
 
 
-@pytest.mark.slow
 def test_a_split_warns_if_it_would_lower_capacity():
     async def main():
         service = players.app.service()

@@ -16,8 +16,6 @@ from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.testing.workloads.transactions import Account, Deposit, Move, bank
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 NAMES = ("ada", "bob", "cleo", "eve")
 
 

@@ -52,7 +52,6 @@ def test_splits_of_an_app_and_of_its_queues_go_to_idle_workers():
     assert [sum(worker.owns(*log) for log in logs) for worker in workers] == [1] * 8
 
 
-@pytest.mark.slow
 def test_nodes_share_an_apps_partitions_and_lead_its_queue_and_journal_apart():
     async def main():
         shared, service = SharedMemory(), players.app.service(partitions=2)

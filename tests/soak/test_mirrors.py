@@ -3,8 +3,6 @@
 from contextlib import ExitStack
 from random import Random
 
-import pytest
-
 from ropewalk.host.system import free_ports
 from tests import patient_httpx as httpx
 from tests.app.sql.conftest import Target
@@ -13,8 +11,6 @@ from tests.preloaded import Forked
 from tests.soak.mirrors import Mirror
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.waiting import until_sync
-
-pytestmark = pytest.mark.slow
 
 
 def test_mirrors_show_whole_commands_through_faults_and_then_equal_an_export(tmp_path, database):  # noqa: F811

@@ -6,8 +6,6 @@ import pytest
 
 from tests.soak.driver import soak
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 
 # httpcore leaves a socket to the garbage collector if its TLS handshake with a busy node is cancelled.
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")

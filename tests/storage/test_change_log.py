@@ -1,6 +1,5 @@
 """What a reader has heard of a log decides which copies are still true."""
 
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -41,7 +40,6 @@ def test_a_copy_from_before_what_is_remembered_is_loaded_again() -> None:
     assert [begun.includes(mark(number), "lilies") for number in (7, 8, 9)] == [False, False, True]
 
 
-@pytest.mark.slow
 @given(st.lists(st.sampled_from("abc"), max_size=30), st.integers(2, 20))
 def test_whatever_is_forgotten_no_old_copy_is_taken_for_true(subjects: list[str], kept: int) -> None:
     heard = changes(*subjects, kept=kept)

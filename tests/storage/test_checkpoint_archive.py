@@ -30,8 +30,6 @@ from tests.storage.nats.conftest import one_server  # noqa: F401
 from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.waiting import Wait, pause
 
-pytestmark = pytest.mark.slow
-
 NUMBERS = count()
 
 

@@ -53,7 +53,6 @@ def broken(number):
 ENGINES: dict[str, Callable[[Path], Callable[[], Engine]]] = {"memory": memory, "sqlite": sqlite}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("check", ENGINE_CHECKS, ids=lambda check: check.__name__)
 @pytest.mark.parametrize("engine", ENGINES)
 def test_engine(engine: str, check: EngineCheck, tmp_path: Path) -> None:
@@ -66,14 +65,12 @@ def proved(folder: Path, function: str) -> "subprocess.CompletedProcess[str]":
     return subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False, timeout=120)
 
 
-@pytest.mark.slow
 def test_the_suite_runs_against_an_engine_of_ones_own_without_a_test_framework(tmp_path: Path) -> None:
     ran = proved(tmp_path, "sound")
     assert ran.returncode == 0, ran.stdout + ran.stderr
     assert ran.stdout.count("holds ") == len(ENGINE_CHECKS) + 1
 
 
-@pytest.mark.slow
 def test_one_that_is_broken_is_told_what_it_breaks_and_every_check_is_tried(tmp_path: Path) -> None:
     ran = proved(tmp_path, "broken")
     assert ran.returncode == 1
@@ -96,7 +93,6 @@ def test_a_keyed_machine() -> None:
     asyncio.run(check_machine(counter, batches))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_the_machines_of_every_workload(name: str) -> None:
     workload = WORKLOADS[name](0)

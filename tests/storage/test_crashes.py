@@ -21,7 +21,6 @@ from tests.runtime.test_node import counters
 MINE = "from ropewalk import open_engine\ndef mine(number): return open_engine(f'sqlite:data/{number}')\n"
 
 
-@pytest.mark.slow
 def test_what_was_durable_survives_the_death_of_its_process(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "mine_to_kill.py").write_text(MINE)
     monkeypatch.chdir(tmp_path)
@@ -152,7 +151,6 @@ asyncio.run(main())
 """
 
 
-@pytest.mark.slow
 def test_a_full_disk_loses_nothing_and_goes_on_when_there_is_room(tmp_path: Path) -> None:
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_FSIZE, (400_000, resource.RLIM_INFINITY))

@@ -27,7 +27,6 @@ def sqlite(folder: Path) -> OpenEngine:
     return lambda: RelayedEngine(SqliteEngine(folder))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("check", ENGINE_CHECKS, ids=lambda check: check.__name__)
 @pytest.mark.parametrize("engine", [memory, sqlite])
 def test_two_logs(engine: Callable[[Path], OpenEngine], check: EngineCheck, tmp_path: Path) -> None:
@@ -52,7 +51,6 @@ def test_a_writer_remembers_no_more_however_long_it_writes() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, 40, 10))
 def test_promises_hold_while_streams_lose_delay_and_fall_silent(first: int) -> None:
     counts = sum((run_two_streams(seed) for seed in range(first, first + 10)), Counter[str]())

@@ -81,7 +81,6 @@ def damages(folder: Path) -> list[str]:
     return asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_log_whose_newest_records_are_damaged_is_refused_until_the_mark_is_removed(tmp_path: Path) -> None:
     partition = killed_while_answering(tmp_path)
     damage_end(partition / "log.db-wal")
@@ -98,7 +97,6 @@ def test_a_log_whose_newest_records_are_damaged_is_refused_until_the_mark_is_rem
     assert damages(tmp_path) == []
 
 
-@pytest.mark.slow
 def test_a_log_that_goes_on_after_it_was_only_read_loses_nothing(tmp_path: Path) -> None:
     async def main() -> None:
         for life in range(4):
@@ -112,7 +110,6 @@ def test_a_log_that_goes_on_after_it_was_only_read_loses_nothing(tmp_path: Path)
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_log_that_is_deleted_is_refused_though_nothing_else_is_kept(tmp_path: Path) -> None:
     partition = killed_while_answering(tmp_path)
     for path in partition.glob("log.db*"):
@@ -121,7 +118,6 @@ def test_a_log_that_is_deleted_is_refused_though_nothing_else_is_kept(tmp_path: 
         recover(tmp_path)
 
 
-@pytest.mark.slow
 def test_a_sound_log_opens_with_any_older_mark_and_with_none(tmp_path: Path) -> None:
     partition = killed_while_answering(tmp_path)
     assert recover(tmp_path) == RECORDS

@@ -37,7 +37,6 @@ def test_an_early_entry_is_skipped_only_if_no_confirmed_record_is_missing():
         look(Course(3, 1, position=4), 1, 9, entry)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("streams", [1, 2, "postgresql"])
 def test_a_follower_reads_what_was_sent_ahead(streams, request, tmp_path):
     server = request.getfixturevalue("database" if streams == "postgresql" else "one_server")
@@ -66,7 +65,6 @@ def test_a_follower_reads_what_was_sent_ahead(streams, request, tmp_path):
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_postgresql_shows_a_record_that_was_sent_ahead_only_once_the_gap_is_filled(database, tmp_path):  # noqa: F811
     async def main():
         async with opened(database.url(tmp_path)) as storage, asyncio.TaskGroup() as tasks:

@@ -27,8 +27,6 @@ from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.storage.loop_disk import LoopDisk, loop_disk
 from tests.waiting import pause
 
-pytestmark = pytest.mark.slow
-
 REPOSITORY = Path(__file__).parents[2]
 WRITERS = 8
 WRITES_BEFORE_A_CUT = 300

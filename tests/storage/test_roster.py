@@ -17,8 +17,6 @@ from tests.storage.postgresql.conftest import database  # noqa: F401
 from tests.storage.test_checkpoint_archive import cluster  # noqa: F401
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 def test_every_node_reads_all_entries_until_their_node_is_removed(cluster):  # noqa: F811
     async def scenario():

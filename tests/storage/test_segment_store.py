@@ -175,7 +175,6 @@ def transfers(first: int, count: int = 10) -> np.ndarray:
     return rows
 
 
-@pytest.mark.slow
 def test_no_transfer_is_missing_or_made_twice_whichever_blob_is_damaged(tmp_path: Path) -> None:
     async def loaded() -> Ledger:
         shelf = FileSegmentStore(tmp_path / "shelf")

@@ -16,7 +16,6 @@ TRIMS = Bounds(records=4, segments=3, faults=1, takeovers=2, trims=True)
 FOUR_SEGMENTS = Bounds(records=5, segments=4, faults=1, takeovers=2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CHECKS)
 def test_no_order_of_events_breaks_a_promise(name: str) -> None:
     states, story = Orders(CHECKS[name]).explore()
@@ -142,7 +141,6 @@ PLANTED: list[tuple[str, Callable[[Rule], Rule], Bounds, str]] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("rule", "planted", "bounds", "breaks"), PLANTED, ids=[each[1].__name__ for each in PLANTED])
 def test_without_a_rule_a_promise_is_broken(
     rule: str, planted: Callable[[Rule], Rule], bounds: Bounds, breaks: str, monkeypatch: pytest.MonkeyPatch

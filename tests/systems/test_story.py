@@ -28,8 +28,6 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.systems import story as demo_story
 from tests.systems.payments.cli.test_held_files import heed_signals
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 ROOT = Path(__file__).parents[2]
 PICTURE = ROOT / "docs" / "images" / "story.svg"
 LINES = (

@@ -93,7 +93,6 @@ def ran(happens: Callable[[Simulation], Awaitable[object]]) -> Ran:
     return run_virtual(main())
 
 
-@pytest.mark.slow
 def test_clients_ask_again_after_a_fault_that_outlasts_them() -> None:
     async def end_for_good(simulation: Simulation) -> None:
         await simulation.have_asked.wait()
@@ -149,7 +148,6 @@ def test_ctrl_c_is_heard_while_a_fault_outlasts_the_clients() -> None:
     assert ran(stop_late).promises[Promise.BACK] is State.UNKNOWN
 
 
-@pytest.mark.slow
 def test_a_run_that_ends_early_tells_how_long_clients_asked() -> None:
     async def end_for_good(simulation: Simulation) -> None:
         await simulation.were_answered.wait()

@@ -7,13 +7,10 @@ from pathlib import Path
 from random import Random
 
 import numpy as np
-import pytest
 
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, ID, RESULT, TRANSFER, Rows
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 from tests.cli.running import Running, load_until_killed, running
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 KILLS = 20
 CALLERS = 4

@@ -14,8 +14,6 @@ from ropewalk.testing.workload import PartitionedWorkload
 from ropewalk.testing.workloads.sagas import Trips
 from ropewalk.testing.workloads.transactions import Transfers
 
-pytestmark = pytest.mark.slow
-
 PARTITIONED_WORKLOADS = {"transfers": Transfers, "trips": Trips}
 
 

@@ -1,10 +1,6 @@
 """What is not known is not said to hold."""
 
-import pytest
-
 from ropewalk.testing.promises import OF_SERVICES, Promise, State, states
-
-pytestmark = pytest.mark.slow
 
 
 def test_if_one_promise_is_broken_the_others_are_unknown() -> None:

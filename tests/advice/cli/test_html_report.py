@@ -10,8 +10,6 @@ from ropewalk.advice.profile import TYPICAL
 from tests.advice.workloads import workload
 from tests.systems.logistics.map.browser import opened
 
-pytestmark = pytest.mark.slow
-
 NAME = "<script>document.title = 'run'</script> & \u202e\u0007 <b>seats"
 
 

@@ -15,8 +15,6 @@ from ropewalk.errors import Rejected
 from tests.app.constraints.forum import NOW, release
 from tests.app.partitions.test_deploys import begin, deliver_one, restart_one, warnings
 
-pytestmark = pytest.mark.slow
-
 HOUR_MS = 3_600_000
 layouts = pytest.mark.parametrize(("partitions", "replicated"), [(1, ()), (3, ()), (3, ["User"]), (3, ["Post"])])
 

@@ -13,8 +13,6 @@ from tests.app.constraints.forum import NOW, delay_timers
 from tests.app.constraints.test_deploys import timers
 from tests.app.constraints.test_rules import Item, running
 
-pytestmark = pytest.mark.slow
-
 SOON = NOW + timedelta(minutes=1)
 layouts = pytest.mark.parametrize("partitions", [1, 4])
 

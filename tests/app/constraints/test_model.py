@@ -14,8 +14,6 @@ from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
 from tests.app.constraints.forum import NOW, delay_timers, release
 
-pytestmark = pytest.mark.slow
-
 SCHEMA = """
 PRAGMA foreign_keys = ON;
 CREATE TABLE users (id TEXT PRIMARY KEY);

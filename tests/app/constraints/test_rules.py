@@ -116,7 +116,6 @@ def test_a_composite_reference_is_checked_when_the_command_returns(partitions):
         assert test.rows(items) == [Item(2)]
 
 
-@pytest.mark.slow
 def test_a_cascade_has_any_depth_and_spares_a_row_that_the_command_has_moved():
     items = (app := App("a")).table(Item, references={"parent": "self"}, on_delete={"parent": "cascade"})
     with running(app) as (test, run):

@@ -16,8 +16,6 @@ from tests.app.sql.conftest import Target
 from tests.app.test_export import run
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 
 async def wait_for(query, argument, expected):
     async with asyncio.timeout(120), aclosing(query.watch(argument)) as results:

@@ -17,8 +17,6 @@ from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from tests.app.following.rentals import Relay, call, delete, linked, put, raw, rentals
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 def visits(numbers):
     """Return a call for each number, between the insertion and the removal of the row that it needs."""

@@ -30,8 +30,6 @@ from ropewalk.testing.virtual_time import seeded, virtual_loop
 from tests.app.following.rentals import raw
 from tests.runtime.partition.test_leader import seconds_pass
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Journal:

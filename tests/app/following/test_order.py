@@ -11,8 +11,6 @@ from ropewalk import App
 from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from tests.app.following.rentals import call, linked
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Seat:

@@ -8,8 +8,6 @@ import asyncio
 import json
 from pathlib import Path
 
-import pytest
-
 from ropewalk import open_engine
 from ropewalk.app.store.schema import RESTORE_ID
 from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
@@ -21,8 +19,6 @@ from tests.app.sql.conftest import Target
 from tests.app.test_export import run
 from tests.cli.running import running
 from tests.waiting import until
-
-pytestmark = pytest.mark.slow
 
 SAMPLE = Path(__file__).parents[1] / "stored" / "linked.backup"
 

@@ -22,8 +22,6 @@ from ropewalk.testing.verdict import SUCCEEDED, Passed
 from tests.app.following.rentals import Customer, Rental, call, delete, linked, put, rentals
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 LAYOUTS = pytest.mark.parametrize(
     ("partitions", "options"), [(1, {}), (3, {"history": timedelta(1)}), (3, {"replicated": True})]
 )

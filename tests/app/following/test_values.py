@@ -17,8 +17,6 @@ import sqlmodel
 from ropewalk import App
 from ropewalk.app.following.messages import RowDeletion, RowUpsert
 
-pytestmark = pytest.mark.slow
-
 
 class Rating(Enum):
     TEEN = "PG-13"

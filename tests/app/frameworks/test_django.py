@@ -1,10 +1,6 @@
 """Jobs that use Django's ORM, and Django's setup by the command line."""
 
-import pytest
-
 from tests.app.frameworks.conftest import EXAMPLE
-
-pytestmark = pytest.mark.slow
 
 
 def test_jobs_return_their_connections_and_share_a_test_cases_transaction(project):

@@ -5,13 +5,9 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-import pytest
-
 from tests.app.frameworks.conftest import EXAMPLE
 from tests.cli.running import ROOT, running
 from tests.waiting import until_sync
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_shop_adopts_ropewalk_and_leaves_without_losing_an_order_or_a_unit(project, tmp_path):

@@ -11,8 +11,6 @@ from tests.app.frameworks.conftest import EXAMPLE
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 WSGI = "tests.app.frameworks.counter:wsgi()"
 
 

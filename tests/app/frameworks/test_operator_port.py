@@ -11,8 +11,6 @@ from tests import patient_httpx as httpx
 from tests.app.frameworks.counter import app, visit
 from tests.cli.running import ropewalk
 
-pytestmark = pytest.mark.slow
-
 
 def test_it_serves_local_operators_but_no_calls_and_no_proxies(tmp_path):
     [port] = free_ports(1)

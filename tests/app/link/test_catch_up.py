@@ -25,7 +25,7 @@ from tests.app.link.rentals import Customer
 from tests.app.test_export import run
 from tests.waiting import until
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 class Hold(msgspec.Struct):

@@ -11,8 +11,6 @@ from tests.app.test_export import run
 from tests.cli.running import running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 NAME = "tests.app.link.rentals:APP"
 TRIGGERS = "SELECT oid, xmin FROM pg_trigger WHERE NOT tgisinternal ORDER BY oid"
 

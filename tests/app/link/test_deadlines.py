@@ -16,8 +16,6 @@ from ropewalk.http.dead_letter_routes import RetryAside, retry_aside
 from ropewalk.storage.memory import MemoryEngine
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 app = App("checkouts")
 
 

@@ -19,8 +19,6 @@ from ropewalk.app.errors import AppUsageError, Refuse
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import APP
 
-pytestmark = pytest.mark.slow
-
 NOTE = "%s :a $1 {} ' é \0"
 
 DJANGO = """

@@ -22,8 +22,6 @@ from tests.app.sql.conftest import Billing, Target
 from tests.cli.running import running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 
 class State(Enum):
     FREE = "free"

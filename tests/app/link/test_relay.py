@@ -19,8 +19,6 @@ from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 
 def wait_until_equal(app, team, query="SELECT id, name FROM customer ORDER BY id"):
     outbox = f"SELECT 1 FROM ropewalk_link_{app.name}.outbox LIMIT 1"

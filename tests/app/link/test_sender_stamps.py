@@ -10,8 +10,6 @@ from ropewalk import App, Flow
 from tests.app.link.conftest import OUTBOX
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 PLAIN = make_dataclass("Seat", [("id", int), ("price", int, 20)])
 MODEL = pydantic.create_model("Seat", id=(int, ...), price=(int, 20))
 

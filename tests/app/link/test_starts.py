@@ -23,8 +23,6 @@ from tests.app.test_export import run
 from tests.cli.running import running
 from tests.waiting import until, until_sync
 
-pytestmark = pytest.mark.slow
-
 MOVED = "tests.app.link.rentals:MOVED"
 REWRITE = "ALTER TABLE customer ALTER name TYPE varchar(9) USING upper(name)"
 UPDATE = "UPDATE customer SET name = upper(name)"

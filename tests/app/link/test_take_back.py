@@ -19,8 +19,6 @@ from tests.app.link.rentals import rentals
 from tests.app.link.test_starts import FREEZE, catch_up
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 DAY = timedelta(days=1)
 
 

@@ -4,8 +4,6 @@ import asyncio
 import random
 from dataclasses import dataclass
 
-import pytest
-
 from ropewalk import App, Refuse
 from ropewalk.app.machine import AppMachine
 from ropewalk.storage.memory import MemoryEngine
@@ -43,7 +41,6 @@ async def results(app, partitions, *batches, engine=None):
         return found
 
 
-@pytest.mark.slow
 def test_conflicting_rows_have_the_same_results_on_any_number_of_partitions_also_when_resumed():
     draw = random.Random(1).randrange
     rows = [{"id": draw(100), "email": str(draw(100)), "sponsor": draw(2) * draw(100)} for _ in range(120)]
@@ -55,7 +52,6 @@ def test_conflicting_rows_have_the_same_results_on_any_number_of_partitions_also
     assert asyncio.run(results(club(), 8, *batches)) == expected
 
 
-@pytest.mark.slow
 def test_an_import_resumes_after_partition_by_was_removed():
     engine, rows = MemoryEngine(), [{"id": number, "email": str(number)} for number in range(20)]
     asyncio.run(results(club(is_of_0_3_0=True), None, rows[:10], engine=engine))
@@ -63,7 +59,6 @@ def test_an_import_resumes_after_partition_by_was_removed():
     assert resumed == [{"reply": None, "is_repeat": True}] * 10 + [{"reply": None}] * 10
 
 
-@pytest.mark.slow
 def test_a_batch_without_replicas_of_its_rows_shares_its_round_trips(monkeypatch):
     async def main():
         async with consoled(club().service(partitions=4)) as opened:

@@ -22,7 +22,6 @@ async def repair(node, table, id_, **change):
     await until_unlocked(node)
 
 
-@pytest.mark.slow
 def test_rows_counts_repairs_and_contention_cover_all_partitions():
     async def main():
         async with consoled(bank().app.service(partitions=4)) as opened:

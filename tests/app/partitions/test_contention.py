@@ -19,7 +19,7 @@ from tests.app.partitions import test_faults
 from tests.app.partitions.test_faults import KEYS, A, B, C, Story, usual_bounds  # noqa: F401
 from tests.runtime.partition.test_leader import seconds_pass
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("usual_bounds")]
+pytestmark = pytest.mark.usefixtures("usual_bounds")
 
 app, runs = App("rows"), []
 

@@ -23,8 +23,6 @@ from tests.app.partitions.test_split import CLUB, at_rest, succeed
 from tests.app.test_export import run
 from tests.waiting import pause_up_to, until
 
-pytestmark = pytest.mark.slow
-
 
 async def advance(node, file, cut=None, **options):
     """Bring a mirror up to date or to a cut, and return its balances, addresses and fees, and its stored state."""

@@ -31,7 +31,6 @@ def visits():
 app, visit = visits()
 
 
-@pytest.mark.slow
 def test_a_folder_knows_its_number_in_each_process_and_refuses_another(tmp_path):
     async def main():
         engine, (second, visit_second) = f"sqlite:{tmp_path}", visits()
@@ -50,7 +49,6 @@ def test_a_folder_knows_its_number_in_each_process_and_refuses_another(tmp_path)
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_roster", [True, False])
 def test_a_joining_node_takes_the_number_of_its_cluster(has_roster):
     async def main():

@@ -134,7 +134,6 @@ def _small_steps(monkeypatch):
     monkeypatch.setattr(migrations, "INDEX_BUILD_ROWS", 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicated", [False, True])
 @pytest.mark.parametrize("change", ["index", "upgrade", "default", "impure", "skipped", "move", "move back"])
 @pytest.mark.parametrize("seed", range(2))
@@ -356,7 +355,6 @@ def test_earlier_code_starts_while_a_new_replicated_table_is_not_in_all_partitio
             assert_settled(test, code)
 
 
-@pytest.mark.slow
 def test_on_a_node_calls_wait_for_a_rebuild_or_a_move_and_no_duplicate_gets_in():
     async def main():
         engine, old = MemoryEngine(), release()

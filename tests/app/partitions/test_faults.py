@@ -150,7 +150,6 @@ def usual_bounds(monkeypatch):
     monkeypatch.setattr(partition, "_BOUNDS", Bounds())
 
 
-@pytest.mark.slow
 def test_a_crash_at_any_record_loses_and_repeats_nothing():
     keys = [A[0], B[0], C[0]]
 
@@ -273,7 +272,6 @@ def test_a_chain_of_remote_rows_is_followed_without_an_endless_loop(caplog, monk
     assert "time limit" not in caplog.text
 
 
-@pytest.mark.slow
 def test_an_endless_loop_on_a_guess_ends(monkeypatch):
     monkeypatch.setattr(speculation, "COMMAND_TIMEOUT_S", 1)
 
@@ -284,7 +282,6 @@ def test_an_endless_loop_on_a_guess_ends(monkeypatch):
     Story(story)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("usual_bounds")
 def test_the_histories_of_many_commits_are_spread_over_the_owners_records():
     async def story(s):

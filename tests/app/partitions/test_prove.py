@@ -14,8 +14,6 @@ from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
 from tests.app.partitions import contended
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Token:

@@ -34,8 +34,6 @@ from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.runtime.test_replicas import passed
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 LAYOUTS = ["process", "workers", "cluster"]
 A, B, C, D = IDS = [next(id_ for id_ in count() if owner_of(encode_key(id_), 4) == number) for number in range(4)]
 """An id in each partition."""

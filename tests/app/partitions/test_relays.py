@@ -36,7 +36,6 @@ def decide(home: str, job: str, run: str) -> None:
     approval.answer(run, "decision", home)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_keyed", [False, True])
 def test_a_cancellation_and_an_answer_never_overtake_the_start(monkeypatch, is_keyed):
     deliver, held = ReplicaSet.deliver, {"relays/0", "relays/1"}

@@ -37,8 +37,6 @@ from tests.http.test_direct_commands import Counted
 from tests.runtime.test_replicas import passed
 from tests.splitting import split
 
-pytestmark = pytest.mark.slow
-
 IDS = range(12)
 SEED = 1
 

@@ -148,7 +148,6 @@ def test_an_earlier_home_refuses_a_reused_key_and_is_forgotten_with_the_request_
         assert spans(test, "pay") == before > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("size", "pairs"), [(1, PAIRS), (RESULT_BYTES_MAX - 64, PAIRS[:1])])
 def test_attempts_that_nodes_with_other_code_send_to_other_homes_take_effect_once(size, pairs):
     codes = [ledger("target"), ledger("size"), ledger()]
@@ -214,7 +213,6 @@ HINTED = ledger("target")
 app = HINTED.app
 
 
-@pytest.mark.slow
 def test_after_a_split_of_one_partition_retries_meet_their_replies_without_asking_others(tmp_path):
     new, folder = ledger(), tmp_path / "data"
     with app.open(f"sqlite:{folder}"):

@@ -4,8 +4,6 @@ import asyncio
 import time
 from datetime import timedelta
 
-import pytest
-
 from ropewalk import App, open_engine
 from ropewalk.app.exports.copies import open_copy
 from ropewalk.runtime.backup import open_backup
@@ -15,8 +13,6 @@ from tests.app.partitions import club
 from tests.app.partitions.club import NAMES, TOTAL
 from tests.app.test_export import run
 from tests.waiting import until
-
-pytestmark = pytest.mark.slow
 
 CLUB = "tests.app.partitions.club:app"
 

@@ -19,8 +19,6 @@ from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests.app.partitions.test_faults import A, B, C
 from tests.runtime.partition.test_leader import seconds_pass
 
-pytestmark = pytest.mark.slow
-
 app = App("times")
 command = app.command(partition_by="home")
 

@@ -14,8 +14,6 @@ from tests import patient_httpx as httpx
 from tests.app.repairs.store import DUE, Invoice, store
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 DOUBLE = "repair", "Invoice", "--select", "select id, total * 2 as total from Invoice", "--reason", "a test"
 
 

@@ -35,7 +35,6 @@ def repaired(admin):
     return changed.id, admin.apply(admin.plan("Invoice", [{"id": 2}, {"id": 3}], deletes=True)).id
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_a_purge_erases_them_from_all_files(tmp_path, partitions):
     def story(admin):
@@ -84,7 +83,6 @@ def in_cents(row):
     return row | {"total": "1250"}
 
 
-@pytest.mark.slow
 def test_an_undo_follows_a_new_field_but_no_upgrade(tmp_path):
     def undo(admin):
         assert [admin.undo(id_) for id_ in ids] == [[], []]
@@ -120,7 +118,6 @@ def test_encoded_fields_stay_encoded_in_them():
     play(story, code=store(Sealed))
 
 
-@pytest.mark.slow
 def test_a_stored_repair_is_undone_and_a_stored_import_is_recognized(tmp_path):
     """The sample has `repaired`, and the record of an import of three rows whose second was refused."""
 
@@ -142,7 +139,6 @@ def test_a_stored_repair_is_undone_and_a_stored_import_is_recognized(tmp_path):
     play(story, engine=f"sqlite:{tmp_path}", run=asyncio.run, clock_ns=lambda: WRITTEN_NS)
 
 
-@pytest.mark.slow
 def test_an_offline_split_keeps_them_in_partition_0_only(tmp_path):
     async def divide():
         engines = [*map(open_engine, urls)]

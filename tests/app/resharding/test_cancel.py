@@ -21,8 +21,6 @@ from tests.runtime.test_placement import virtual
 from tests.splitting import begin_split, split, wait_for_split
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 app = App("shop")
 rows = app.table(Row)
 

@@ -20,8 +20,6 @@ from tests.runtime.test_placement import cluster
 from tests.runtime.test_replicas import passed
 from tests.splitting import begin_split, split, wait_for_split
 
-pytestmark = pytest.mark.slow
-
 
 async def backed_up(node):
     async with open_backup(node) as backup:

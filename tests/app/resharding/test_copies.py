@@ -36,8 +36,6 @@ from tests.app.test_export import run
 from tests.splitting import begin_split, split, wait_for_split
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 @asynccontextmanager
 async def cuts_of_splits(*counts, before=None):

@@ -18,8 +18,6 @@ from tests.app.partitions import contended
 from tests.app.partitions.test_faults import Story, add, later, total
 from tests.runtime.partition.test_leader import seconds_pass
 
-pytestmark = pytest.mark.slow
-
 KEYS = list("abcdef")
 
 

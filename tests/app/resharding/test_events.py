@@ -20,8 +20,6 @@ from tests.runtime.test_handles import Add
 from tests.splitting import split
 from tests.waiting import Wait, pause_up_to, until
 
-pytestmark = pytest.mark.slow
-
 KEYS = [f"key-{number}" for number in range(16)]
 EXPECTED = {key: [1, 2, 3, 4] for key in KEYS}
 app = App("meters", webhooks=True)

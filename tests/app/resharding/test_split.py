@@ -78,7 +78,6 @@ def club_answers(growth):
     return results
 
 
-@pytest.mark.slow
 def test_replies_timers_histories_and_dead_letters_carry_on_as_on_one_partition():
     assert club_answers(GROWTH) == club_answers([{}] * len(GROWTH))
 
@@ -170,7 +169,6 @@ MOMENTS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("change", ["field", "unique", "replicated", "history"])
 @pytest.mark.parametrize("moment", MOMENTS)
 @pytest.mark.parametrize("created", [1, 2])

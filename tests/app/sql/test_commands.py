@@ -13,8 +13,6 @@ from tests.access.secured import access_folder
 from tests.app.test_export import run
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 REPORT = "select memo, sum(amount) as total from Entry where amount < 0 group by 1"
 
 

@@ -17,8 +17,6 @@ from ropewalk.host.system import free_ports
 from tests.app.sql.conftest import Target
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def postgresql(database):

@@ -24,8 +24,6 @@ from tests.app.sql.conftest import Target
 from tests.app.test_export import run
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 
 def amounts(target):
     rows = target("SELECT account, amount FROM Entry WHERE number > 0")

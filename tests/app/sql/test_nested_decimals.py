@@ -12,8 +12,6 @@ from ropewalk.app.sql.queries import open_answer
 from tests.app.sql.conftest import Billing, Target
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Money:

@@ -18,8 +18,6 @@ from tests.app.test_export import run
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 APPS = "tests.app.sql.billing"
 
 

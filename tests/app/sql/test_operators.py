@@ -65,7 +65,6 @@ def mirror(tmp_path_factory):
     return target.place
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("selected", "rest", "values"),
     [

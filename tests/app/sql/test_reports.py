@@ -23,7 +23,6 @@ def test_a_mirror_whose_stored_report_is_old_has_stopped(silent_s, count):
     assert [each.problem for each in findings] == ["The mirror of shop in reports has stopped."] * count
 
 
-@pytest.mark.slow
 def test_a_stopped_mirror_is_reported_across_a_deploy_until_it_is_forgotten(billing, file, tmp_path):
 
     mirror = Mirror(tmp_path, billing.url, file)
@@ -42,7 +41,6 @@ def test_a_stopped_mirror_is_reported_across_a_deploy_until_it_is_forgotten(bill
     assert (codes, warnings_of(billing)) == ([0, 1], "")
 
 
-@pytest.mark.slow
 def test_a_failed_run_is_reported_until_one_succeeds(billing, target):
     billing.mirror(target)
     target("CREATE UNIQUE INDEX mine ON Entry (account)")
@@ -54,7 +52,6 @@ def test_a_failed_run_is_reported_until_one_succeeds(billing, target):
     assert not warnings_of(billing)
 
 
-@pytest.mark.slow
 def test_a_mirror_reports_through_the_url_of_a_node_with_several_apps(file):
     file("CREATE TABLE Customer (mine)")
     with running("serve", "benchmarks.credits:app", "benchmarks.accounts:app", "--engine", "memory:") as server:

@@ -18,8 +18,6 @@ from tests.app.sql.conftest import Target
 from tests.app.test_export import run
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Thing:

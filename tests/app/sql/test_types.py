@@ -11,8 +11,6 @@ from ropewalk.app.sql.queries import open_answer
 from ropewalk.app.sql.stand_ins import StandIns
 from tests.app.sql.conftest import Billing, Target
 
-pytestmark = pytest.mark.slow
-
 THIRD = str(Decimal(10) / 3)
 SAMPLES = {
     "a": {"price": "9.10", "at": "2027-01-05T09:00:00Z", "tags": ["2027-01-05T11:00:00+02:00"]},

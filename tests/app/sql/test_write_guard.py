@@ -12,8 +12,6 @@ from tests.app.sql.conftest import Target
 from tests.app.test_export import run
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 ROWS = "SELECT account, number, amount FROM entry ORDER BY 1, 2"
 INSERT = "INSERT INTO entry (account, number) VALUES ('z', 1)"
 WRITES = "UPDATE entry SET amount = 9", INSERT, "DELETE FROM entry", "TRUNCATE entry"

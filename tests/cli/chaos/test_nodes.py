@@ -24,8 +24,6 @@ from tests.cli.running import ROOT
 from tests.requirements import require_namespaces
 from tests.runtime.test_handles import Add
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 
 def prove(service: str, *options: str) -> "subprocess.CompletedProcess[str]":
     command = [sys.executable, "-m", "ropewalk", "prove", service, "--nodes", "3", "--json", *options]

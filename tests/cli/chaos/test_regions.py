@@ -4,12 +4,8 @@ import json
 import subprocess
 import sys
 
-import pytest
-
 from tests.cli.running import ROOT
 from tests.requirements import require_namespaces
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 APART_MS = [30, 60, 80]
 

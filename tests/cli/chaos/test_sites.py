@@ -15,8 +15,6 @@ from tests import patient_httpx as httpx
 from tests.cli.answering import BEHIND_A_PROXY
 from tests.cli.running import ROOT
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 
 @pytest.mark.parametrize(("service", "count"), [("sites", "5"), ("clinical", "3")])
 def test_running_sites_hold_while_they_are_killed(service: str, count: str) -> None:

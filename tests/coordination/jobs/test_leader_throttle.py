@@ -21,7 +21,6 @@ async def brief(*_) -> bytes:
     return b"1"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("other_handler", "other_cpu", "other_topic", "is_throttled"),
     [(brief, 0.5, "a", True), (brief, 1, "a", False), (Endless(), 0.5, "a", False), (brief, 0.5, "b", False)],

@@ -128,7 +128,6 @@ def compared(seed, steps=240):
     return split
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_queues_that_split_under_load_and_restarts_answer_as_one_partition_does(seed, monkeypatch):
     monkeypatch.setattr(splits, "_STEP_ROWS", 3)
@@ -139,7 +138,6 @@ def test_queues_that_split_under_load_and_restarts_answer_as_one_partition_does(
     assert not any(b"mail" in key + row or b"sms:" in key + row for key, row in split.machines[0].store.items())
 
 
-@pytest.mark.slow
 def test_the_comparison_notices_a_copy_that_misses_later_changes(monkeypatch):
     monkeypatch.setattr(splits, "_STEP_ROWS", 20)
     monkeypatch.setattr(splits._MovingStore, "put", lambda self, key, value: self._store.put(key, value))

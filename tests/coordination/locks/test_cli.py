@@ -14,8 +14,6 @@ from ropewalk.cli.main import main
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, Running, asked, ropewalk, running
 
-pytestmark = pytest.mark.slow
-
 PRINT_TOKEN = (sys.executable, "-c", "import os; print(os.environ['ROPEWALK_TOKEN'])")
 
 

@@ -103,7 +103,6 @@ def test_a_refusal_changes_nothing() -> None:
     assert room.machine.digest() == before
 
 
-@pytest.mark.slow
 def test_a_session_that_is_late_is_expired_though_its_timer_has_not_fired() -> None:
     # A record fires so many timers and no more: the others' sessions are over all the same.
     room = Room()

@@ -37,7 +37,6 @@ async def queued(coordination: Coordination, name: str, count: int) -> None:
         await wait.pause(0)
 
 
-@pytest.mark.slow
 def test_a_lock_outlives_the_connections_that_kept_it() -> None:
     async def main() -> None:
         async with together() as (here, there, relay), there.lock("jobs/a", ttl_s=2) as token:
@@ -51,7 +50,6 @@ def test_a_lock_outlives_the_connections_that_kept_it() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_who_waits_over_a_silent_connection_keeps_its_place() -> None:
     async def main() -> None:
         async with together() as (here, there, relay), asyncio.TaskGroup() as tasks:

@@ -1,6 +1,5 @@
 """What holds after any sequence of commands: tokens that only grow, and permits that go to who asked first."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -17,8 +16,6 @@ from ropewalk.coordination.locks.messages import (
     Release,
 )
 from tests.coordination.locks.room import Room
-
-pytestmark = pytest.mark.slow
 
 KINDS: tuple[Kind, ...] = ("lock", "semaphore")
 SESSIONS = st.sampled_from(["ada", "ben", "cleo"])

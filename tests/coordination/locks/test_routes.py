@@ -78,7 +78,6 @@ def test_sessions_are_opened_kept_alive_shown_and_ended() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "status", "name"),
     [

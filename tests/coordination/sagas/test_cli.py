@@ -10,8 +10,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 TRIP = {"id": "t1", "flight": "F1", "hotel": ""}
 
 

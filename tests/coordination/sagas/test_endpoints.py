@@ -18,8 +18,6 @@ from ropewalk.testing.workloads.travel_services import Stock, Trip, travel
 from tests.coordination.sagas.test_tasks import passed
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 _KINDS = (["charge"], ["refund"], ["charge", "refund"])
 
 

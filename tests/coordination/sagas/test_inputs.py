@@ -3,7 +3,6 @@
 from collections.abc import Mapping
 from typing import Any
 
-import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
@@ -42,7 +41,6 @@ RESOLVED = [
 VERBS = ("yes", "yes", "yes", "no", "later", "compensate", "retry", "resolve")
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @example(RESOLVED)
 @given(st.lists(st.tuples(st.sampled_from(VERBS), st.sampled_from(NAMES)), max_size=30))

@@ -157,7 +157,6 @@ def test_a_saga_is_forgotten_some_time_after_its_end_unless_it_is_undone_again()
     assert reason(joined.read(SAGAS, GetSaga("t1"))) == "unknown: no saga of this id is remembered"
 
 
-@pytest.mark.slow
 def test_a_stuck_saga_is_never_forgotten_and_its_history_is_bounded() -> None:
     joined = started(hotel="H9")
     joined.call("flights", Close("F1"))

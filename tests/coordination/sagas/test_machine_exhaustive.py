@@ -100,14 +100,12 @@ def judge(joined: Joined, trips: dict[str, Trip]) -> dict[str, str]:
     return states
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(STEPS)
 def test_every_saga_ends_or_is_listed_however_mail_comes_and_whatever_crashes(steps: list[Step]) -> None:
     run(steps)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("flights", ["open", "closed"])
 @pytest.mark.parametrize("free", [0, 1])
 def test_a_crash_at_any_record_of_any_partition_ends_in_the_same_state(free: int, flights: str) -> None:
@@ -154,7 +152,6 @@ def is_found() -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_without_a_planted_bug_nothing_is_found() -> None:
     assert not is_found()
 
@@ -189,13 +186,11 @@ def test_a_reply_that_takes_effect_whatever_it_was_to_is_found(monkeypatch: pyte
     assert is_found()
 
 
-@pytest.mark.slow
 def test_a_timer_that_is_lost_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(KeyedMachine, "_fire_due", lambda machine, _: machine._timers.heap.clear())
     assert is_found()
 
 
-@pytest.mark.slow
 def test_mail_that_takes_effect_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     taken_in = Mailbox.taken_in
     monkeypatch.setattr(Mailbox, "taken_in", lambda mailbox, sender: max(0, taken_in(mailbox, sender) - 1))

@@ -5,7 +5,6 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-import pytest
 from msgspec.structs import replace
 
 from ropewalk.coordination.sagas.client import extend, keep, take, wait_saga
@@ -39,7 +38,6 @@ async def lead_all(node: Node) -> None:
         await leader.take_lead()
 
 
-@pytest.mark.slow
 def test_workers_of_all_nodes_share_the_tasks_and_keep_theirs_when_the_lead_moves() -> None:
     begun: Counter[str] = Counter()
 

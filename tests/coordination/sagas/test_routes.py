@@ -111,7 +111,6 @@ def test_one_saga_too_many_is_refused_for_now_and_under_a_key_for_good(monkeypat
     ask(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "body", "status", "name"),
     [

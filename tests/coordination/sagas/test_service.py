@@ -46,7 +46,6 @@ async def stock(node: Node) -> None:
         await node.companions["hotels"].call(Stock(f"H{number}", 1))
 
 
-@pytest.mark.slow
 def test_a_saga_goes_through_services_and_partitions_once_for_each_id(engine: Callable[[], Engine]) -> None:
     async def main() -> None:
         async with open_node(travel(partitions=4), engine()) as node:

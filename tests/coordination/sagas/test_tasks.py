@@ -76,7 +76,6 @@ def test_a_saga_that_outlasts_its_callers_deadline_goes_on() -> None:
     in_virtual_time(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("over_http", [False, True], ids=["node", "url"])
 @pytest.mark.parametrize("partitions", [1, 4])
 def test_workers_do_what_sagas_ask(over_http: bool, partitions: int) -> None:
@@ -259,7 +258,6 @@ def test_a_worker_at_a_service_without_sagas_is_told() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("value", [b"\x00\xff", {"a": [1, None]}, Trip("t1", "F1", "")])
 def test_what_is_answered_means_the_same_over_a_node_and_over_http(value: object) -> None:
     async def told(over_http: bool) -> str:
@@ -354,7 +352,6 @@ def test_tasks_are_listed_by_the_ids_of_their_sagas_page_by_page() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("value", [{1: "a"}, 2**70, "x" * 70_000], ids=["keys", "number", "large"])
 @pytest.mark.parametrize("over_http", [False, True], ids=["node", "url"])
 def test_an_answer_that_can_not_be_given_ends_no_worker(value: object, over_http: bool) -> None:

@@ -119,7 +119,6 @@ async def by_command(node: Node, id_: str) -> None:
     await node.companions["depot-sagas"].call(Start(id_, "parcel", {"id": id_}))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("begin", [by_call, by_message, by_command])
 @pytest.mark.parametrize("newer", [LONGER, SHORTER], ids=["longer", "shorter"])
 def test_what_is_done_is_not_done_again_when_a_version_is_added_after_a_crash(
@@ -165,7 +164,6 @@ async def _has_task(node: Node) -> bool:
     return bool(await tasks(node))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("old", [(FIRST,), (FIRST, LONGER)], ids=["first", "both"])
 def test_a_log_that_notes_no_versions_comes_to_what_was_answered_then(
     tmp_path: Path, old: tuple[Saga, ...], monkeypatch: pytest.MonkeyPatch
@@ -225,7 +223,6 @@ async def _is_running(node: Node, id_: str) -> bool:
     return (await saga(node, id_)).summary.state is State.RUNNING
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("old", [FIRST, SIGNED], ids=["ended", "waiting"])
 def test_a_saga_whose_definition_is_removed_after_a_crash_is_shown_as_stuck_and_goes_on_when_it_is_back(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, old: Saga

@@ -28,8 +28,6 @@ from tests.coordination.sagas.test_tasks import begin, charged, in_virtual_time,
 from tests.relay import relaying
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_worker_whose_connection_falls_silent_takes_what_comes_next(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(transport, "_SILENT_S", 0.1)

@@ -6,8 +6,6 @@ import pytest
 
 from tests.killed import check_each_record_was_met, runs_of
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def runs(tmp_path_factory: pytest.TempPathFactory) -> list[dict[str, Any]]:

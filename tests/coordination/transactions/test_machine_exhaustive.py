@@ -75,7 +75,6 @@ def judge(joined: Joined, moves: list[Move]) -> dict[str, str]:
     return decisions
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(STEPS)
 def test_no_transaction_is_half_done_however_mail_comes_and_whatever_crashes(steps: list[Step]) -> None:
@@ -85,7 +84,6 @@ def test_no_transaction_is_half_done_however_mail_comes_and_whatever_crashes(ste
 GOOD, POOR = Move("good", "ada", "bob", 4), Move("poor", "bob", "ada", 99)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("move", [GOOD, POOR], ids=lambda move: move.id)
 def test_a_crash_at_any_record_of_any_partition_ends_in_the_same_outcome(move: Move) -> None:
     """Enumerated: every partition, before every step, with all that was delivered brought again."""
@@ -131,7 +129,6 @@ def is_found() -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_without_a_planted_bug_nothing_is_found() -> None:
     assert not is_found()
 

@@ -87,7 +87,6 @@ def test_one_transaction_too_many_is_refused_for_now_and_under_a_key_for_good(
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "body", "status", "name"),
     [

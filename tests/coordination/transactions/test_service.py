@@ -232,7 +232,6 @@ async def half_way(monkeypatch: pytest.MonkeyPatch, *, at: str = "bank") -> Asyn
         assert (await moving).decision is Decision.COMMITTED
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at", ["bank", "other"])
 @pytest.mark.parametrize("is_query", [False, True])
 def test_a_strong_read_of_what_is_held_waits_for_what_is_decided(

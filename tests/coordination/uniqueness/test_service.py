@@ -22,7 +22,6 @@ owners, attempts = st.sampled_from("ab"), st.sampled_from("123")
 commands = st.builds(Claim, st.just("v"), owners, attempts) | st.builds(Settle, st.just("v"), attempts, st.booleans())
 
 
-@pytest.mark.slow
 @given(st.lists(commands))
 def test_a_value_that_is_used_never_changes_its_owner(given_commands: list[Command]) -> None:
     values: dict[str, Owned] = {}

@@ -60,7 +60,6 @@ async def gathered_with_cleanup(flow: Flow, _: None) -> None:
     await asyncio.gather(tidy(), flow.do(refuse))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("function", [grouped, gathered, gathered_with_cleanup])
 def test_the_other_branch_begins_nothing_more_whenever_the_node_dies(function: Callable[..., Awaitable[Any]]) -> None:
     OUTSIDE.calls.clear()

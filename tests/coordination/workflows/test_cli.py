@@ -13,8 +13,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def url() -> Iterator[str]:

@@ -92,7 +92,6 @@ def test_parallel_waits_get_early_answers_in_the_order_of_their_arrival(names: t
     in_virtual_time(story, deciding)
 
 
-@pytest.mark.slow
 def test_a_wait_without_an_answer_gives_none_and_an_answer_after_that_is_refused() -> None:
     async def waiting(flow: Flow, _: None) -> Any:
         first = await flow.wait("first", timeout_s=60)

@@ -3,7 +3,6 @@
 import asyncio
 
 import msgspec
-import pytest
 
 from ropewalk import Flow
 from ropewalk.coordination.workflows.client import answer, start, wait_workflow, workflow
@@ -11,8 +10,6 @@ from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node import Node
 from tests.coordination.workflows.moments import DAY_S, Outside, day_over, die_at_each_record, passed
-
-pytestmark = pytest.mark.slow
 
 OUTSIDE = Outside()
 

@@ -4,7 +4,6 @@ import asyncio
 from typing import Any
 
 import msgspec
-import pytest
 
 from ropewalk import Flow, open_node, with_workflows
 from ropewalk.coordination.workflows.client import wait_workflow
@@ -48,7 +47,6 @@ REFUSED: list[tuple[str, str, Any, int, str]] = [
 ]
 
 
-@pytest.mark.slow
 def test_a_run_is_started_answered_and_shown_and_refusals_say_why() -> None:
     async def main() -> None:
         async with (

@@ -37,8 +37,6 @@ from ropewalk.testing.simulation.faults import FaultyLog, Odds
 from ropewalk.testing.virtual_time import VirtualLoop, run_virtual
 from tests.coordination.workflows.moments import SHOP, Outside, copy_of, passed
 
-pytestmark = pytest.mark.slow
-
 ODDS = Odds(refused=0.05, lost=0.05, untold=0.05, repeated=0.05, late=0.05, delay_max_s=0.02, slow=0.02)
 RUNS = 3
 LIVES_MAX = 6

@@ -15,8 +15,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
 from tests.waiting import until_sync
 
-pytestmark = pytest.mark.slow
-
 
 class Receiver(BaseHTTPRequestHandler):
     """Takes what comes while `status` says so."""

@@ -139,7 +139,6 @@ def test_each_attempt_carries_the_trace_of_the_request_that_caused_the_event() -
     assert {traceparent for subject, traceparent in sent if subject != "traced"} == {None}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("told", "why"),
     [
@@ -289,7 +288,6 @@ def test_an_endpoint_that_is_gone_is_sent_nothing_more_until_it_is_enabled_again
     play(story)
 
 
-@pytest.mark.slow
 def test_an_endpoint_that_takes_nothing_is_sent_a_bounded_number_and_all_the_rest_when_it_recovers(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -417,7 +415,6 @@ def test_a_removed_endpoint_is_sent_nothing_more() -> None:
     play(story)
 
 
-@pytest.mark.slow
 def test_events_that_are_no_longer_kept_are_counted_and_said(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.WARNING)
 

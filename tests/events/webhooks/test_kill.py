@@ -9,12 +9,8 @@ from pathlib import Path
 from random import Random
 from time import monotonic
 
-import pytest
-
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, load_until_killed, running
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 KILLS = 8
 CALLERS = 4

@@ -358,7 +358,6 @@ commands = st.one_of(
 )
 
 
-@pytest.mark.slow
 @given(st.lists(commands, max_size=30))
 def test_whatever_happens_what_can_be_sent_again_is_kept_and_nothing_else(told: list[Command]) -> None:
     machine = with_endpoint()

@@ -49,7 +49,6 @@ def test_a_stop_does_not_wait_for_a_receiver_that_hangs_and_loses_nothing() -> N
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_an_endpoint_that_is_removed_while_another_is_stopped_is_sent_nothing_more() -> None:
     async def remove_both(turns: int) -> None:
         async with receiving() as receiver, shop() as open_shop:
@@ -113,7 +112,6 @@ class RestoredEngine(MemoryEngine):
         return await super().open(service, partition)
 
 
-@pytest.mark.slow
 def test_an_endpoint_that_is_removed_while_a_message_is_sent_again_is_nothing_wrong(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -262,7 +262,6 @@ said = st.lists(
 asked: Sequence[Message] = (Ping(2**62, "0" * 64), Ask(2**62, f"{1:0>64}"), Compare(1, -1, b"\1" * 512))
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(names, st.sampled_from(asked), said), max_size=20))
 def test_no_datagram_is_larger_than_its_bound(arriving: list[tuple[str, Message, list[Rumour]]]) -> None:
     gossip = Gossip(Member("0" * 64, 0, "10.0.0.1", 1, "u" * 390), draw=Random(1).random, now_s=0.0)

@@ -130,7 +130,6 @@ names = st.sampled_from(["ben", "cyd", "dan"])
 lasting = st.builds(member, names, st.integers(0, 4)) | st.builds(Left, names, st.integers(0, 4))
 
 
-@pytest.mark.slow
 @given(st.lists(lasting, max_size=4))
 def test_the_order_of_rumours_does_not_matter(rumours: list[Rumour]) -> None:
     """Those that say who has left come behind those that introduce it: members are learned of from themselves."""

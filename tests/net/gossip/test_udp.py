@@ -18,8 +18,6 @@ from ropewalk.net.gossip.udp import Members, gossiping, seal
 from ropewalk.observability.metrics import REGISTRY
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 KEY, OTHER = "0123456789abcdef", "fedcba9876543210"
 PERIOD_S = 0.05
 ROOT = Path(__file__).parents[3]

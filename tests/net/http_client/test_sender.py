@@ -28,7 +28,6 @@ def test_a_pause_is_read_as_seconds_or_a_date(header: str, seconds: int) -> None
     assert seconds_of(header, now_s=NOW_S) == seconds
 
 
-@pytest.mark.slow
 @given(
     st.one_of(
         st.text(),

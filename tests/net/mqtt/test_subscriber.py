@@ -15,8 +15,6 @@ from ropewalk.net.mqtt.subscriber import PACKET_BYTES_MAX, UNACKNOWLEDGED_MAX, M
 from tests.net.mqtt.mqtt_server import Device
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 class Kept:
     """What a subscriber has kept. It refuses as often as it is told to."""

@@ -88,7 +88,6 @@ steps = st.lists(
 )
 
 
-@pytest.mark.slow
 @given(steps)
 def test_the_limit_stays_between_the_floor_and_the_ceiling(given: list[tuple[bool, int, float, float]]) -> None:
     admission, now_s = Admission(ceiling=CEILING), 0.0
@@ -169,7 +168,6 @@ def late_half(partition: Partition, *, seconds: float = 10.0) -> list[tuple[floa
     return [each for each in partition.answered if each[0] > seconds / 2]
 
 
-@pytest.mark.slow
 def test_at_three_times_its_load_a_partition_answers_at_its_full_rate_and_in_time() -> None:
     answered = late_half(overloaded([Priority.INTERACTIVE]))
     assert len(answered) / 5.0 > 9_700
@@ -177,12 +175,10 @@ def test_at_three_times_its_load_a_partition_answers_at_its_full_rate_and_in_tim
     assert took[len(took) * 99 // 100] < 2 * ADMISSION_TARGET_S
 
 
-@pytest.mark.slow
 def test_bulk_alone_is_answered_at_the_full_rate_too() -> None:
     assert len(late_half(overloaded([Priority.BULK]))) / 5.0 > 9_700
 
 
-@pytest.mark.slow
 def test_when_all_classes_come_at_once_the_most_important_is_answered_whole() -> None:
     answered = late_half(overloaded([Priority.CRITICAL, Priority.INTERACTIVE, Priority.BULK, Priority.BULK]))
     critical = sum(priority is Priority.CRITICAL for _, _, priority in answered)

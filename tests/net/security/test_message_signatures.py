@@ -73,7 +73,6 @@ def test_nothing_that_is_signed_can_be_changed(name: str) -> None:
         verify_signature({**seen, name: "other"}, PUBLIC)
 
 
-@pytest.mark.slow
 def test_services_start_without_the_library() -> None:
     program = "import sys, ropewalk.systems.commerce.service; print('cryptography' in sys.modules)"
     told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)

@@ -30,7 +30,6 @@ def without_copy(ref: BlobRef) -> Node:
     return in_order(ref.address, EDGES)[-1]
 
 
-@pytest.mark.slow
 def test_many_readers_cause_one_fetch_and_get_their_first_bytes_before_it_ends(tmp_path: Path) -> None:
     async def main() -> None:
         nodes = Nodes(tmp_path)

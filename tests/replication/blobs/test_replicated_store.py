@@ -25,7 +25,6 @@ def test_several_nodes_are_one_store(check: BlobCheck, tmp_path: Path) -> None:
     run_virtual(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("edges", range(5))
 def test_what_is_put_in_is_on_two_edges_of_different_zones_or_on_all_there_are(edges: int, tmp_path: Path) -> None:
     async def main() -> None:
@@ -56,7 +55,6 @@ def test_the_nodes_of_a_cluster_have_the_copies_that_edges_do_not_take(edges: in
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_copies_come_back_within_10_s_also_without_the_publisher(tmp_path: Path) -> None:
     async def main() -> None:
         nodes = Nodes(tmp_path)
@@ -142,7 +140,6 @@ def test_blobs_are_checked_some_at_a_time_until_all_are(tmp_path: Path) -> None:
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_a_blob_goes_when_no_log_has_named_it_for_a_while(tmp_path: Path) -> None:
     async def main() -> None:
         nodes = Nodes(tmp_path)
@@ -188,7 +185,6 @@ def test_a_publish_without_enough_copies_fails_and_says_why(tmp_path: Path) -> N
     run_virtual(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("others", [0, 1, 2])
 def test_an_edge_without_room_does_not_count(
     others: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

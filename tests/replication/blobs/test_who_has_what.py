@@ -3,15 +3,12 @@
 from random import Random
 
 import msgspec
-import pytest
 
 from ropewalk.net.rendezvous import Node, in_order
 from ropewalk.replication.blobs.limits import COPIES
 from ropewalk.replication.caches.limits import PERIOD_S
 from ropewalk.testing.gossip.group import Group, Site
 from ropewalk.testing.gossip.statistics import acquainted
-
-pytestmark = pytest.mark.slow
 
 NODES = 200
 _PERIODS = 25

@@ -56,7 +56,6 @@ def test_who_has_a_mark_that_this_log_does_not_know_begins_at_its_newest_event(a
     run(story)
 
 
-@pytest.mark.slow
 def test_an_event_that_is_no_longer_kept_is_told_as_a_new_beginning() -> None:
     async def story(client: ServiceClient) -> None:
         await client.ask(SET_PRICE, SetPrice("a", 0))

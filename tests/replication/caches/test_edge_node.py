@@ -22,8 +22,6 @@ from tests.replication.caches.books import CACHED, Shop, books, open_shop
 from tests.storage.caches.cache_servers import Server, cache_server
 from tests.waiting import Wait, until
 
-pytestmark = pytest.mark.slow
-
 
 @asynccontextmanager
 async def edge_of(

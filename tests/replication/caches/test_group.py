@@ -24,7 +24,6 @@ def free_url() -> str:
     return f"http://127.0.0.1:{free_ports(1)[0]}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("members", [2, 4, 9])
 @pytest.mark.parametrize("loss", [0.0, 0.05])
 def test_a_killed_node_is_no_longer_listed_by_anybody_after_5_s(members: int, loss: float) -> None:

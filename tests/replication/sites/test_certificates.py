@@ -40,7 +40,6 @@ def change_of(site: str, *, text: str = "forged") -> bytes:
     return encode_value(Change(f"{site}~1", 1, 1, NO_CHECKSUM, {}, {"drink": text}))
 
 
-@pytest.mark.slow
 def test_signed_changes_pass_through_a_site_that_did_not_write_them(keys: Path) -> None:
     async def main() -> None:
         async with (
@@ -147,7 +146,6 @@ def test_a_change_that_was_altered_on_its_way_is_refused(keys: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_who_has_no_certificate_gets_nothing(keys: Path, tmp_path: Path) -> None:
     [stranger] = create_certificates(tmp_path, ["south"])
     asked = packed(Asked("south", "south~1", {}))
@@ -169,7 +167,6 @@ def test_who_has_no_certificate_gets_nothing(keys: Path, tmp_path: Path) -> None
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_group_changes_from_the_secret_to_certificates_one_site_at_a_time(keys: Path) -> None:
     north_engine, south_engine = MemoryEngine(), MemoryEngine()
     open_north = partial(open_site, "north", engine=north_engine)
@@ -196,7 +193,6 @@ def test_a_group_changes_from_the_secret_to_certificates_one_site_at_a_time(keys
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_what_a_site_wrote_before_it_had_a_certificate_it_signs_itself_or_an_archive_passes_on(keys: Path) -> None:
     async def passed_on(middle: str, then: Callable[[Site, Site, str], Awaitable[None]]) -> None:
         engine, north_engine = MemoryEngine(), MemoryEngine()
@@ -266,7 +262,6 @@ def test_answers_are_bound_to_their_questions(keys: Path) -> None:
         south.answerer("north", again, answered, b"answer")
 
 
-@pytest.mark.slow
 def test_a_page_ends_where_every_site_has_signed(keys: Path) -> None:
     """Another site's changes come in one record, whose end alone is signed: what is asked for may begin before it."""
 

@@ -16,8 +16,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import running
 from tests.replication.sites.notes import open_site
 
-pytestmark = pytest.mark.slow
-
 SERVICE = "tests.replication.sites.notes:NOTES"
 
 

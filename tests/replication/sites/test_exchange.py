@@ -121,7 +121,6 @@ def test_a_site_that_lost_its_disk_gets_everything_back() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_site_that_was_away_for_too_long_takes_over_the_whole_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_history, "Feed", partial(Feed, count_max=4))
     open_short = partial(open_site, notes=with_sites(replace(KEYED, events_kept=EventsKept(for_s=1e-9))))
@@ -159,7 +158,6 @@ def test_a_change_that_is_too_large_for_other_sites_is_refused_alone_and_among_o
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_each_partition_is_exchanged_by_itself() -> None:
     notes = with_sites(
         Service.keyed(
@@ -229,7 +227,6 @@ def test_a_program_decides_as_callers_over_http_do() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_service_with_sites_has_to_be_told_which_one_it_is() -> None:
     async def main() -> None:
         async with open_node(NOTES, MemoryEngine()):

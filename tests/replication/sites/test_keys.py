@@ -34,7 +34,6 @@ def open_with_key(name: str, **others: Any) -> AbstractAsyncContextManager[Site]
     return open_site(name, key=KEYS[name].private, known_sites=KNOWN, **others)
 
 
-@pytest.mark.slow
 def test_signed_changes_pass_through_a_site_that_did_not_write_them() -> None:
     async def main() -> None:
         async with (
@@ -117,7 +116,6 @@ def test_a_site_whose_key_is_revoked_is_refused_and_what_it_wrote_is_passed_on()
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_group_changes_from_the_secret_to_keys_one_site_at_a_time() -> None:
     north = {"key": KEYS["north"].private, "known_sites": KNOWN}
     south = {"key": KEYS["south"].private, "known_sites": KNOWN}

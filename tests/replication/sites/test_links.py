@@ -63,7 +63,6 @@ class Lines:
             yield line
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answers", "problem"),
     [

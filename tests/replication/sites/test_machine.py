@@ -493,7 +493,6 @@ def test_a_state_that_is_not_whole_is_not_taken_over() -> None:
     assert east.clock() == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_sites_that_have_the_same_changes_are_equal_in_whatever_order_they_came(seed: int) -> None:
     """Sites write, and read one another's feeds in random portions. Now and then one takes over a whole state."""

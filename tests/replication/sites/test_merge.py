@@ -20,8 +20,6 @@ from ropewalk.storage.memory import MemoryEngine
 from tests.replication.sites.notes import KEYED, Put, open_site
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 class Crash(Exception):
     """It leaves a node's block, which stops the node as a crash would."""

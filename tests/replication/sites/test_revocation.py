@@ -45,7 +45,6 @@ async def is_refused(site: Site, *, by: str, because: str) -> None:
         await wait.pause(0)
 
 
-@pytest.mark.slow
 def test_a_revoked_site_is_refused_by_all_others_until_it_has_a_new_certificate(keys: Path) -> None:
     middle_engine, south_engine = MemoryEngine(), MemoryEngine()
 

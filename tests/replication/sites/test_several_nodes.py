@@ -22,7 +22,6 @@ async def is_open(site: Site, to: str) -> bool:
     return all(each["open"] for each in peers if each["site"] == to)
 
 
-@pytest.mark.slow
 def test_any_node_of_a_site_shows_and_cuts_its_links_and_another_goes_on_with_them() -> None:
     async def main() -> None:
         shared = SharedMemory()

@@ -32,8 +32,6 @@ from tests.runtime.test_handles import COUNTERS
 from tests.runtime.test_replicas import passed
 from tests.runtime.town import Fill, Pay, town
 
-pytestmark = pytest.mark.slow
-
 TOWN, PURSES, KEY = town(3), "abcdef", b"test-only data key".ljust(64)
 SAMPLE = Path(__file__).with_name("format-1.tar.xz")
 

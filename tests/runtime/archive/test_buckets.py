@@ -18,8 +18,6 @@ from tests.object_store import object_store
 from tests.runtime.town import Fill, town
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 REQUESTS = {
     "all": lambda _: True,
     "list": lambda request: "list-type" in request.path,

@@ -69,7 +69,6 @@ def test_callers_that_a_crowd_leaves_behind_wait_at_most_once(callers):
     assert max(latencies_s[callers:]) == pytest.approx(APPEND_S)
 
 
-@pytest.mark.slow
 def test_commands_stay_serializable_under_faults_while_leaders_linger(monkeypatch):
     delays_s, gather = [], GroupCommit.gather
     monkeypatch.setattr(Linger, "load", lambda _: 20.0)

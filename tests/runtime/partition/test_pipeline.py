@@ -124,7 +124,6 @@ class Total:
     amount: int
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 2])
 def test_commands_of_an_app_on_one_row_take_one_trip(partitions, monkeypatch):
     monkeypatch.setattr(shared_memory, "SharedMemoryLog", DistantLog)
@@ -144,7 +143,6 @@ def test_commands_of_an_app_on_one_row_take_one_trip(partitions, monkeypatch):
     run_virtual(main())
 
 
-@pytest.mark.slow
 def test_no_record_is_sent_ahead_while_the_roster_has_an_earlier_release(monkeypatch):
     monkeypatch.setattr(shared_memory, "SharedMemoryLog", DistantLog)
 

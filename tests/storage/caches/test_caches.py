@@ -15,8 +15,6 @@ from ropewalk.storage.caches.urls import MEMORY, open_cache
 from tests.storage.caches.cache_servers import Server, cache_server
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 SERVERS = ("redis", "memcached")
 PATIENT_S = 30.0
 """Longer than a server is ever busy, where a test is not about that."""

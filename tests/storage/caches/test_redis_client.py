@@ -17,8 +17,6 @@ from ropewalk.storage.caches.urls import open_cache
 from tests.storage.caches.cache_servers import Server, cache_server
 from tests.storage.caches.test_caches import LARGEST, PATIENT_S, put_until_found, saying
 
-pytestmark = pytest.mark.slow
-
 
 async def check_puts_and_gets(url: str) -> None:
     async with open_cache(url, wait_s=PATIENT_S) as cache:

@@ -22,8 +22,6 @@ from tests.runtime.test_backup import (
 )
 from tests.runtime.town import Fill, town
 
-pytestmark = pytest.mark.slow
-
 
 def named(name: str) -> Service:
     return msgspec.structs.replace(town(4), name=name)

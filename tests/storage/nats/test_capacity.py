@@ -34,8 +34,6 @@ from tests.runtime.served import Add, counters
 from tests.storage.journals import BOUNDS, Note, journals, noted
 from tests.waiting import Wait, pause, until
 
-pytestmark = pytest.mark.slow
-
 LIMITED = {"sync_interval: always": "sync_interval: always, max_file_store: 4MB"}
 LARGE = bytes(1_100_000)
 

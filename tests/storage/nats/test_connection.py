@@ -20,8 +20,6 @@ from ropewalk.storage.urls import open_engine
 from tests.storage.nats.conftest import configured
 from tests.waiting import Wait, until
 
-pytestmark = pytest.mark.slow
-
 
 def test_it_is_closed_though_its_server_goes_away_meanwhile(
     one_server: LocalServers, monkeypatch: pytest.MonkeyPatch

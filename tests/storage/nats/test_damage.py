@@ -20,8 +20,6 @@ from ropewalk.testing.conformance.ports import payloads
 from tests.runtime.served import Add, counters
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 WRONG = 5
 NUMBERS = count()
 

@@ -16,8 +16,6 @@ from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
 from tests.waiting import Wait, until
 
-pytestmark = pytest.mark.slow
-
 HERE = "127.0.0.1"
 
 

@@ -29,8 +29,6 @@ from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, Eng
 from ropewalk.testing.virtual_time import run_virtual
 from tests.waiting import Wait, until
 
-pytestmark = pytest.mark.slow
-
 NUMBERS = count()
 
 

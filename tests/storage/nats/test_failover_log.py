@@ -29,8 +29,6 @@ from tests.storage.nats.test_engine import NUMBERS, Renamed, leader_of
 from tests.storage.relayed import insisting
 from tests.waiting import Wait, until
 
-pytestmark = pytest.mark.slow
-
 TRIES = 10
 """How often a server may be lost too slowly: NATS then has another leader before the log needs its other stream."""
 

@@ -22,8 +22,6 @@ from tests.storage.nats.test_engine import NUMBERS, Renamed
 from tests.storage.nats.test_failover_log import Insisting
 from tests.waiting import pause
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 TRIES = 20
 """How often a check may be told that a server is away. It then begins again with a new log."""
 

@@ -19,8 +19,6 @@ from tests.cli.running import Running, running
 from tests.storage.nats import conftest
 from tests.waiting import Wait, pause_up_to
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 TRANSFERS = 20_000
 """How many are acknowledged while one of the six is gone."""
 

@@ -10,16 +10,12 @@ from contextlib import ExitStack, asynccontextmanager
 from itertools import cycle
 from pathlib import Path
 
-import pytest
-
 from ropewalk.storage.nats.connection import connect
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.storage.nats.log import names_of, second_of
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
 from tests.waiting import pause_up_to, until
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
 
 NODES = 3
 KILLS = 6

@@ -5,8 +5,6 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
-import pytest
-
 from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host.system import free_ports
 from ropewalk.storage.log import LocatedLog
@@ -14,8 +12,6 @@ from ropewalk.storage.nats.failover_log import NatsFailoverLog
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.storage.urls import open_engine
 from tests.waiting import Wait
-
-pytestmark = pytest.mark.slow
 
 REGIONS = {"server-0": "eu", "server-1": "eu", "server-2": "us", "server-3": "ap"}
 

@@ -21,8 +21,6 @@ from tests.access.secured import access_folder
 from tests.runtime.served import counters
 from tests.storage.nats.conftest import configured
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def keys(tmp_path_factory: pytest.TempPathFactory) -> Path:

@@ -17,8 +17,6 @@ from ropewalk.storage.nats.log import NatsLog, names_of
 from ropewalk.storage.nats.streams import warn_of_absent_replicas
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 patiently = partial(retry, pause_s=0.05, within_s=60)
 
 

@@ -9,7 +9,6 @@ import os
 import tarfile
 from pathlib import Path
 
-import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import main
@@ -18,8 +17,6 @@ from ropewalk.storage.nats.log import names_of, second_of
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, running
 from tests.storage.nats.test_nodes import records_in
-
-pytestmark = pytest.mark.slow
 
 SERVICE = """
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ import pytest
 from ropewalk.errors import Rejected
 from ropewalk.storage.urls import open_engine
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize(("level", "size"), [("serializable", 3), ("repeatable%5C%20read", 1)])
 def test_two_writers_wait_for_each_other_whatever_the_default_isolation(database, tmp_path, level, size) -> None:

@@ -40,8 +40,6 @@ from tests.runtime.test_handles import COUNTERS, Add
 from tests.storage.postgresql.conftest import Server
 from tests.waiting import Wait, until_sync
 
-pytestmark = pytest.mark.slow
-
 NUMBERS = count()
 
 

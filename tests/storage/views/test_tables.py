@@ -132,7 +132,6 @@ while True:
 """
 
 
-@pytest.mark.slow
 def test_killed_at_any_moment_state_and_cursor_are_those_of_one_write(tmp_path: Path) -> None:
     path, random, told = tmp_path / "view.db", Random(3), 0
     for _ in range(6):

@@ -17,7 +17,7 @@ from tests.systems.clinical.test_identities import MRN, status, to
 from tests.systems.clinical.test_machine import machine
 from tests.systems.clinical.test_strong import linked
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 STORED = Path(__file__).parent / "stored" / "attribution.txt"
 """A log in which version 5 showed a merged patient's record to a denied nurse. Version 6 refused, and erased."""

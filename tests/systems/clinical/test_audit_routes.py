@@ -18,7 +18,6 @@ async def with_denial(site: Site) -> None:
     await site.put(consent(denies="Practitioner/17"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "path",
     [
@@ -94,7 +93,6 @@ def test_each_access_and_each_refusal_is_one_event_about_its_patient() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "outcome"),
     [
@@ -206,7 +204,6 @@ def test_no_error_tells_what_a_record_has_that_a_consent_hides() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_whatever_an_emergency_comes_to_is_listed_for_review_if_it_depends_on_a_record_that_a_consent_hides() -> None:
     guess = [{"op": "test", "path": "/gender", "value": "female"}]
     emergency, wrong = WHO | {"Ropewalk_Why": "ETREAT"}, {"If_Match": 'W/"9-00000000"'}

@@ -10,8 +10,6 @@ from tests.systems.clinical.sites import Json, Site, consent, keys_in, link_in, 
 
 WHO = {"Ropewalk_Who": "Practitioner/17"}
 
-pytestmark = pytest.mark.slow
-
 
 async def load(site: Site, resources: list[Json]) -> None:
     entries = [
@@ -96,7 +94,6 @@ async def test_a_denied_caller_cannot_tell_a_right_guess_from_a_wrong_one() -> N
 
 
 @pytest.mark.anyio
-@pytest.mark.slow
 async def test_withheld_patients_beyond_the_listed_ones_are_counted() -> None:
     records = [
         each for n in range(103) for each in (patient(f"{n}"), consent(f"{n}", about=f"{n}", denies="Device/1"))

@@ -124,7 +124,6 @@ def test_what_can_not_be_enforced_is_named_and_fails_closed(
     assert problems_of(resource | {"status": "draft"}) == []
 
 
-@pytest.mark.slow
 def test_a_consent_protects_files_stops_corrections_and_is_refused_on_every_path() -> None:
     async def main() -> None:
         async with open_site() as site:
@@ -151,7 +150,6 @@ def test_a_consent_protects_files_stops_corrections_and_is_refused_on_every_path
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_search_that_names_a_denying_patient_gets_a_warning_whatever_it_finds() -> None:
     async def main() -> None:
         async with open_site() as site:
@@ -172,7 +170,6 @@ def test_a_search_that_names_a_denying_patient_gets_a_warning_whatever_it_finds(
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("context", ["Patient/1", "DocumentReference/letter"])
 def test_a_security_context_protects_the_earlier_versions_of_its_file(context: str) -> None:
     async def main() -> None:
@@ -196,7 +193,6 @@ def test_each_record_is_replayed_by_the_rules_of_its_version() -> None:
     replay(STORED, machine(MemorySegmentStore()))
 
 
-@pytest.mark.slow
 def test_consents_and_files_of_version_1_are_protected_after_the_upgrade() -> None:
     async def main() -> None:
         engine = MemoryEngine()

@@ -7,8 +7,6 @@ import pytest
 from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.clinical.demo import show_clinical
 
-pytestmark = pytest.mark.slow
-
 
 def test_two_versions_become_one_and_an_altered_trail_is_found(capsys: pytest.CaptureFixture[str]) -> None:
     told = asyncio.run(show_clinical(open_console(markup=True)))

@@ -3,11 +3,7 @@
 import asyncio
 from http import HTTPStatus
 
-import pytest
-
 from tests.systems.clinical.sites import Json, Site, keys_in, link_in, observation, open_site, patient
-
-pytestmark = pytest.mark.slow
 
 RECORDS = ["Patient/1", "Observation/old", "MedicationRequest/rx", "DocumentReference/letter"]
 SUPPORTING = ["Binary/scan", "Medication/drug", "Organization/clinic", "Practitioner/doc", "PractitionerRole/role"]

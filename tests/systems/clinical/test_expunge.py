@@ -164,7 +164,6 @@ async def test_an_erasure_spares_a_chunk_that_was_sent_again() -> None:
     assert decode_value(site.read(encode_value(key)), Versions)[0].content == b"scan"
 
 
-@pytest.mark.slow
 async def test_a_site_erases_failed_uploads_by_itself(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(failed_uploads, "_HOUR_S", 0.002)
     async with open_site() as site:

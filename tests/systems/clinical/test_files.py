@@ -3,8 +3,6 @@
 import asyncio
 from typing import Any
 
-import pytest
-
 from ropewalk.systems.clinical.fhir.codec import read
 from ropewalk.systems.clinical.unsupported import INSTRUCTIONS
 from tests.systems.clinical.shared import CLINICAL
@@ -19,7 +17,6 @@ def without_servers_own(resource: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in resource.items() if name not in ("id", "meta")} | {"meta": meta}
 
 
-@pytest.mark.slow
 def test_official_examples_come_back_equal() -> None:
     async def main() -> None:
         files = sorted(path for name in ("r4-examples", "r4-bundles") for path in (CLINICAL / name).glob("*.json"))

@@ -13,7 +13,7 @@ from tests.systems.clinical.test_bulk_export import exported, keys
 from tests.systems.clinical.test_consents import DENY, DOCTOR, FILE, NURSE, PERMIT, actor, nested, policy
 from tests.systems.clinical.test_machine import machine
 
-pytestmark = [pytest.mark.anyio, pytest.mark.slow]
+pytestmark = pytest.mark.anyio
 
 MRN = {"system": "urn:mrn", "value": "17"}
 CLINIC = "Organization/clinic"

@@ -46,7 +46,6 @@ def entry(resource: Json, method: str, url: str, full_url: str = "", **request: 
     return made | ({"fullUrl": full_url} if full_url else {})
 
 
-@pytest.mark.slow
 def test_a_bundle_whose_conditions_name_other_entries_can_be_sent_again() -> None:
     async def main() -> None:
         person = {"resourceType": "Patient", "identifier": [{"value": URN}]}
@@ -69,7 +68,6 @@ def test_a_bundle_whose_conditions_name_other_entries_can_be_sent_again() -> Non
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_conditional_update_without_a_match_does_not_replace_the_resource_with_its_id() -> None:
     async def main() -> None:
         other, url = patient(identifier=[{"value": "south"}]), "Patient?identifier=south"

@@ -80,7 +80,6 @@ async def matched(site: Site, *more: Json, **headers: str) -> list[str]:
 
 
 @pytest.mark.anyio
-@pytest.mark.slow
 async def test_one_person_at_most_is_certain_and_consents_apply() -> None:
     only = {"name": "onlyCertainMatches", "valueBoolean": True}
     async with open_site() as site:
@@ -107,7 +106,6 @@ async def test_one_person_at_most_is_certain_and_consents_apply() -> None:
 
 
 @pytest.mark.anyio
-@pytest.mark.slow
 async def test_nobody_is_certain_if_not_all_candidates_were_compared() -> None:
     crowd = [("POST", "Patient", patient(birthDate="1961-04-12", **named("Omar")))] * MATCH_CANDIDATES_MAX
     async with open_site() as site:

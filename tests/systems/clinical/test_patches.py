@@ -6,7 +6,6 @@ from base64 import b64encode
 from http import HTTPStatus
 from typing import Any
 
-import pytest
 from fhirpy import AsyncFHIRClient
 
 from tests.systems.clinical.sites import Json, consent, observation, open_site, patient
@@ -130,7 +129,6 @@ def test_a_patch_that_is_refused_keeps_a_transaction_from_changing_anything() ->
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_patches_of_a_transaction_are_for_the_newest_versions_whoever_writes_meanwhile() -> None:
     many = 20
 
@@ -147,7 +145,6 @@ def test_patches_of_a_transaction_are_for_the_newest_versions_whoever_writes_mea
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_patch_without_a_version_is_for_the_newest_one_whoever_writes_meanwhile() -> None:
     many = 30
 

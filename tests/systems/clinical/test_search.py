@@ -55,7 +55,6 @@ def document(resource: dict[str, Any]) -> IndexDocument:
     return IndexDocument(f"Observation/{resource['id']}", "1", [("Observation", ""), *entries])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("listed", "few", "sorted_max"), [(0, 0, 1), (0, 0, 1_000), (0, 1_000, 1_000), (1_000, 0, 1)]
 )

@@ -130,7 +130,6 @@ def test_matches_are_counted_and_unknown_parameters_refused() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_transactions_go_on_when_the_index_has_caught_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(search_index, "_TOGETHER", 4)
     monkeypatch.setattr(search_index, "_BEHIND_MAX", 2)
@@ -207,7 +206,6 @@ def test_a_damaged_index_comes_back_by_itself(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_marked", [True, False])
 def test_an_index_that_is_ahead_of_a_restored_log_or_of_another_one_is_made_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_marked: bool

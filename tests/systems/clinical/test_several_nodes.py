@@ -19,7 +19,7 @@ from tests.access.secured import secured
 from tests.systems.clinical.sites import WAIT, Site, keys_in, link_in, observation, open_site, patient
 from tests.waiting import Wait
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 async def drain(http: httpx.AsyncClient, url: str, headers: dict[str, str]) -> None:

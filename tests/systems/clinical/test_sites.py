@@ -117,7 +117,6 @@ def test_the_token_of_a_bundle_or_of_a_deleted_record_makes_another_site_wait() 
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_on_disk", [False, True])
 def test_the_largest_records_are_replaced_and_decided_about_and_keep_their_versions(
     tmp_path: Path, *, is_on_disk: bool

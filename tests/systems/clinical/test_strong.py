@@ -18,7 +18,7 @@ from tests.systems.clinical.sites import WAIT, Json, Site, open_site, patient
 from tests.systems.clinical.test_sites import switched
 from tests.waiting import Wait
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 STRONG = {"Ropewalk_Consistency": "strong"}
 UNREACHABLE = HTTPStatus.SERVICE_UNAVAILABLE

@@ -4,8 +4,6 @@ import asyncio
 from http import HTTPStatus
 from typing import Any
 
-import pytest
-
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.systems.clinical.versions import key_of_version
 from tests.systems.clinical.sites import Json, Site, keys_in, observation, open_site, patient
@@ -178,7 +176,6 @@ def test_a_large_transaction_is_whole() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_parallel_creations_on_the_same_condition_make_one_resource() -> None:
     async def main() -> None:
         async with open_site() as site:

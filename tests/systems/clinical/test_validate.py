@@ -3,11 +3,7 @@
 import asyncio
 from http import HTTPStatus
 
-import pytest
-
 from tests.systems.clinical.sites import consent, open_site, patient
-
-pytestmark = pytest.mark.slow
 
 SUBSCRIPTION = {
     "resourceType": "Subscription",

@@ -30,7 +30,6 @@ def test_amounts_are_read_and_shown_with_the_currencys_decimal_places() -> None:
     assert [amount_text(-1800, code) for code in ("USD", "JPY", "KWD")] == ["-18.00", "-1,800", "-1.800"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("currency", "price"), [("JPY", "1800"), ("KWD", "1.800")])
 def test_a_buyer_pays_the_price_in_the_file(currency: str, price: str) -> None:
     async def main() -> None:
@@ -47,7 +46,6 @@ def test_a_buyer_pays_the_price_in_the_file(currency: str, price: str) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_what_was_priced_in_cents_is_not_sold_in_yen() -> None:
     async def main() -> None:
         async with client_of(commerce) as (client, node):

@@ -2,12 +2,8 @@
 
 import asyncio
 
-import pytest
-
 from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.commerce.demo import show_commerce
-
-pytestmark = pytest.mark.slow
 
 
 def test_no_more_is_sold_than_there_is_though_an_edge_node_is_killed() -> None:

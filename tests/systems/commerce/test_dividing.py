@@ -20,8 +20,6 @@ from tests.runtime.test_backup import back_up
 from tests.systems.commerce.checkout.shops import begin, open_shop, paying
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 SKUS = [f"bulb-{number}" for number in range(12)]
 BULBS = "Handle,Title,Variant SKU,Variant Price,Variant Inventory Qty\n" + "".join(
     f"{sku},Bulb,{sku},1.00,10\n" for sku in SKUS

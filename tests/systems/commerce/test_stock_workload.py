@@ -16,8 +16,6 @@ from ropewalk.systems.commerce.workloads.stock import Stockrooms
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("first", [0, 5])
 def test_no_fault_breaks_the_books(first: int) -> None:

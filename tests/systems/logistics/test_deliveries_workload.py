@@ -12,8 +12,6 @@ from ropewalk.systems.logistics.workloads.deliveries import Deliveries
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 
-pytestmark = pytest.mark.slow
-
 
 def claim_found() -> str:
     """The first claim that doesn't hold in some worlds."""

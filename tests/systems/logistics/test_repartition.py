@@ -55,7 +55,6 @@ async def client_at(node: Any) -> Any:
         yield client
 
 
-@pytest.mark.slow
 def test_everything_is_there_in_more_partitions_and_goes_on(tmp_path: Path) -> None:
     async def main() -> None:
         async with (

@@ -226,8 +226,6 @@ def test_an_edge_without_access_plays_nothing_of_a_guarded_publisher(
     asyncio.run(run())
 
 
-@pytest.mark.slow
-@pytest.mark.slowest
 def test_ffmpeg_publishes_with_a_key_and_plays_a_link_through_an_edge(tmp_path: Path) -> None:
     require("ffmpeg", "ffprobe")
     folder = access_folder(tmp_path / "acc")
@@ -254,8 +252,6 @@ def test_ffmpeg_publishes_with_a_key_and_plays_a_link_through_an_edge(tmp_path: 
         assert frames(link) == 20
 
 
-@pytest.mark.slow
-@pytest.mark.slowest
 def test_the_player_page_of_a_link_plays_and_finds_the_nodes(tmp_path: Path) -> None:
     require("ffmpeg")
     admin = bearer((access_folder(tmp_path / "acc", tls="false") / "admin.key").read_text().strip())

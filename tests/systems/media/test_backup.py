@@ -14,7 +14,7 @@ from ropewalk.systems.media.store import Store
 from tests import patient_httpx as httpx
 from tests.systems.media.serving import LIST, SEGMENT, open_media
 
-pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("unpaced")]
+pytestmark = pytest.mark.usefixtures("unpaced")
 
 
 async def back_up(folder: Path, segment: bytes, *, loses_files: bool = False) -> Path:

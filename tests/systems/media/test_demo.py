@@ -7,8 +7,6 @@ import pytest
 from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.media.demo import show_media
 
-pytestmark = pytest.mark.slow
-
 
 def test_every_viewer_gets_every_segment_though_an_edge_and_the_publisher_are_killed(
     capsys: pytest.CaptureFixture[str],

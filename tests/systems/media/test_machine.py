@@ -473,7 +473,6 @@ def _names(titles: object) -> Sequence[str]:
     return [title.title for title in titles]
 
 
-@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.lists(st.tuples(st.sampled_from(["again", "restart"]), st.integers(1, 4), st.integers(0, 3)), max_size=30))
 def test_live_lists_keep_the_rules_whatever_encoders_do(steps: list[tuple[str, int, int]]) -> None:

@@ -53,7 +53,6 @@ class WebServer:
         """Nothing waits."""
 
 
-@pytest.mark.slow
 def test_a_title_of_another_web_server_is_fetched_once_and_plays_on_without_it(tmp_path: Path, monkeypatch) -> None:
     async def run() -> None:
         server = WebServer()

@@ -17,8 +17,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
 from tests.systems.logistics.map.browser import opened
 
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 _PLAY = """
     function player(urls) {
         const video = document.createElement("video");

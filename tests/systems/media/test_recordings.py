@@ -88,7 +88,6 @@ def test_chunks_change_neither_a_playlist_nor_which_files_stay(seed: int) -> Non
     assert chunked.state == {}
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_chunks")
 @pytest.mark.parametrize(("kind", "newline"), [("#EXT-X-PLAYLIST-TYPE:EVENT\n", "\n"), ("", "\r\n")])
 def test_players_get_the_same_text_through_keys_dates_restarts_and_ends(
@@ -117,7 +116,6 @@ def test_players_get_the_same_text_through_keys_dates_restarts_and_ends(
     asyncio.run(run())
 
 
-@pytest.mark.slow
 def test_only_the_end_is_parsed_and_an_error_has_its_true_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -135,7 +133,6 @@ def test_only_the_end_is_parsed_and_an_error_has_its_true_line(
     asyncio.run(run())
 
 
-@pytest.mark.slow
 def test_an_edge_node_plays_all_segments_and_an_older_one_gets_no_chunks(tmp_path: Path) -> None:
     async def run() -> None:
         async with open_publisher(tmp_path / "origin") as publisher, open_edges(publisher, tmp_path, 1) as [edge]:
@@ -211,7 +208,6 @@ def test_a_stored_removal_goes_on_while_its_files_expire() -> None:
     assert node.state == {}
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_chunks")
 def test_a_long_recording_can_be_published_again_once_its_removal_is_answered(tmp_path: Path) -> None:
     async def run() -> None:
@@ -224,7 +220,6 @@ def test_a_long_recording_can_be_published_again_once_its_removal_is_answered(tm
     asyncio.run(run())
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_chunks")
 def test_the_cleanup_finishes_a_removal_after_a_restart(tmp_path: Path) -> None:
     first, longer = (

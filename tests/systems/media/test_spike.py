@@ -3,8 +3,6 @@
 import asyncio
 from pathlib import Path
 
-import pytest
-
 from ropewalk.errors import NotAccepted
 from ropewalk.net.rendezvous import Node
 from ropewalk.storage.blobs.port import BlobRef
@@ -14,8 +12,6 @@ from ropewalk.testing.conformance.blobs import read_all
 from ropewalk.testing.virtual_time import run_virtual
 from tests.replication.blobs.nodes import PUBLISHER, Nodes, passed
 from tests.systems.media.test_viewers import Known, request_of
-
-pytestmark = pytest.mark.slow
 
 PLACES = 10
 USUAL = 10

@@ -8,7 +8,6 @@ from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Violation
 
 
-@pytest.mark.slow
 def test_no_fault_leaves_a_list_without_its_files() -> None:
     for seed in range(8):
         verdict = run_single_partition(Encoders(), seed)

@@ -155,7 +155,6 @@ async def taken(shards: int, *stories: Story) -> bytes:
         return await back_up(node)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", [1, 2])
 def test_everything_is_there_as_it_was_and_goes_on(before: int, tmp_path: Path) -> None:
     async def main() -> None:
@@ -205,7 +204,6 @@ async def goes_on(client: httpx.AsyncClient, node: Node) -> None:
     assert problem(taken_twice)["status"] == 409
 
 
-@pytest.mark.slow
 def test_it_grows_twice(tmp_path: Path) -> None:
     async def main() -> None:
         backup = await taken(1, fill)

@@ -11,8 +11,6 @@ from numba.core import config
 
 from ropewalk.systems.payments import jit
 
-pytestmark = pytest.mark.slow
-
 CALLED = "from ropewalk.systems.payments.jit import inlined\n\n\n@inlined\ndef rule(x):\n    return x + {}\n"
 CALLER = """
 from ropewalk.systems.payments.jit import compiled

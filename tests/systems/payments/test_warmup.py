@@ -6,8 +6,6 @@ import pytest
 
 from ropewalk.systems.payments import warmup
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("python", [sys.executable, "/no/such/python", "false"])
 def test_what_another_process_could_not_compile_is_compiled_here(

@@ -23,8 +23,6 @@ from ropewalk.testing.verdict import Passed, Violation
 from tests.app.partitions import contended
 from tests.app.partitions.contended import Name
 
-pytestmark = pytest.mark.slow
-
 
 @dataclass
 class Row:

@@ -9,8 +9,6 @@ from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Violation
 from tests.app.partitions import contended
 
-pytestmark = pytest.mark.slow
-
 BUGS = {
     "later writes are not copied": (ShareCopy, "before_write", lambda *_: ()),
     "moved keys stay visible": (OrderedStore, "hide", lambda *_: None),

@@ -18,8 +18,6 @@ from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.transactions import TransfersOnNodes
 from tests.runtime import test_replicas
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 20
 FAULTS = ("kill", "stop", "cut", "clock", "lead")
 

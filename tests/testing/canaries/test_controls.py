@@ -16,7 +16,6 @@ from tests.systems.payments.controls.banks import Banks
 from tests.systems.payments.processing.town import HARBOR
 
 
-@pytest.mark.slow
 def test_reversals_that_are_not_added_up(monkeypatch: pytest.MonkeyPatch) -> None:
     made = reversals._made
 

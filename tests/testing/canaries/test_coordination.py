@@ -50,19 +50,16 @@ def reuse_tokens(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(claims, "_granted", granted)
 
 
-@pytest.mark.slow
 def test_without_a_bug_nothing_is_found() -> None:
     # Forty such simulations are run by tests/testing/simulation/test_single_partition.py.
     assert claim_found(seeds=3) == "nothing was found"
 
 
-@pytest.mark.slow
 def test_a_token_that_is_used_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     reuse_tokens(monkeypatch)
     assert claim_found() != "nothing was found"
 
 
-@pytest.mark.slow
 def test_a_token_that_is_used_twice_is_seen_by_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     reuse_tokens(monkeypatch)
     assert "what clients saw of lock:" in claim_found_by_clients(monkeypatch)
@@ -73,7 +70,6 @@ def test_two_holders_of_one_lock(monkeypatch: pytest.MonkeyPatch) -> None:
     assert claim_found() != "nothing was found"
 
 
-@pytest.mark.slow
 def test_a_place_in_the_queue_that_is_skipped(monkeypatch: pytest.MonkeyPatch) -> None:
     admit = claims._admit
 
@@ -84,7 +80,6 @@ def test_a_place_in_the_queue_that_is_skipped(monkeypatch: pytest.MonkeyPatch) -
     assert "judge" in claim_found()
 
 
-@pytest.mark.slow
 def test_who_asks_for_little_overtakes_who_asks_for_much(monkeypatch: pytest.MonkeyPatch) -> None:
     join = claims._join
 
@@ -97,7 +92,6 @@ def test_who_asks_for_little_overtakes_who_asks_for_much(monkeypatch: pytest.Mon
     assert claim_found(seeds=10 * SEEDS) != "nothing was found"
 
 
-@pytest.mark.slow
 def test_a_session_that_lives_again(monkeypatch: pytest.MonkeyPatch) -> None:
     found = sessions.found
 
@@ -110,7 +104,6 @@ def test_a_session_that_lives_again(monkeypatch: pytest.MonkeyPatch) -> None:
     assert claim_found() != "nothing was found"
 
 
-@pytest.mark.slow
 def test_what_a_session_had_that_is_not_handed_on(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sessions, "_leave_all", lambda *_, **__: None)
     # The judge would notice it first.

@@ -33,7 +33,6 @@ def test_halves_that_never_call_each_other_again(monkeypatch: pytest.MonkeyPatch
     assert "everybody knows who is there" in claim_found()
 
 
-@pytest.mark.slow
 def test_the_dead_that_are_never_buried(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MemberList, "conclude", lambda *_, **__: [])
     assert "believes that" in claim_found()

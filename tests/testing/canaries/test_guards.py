@@ -11,8 +11,6 @@ from ropewalk.systems.payments.ledger import oracle
 from ropewalk.systems.payments.ledger.oracle import Guard, State
 from tests.systems.payments.ledger.scenarios import Scenario
 
-pytestmark = pytest.mark.slow
-
 SEEDS, STEPS = 80, 60
 
 

@@ -24,7 +24,6 @@ def claim_found(seeds: int = SEEDS) -> str:
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 
-@pytest.mark.slow
 def test_without_a_bug_nothing_is_found() -> None:
     # Twenty such simulations are run by tests/testing/simulation/test_multi_partition.py.
     assert claim_found(seeds=2) == "nothing was found"
@@ -42,7 +41,6 @@ def test_an_inbox_that_forgets_its_numbers_at_a_snapshot(monkeypatch: pytest.Mon
     assert "taken in" in claim or "is not deterministic" in claim
 
 
-@pytest.mark.slow
 def test_a_receiver_that_applies_a_repeated_delivery(monkeypatch: pytest.MonkeyPatch) -> None:
     def take_in(own: Any, delivery: Delivery) -> Sequence[Received]:
         own._inbox[delivery.sender] = delivery.first + len(delivery.letters) - 1
@@ -55,7 +53,6 @@ def test_a_receiver_that_applies_a_repeated_delivery(monkeypatch: pytest.MonkeyP
     assert "each message takes effect once, in order" in claim_found()
 
 
-@pytest.mark.slow
 def test_a_courier_that_begins_behind_what_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
     deliver = OutboxSender._delivery
 
@@ -67,7 +64,6 @@ def test_a_courier_that_begins_behind_what_is_due(monkeypatch: pytest.MonkeyPatc
     assert "comes to rest" in claim_found()
 
 
-@pytest.mark.slow
 def test_an_outbox_that_forgets_letters_before_they_are_taken_in(monkeypatch: pytest.MonkeyPatch) -> None:
     receipts = OutboxSender.receipts
 
@@ -78,7 +74,6 @@ def test_an_outbox_that_forgets_letters_before_they_are_taken_in(monkeypatch: py
     assert "comes to rest" in claim_found()
 
 
-@pytest.mark.slow
 def test_a_courier_that_leaves_one_out(monkeypatch: pytest.MonkeyPatch) -> None:
     letters = Mailbox.letters
 
@@ -104,7 +99,6 @@ def test_a_sender_that_numbers_anew_after_a_recovery(monkeypatch: pytest.MonkeyP
     assert claim_found() != "nothing was found"
 
 
-@pytest.mark.slow
 def test_a_reply_that_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     def post(own: Any, outcome: Outcome, messages: Sequence[Received]) -> None:
         for sent in outcome.sent:
@@ -114,7 +108,6 @@ def test_a_reply_that_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "under its numbers" in claim_found()
 
 
-@pytest.mark.slow
 def test_a_delivery_that_is_answered_before_it_is_taken_in(monkeypatch: pytest.MonkeyPatch) -> None:
     async def deliver(own: Any, delivery: Delivery) -> int:
         through = delivery.first + len(delivery.letters) - 1
@@ -135,7 +128,6 @@ def test_another_number_of_partitions_that_is_let_pass(monkeypatch: pytest.Monke
     assert "nobody leads with another number of partitions" in claim_found()
 
 
-@pytest.mark.slow
 def test_money_that_is_lost_on_the_way(monkeypatch: pytest.MonkeyPatch) -> None:
     apply = message_bank.apply
 

@@ -6,8 +6,6 @@ from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import Violation
 from tests.testing.canaries import mistaken
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 10
 MISTAKES = {
     "of_a_set": "was answered",

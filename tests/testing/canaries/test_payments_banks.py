@@ -28,8 +28,6 @@ from ropewalk.systems.payments.workloads.instant import Instants
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 6
 
 

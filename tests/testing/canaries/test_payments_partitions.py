@@ -19,8 +19,6 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workload import PartitionedWorkload
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 5
 
 

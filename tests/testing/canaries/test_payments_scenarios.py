@@ -38,7 +38,6 @@ def plant(monkeypatch: pytest.MonkeyPatch, spoil: Spoil) -> None:
     monkeypatch.setattr(Ledger, "create_transfers", create_spoilt)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("check", scenes.CHECKS, ids=lambda check: check.__name__)
 def test_without_a_bug_nothing_is_found(check: Check) -> None:
     run(check, lambda _, rows: rows)
@@ -68,7 +67,6 @@ def test_what_was_posted_is_posted_again() -> None:
         run(scenes.concurrent_commits_end_in_one, post_plainly)
 
 
-@pytest.mark.slow
 def test_an_id_is_not_known_again() -> None:
     numbers = count(10_000)
 

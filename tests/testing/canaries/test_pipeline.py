@@ -21,8 +21,6 @@ from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.app_journal import run_journal
 from tests.testing.canaries.test_app_partitions import counters
 
-pytestmark = pytest.mark.slow
-
 NOTHING = "nothing was found"
 
 

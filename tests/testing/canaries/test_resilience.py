@@ -130,14 +130,12 @@ def test_an_admission_that_shrinks_again_before_it_can_know(monkeypatch: pytest.
     assert "settling: a late answer" in wrong_rows(admission, test_admission.test_admission_follows_its_table)
 
 
-@pytest.mark.slow
 def test_an_admission_that_lets_whoever_is_first_take_what_a_record_frees(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Admission, "_share_out", lambda *_: None)
     with pytest.raises(AssertionError):
         test_admission.test_when_all_classes_come_at_once_the_most_important_is_answered_whole()
 
 
-@pytest.mark.slow
 def test_an_admission_that_favours_the_lower_classes(monkeypatch: pytest.MonkeyPatch) -> None:
     whole = dict.fromkeys(Priority, 1.0)
     monkeypatch.setattr(admission, "_WHOLE", {**whole, Priority.CRITICAL: 0.5})

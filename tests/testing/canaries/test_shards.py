@@ -41,12 +41,10 @@ def is_found(name: str = "each on its own") -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_without_a_bug_nothing_is_found() -> None:
     assert not is_found()
 
 
-@pytest.mark.slow
 def test_who_waits_too_long_and_guesses_that_nothing_moves(monkeypatch: pytest.MonkeyPatch) -> None:
     def guess(state: State, *, time_ns: int) -> None:
         for (coordinator, number), promised in list(state.promised.items()):
@@ -155,7 +153,6 @@ def ach_is_found() -> bool:
     return True
 
 
-@pytest.mark.slow
 def test_a_receiver_who_is_paid_though_the_entry_is_returned(monkeypatch: pytest.MonkeyPatch) -> None:
     settle = cross_shard_entries.settle_there
 

@@ -49,7 +49,6 @@ def settlement_claim_found() -> str:
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 
-@pytest.mark.slow
 def test_without_a_bug_nothing_is_found() -> None:
     # Sixty such simulations are run by tests/testing/simulation/test_single_partition.py.
     assert claim_found(seeds=5) == "nothing was found"
@@ -96,7 +95,6 @@ def test_an_append_that_is_repeated_as_a_new_record(monkeypatch: pytest.MonkeyPa
     assert claim_found() != "nothing was found"
 
 
-@pytest.mark.slow
 def test_a_log_trimmed_behind_the_newest_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(checkpoints, "SNAPSHOTS_KEPT", 1)
     assert "Trimmed" in claim_found()
@@ -113,7 +111,6 @@ def test_a_snapshot_without_its_sessions(monkeypatch: pytest.MonkeyPatch) -> Non
     assert claim_found().startswith(("Broken", "NotDeterministic"))
 
 
-@pytest.mark.slow
 def test_a_timer_that_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     def fire_due(machine: Any, batch: Batch) -> None:
         while machine._timers and machine._timers.heap[0][0] <= batch.time_ns:
@@ -123,7 +120,6 @@ def test_a_timer_that_is_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "Broken" in claim_found()
 
 
-@pytest.mark.slow
 def test_a_strong_read_that_does_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     async def wait_for(*_: object) -> None:
         return None
@@ -165,7 +161,6 @@ def test_money_that_is_made(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "money is neither made nor lost" in claim or "judge" in claim
 
 
-@pytest.mark.slow
 def test_a_ledger_that_is_one_off(monkeypatch: pytest.MonkeyPatch) -> None:
     apply = LedgerMachine.apply
 
@@ -187,7 +182,6 @@ def test_a_ledger_that_is_one_off(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "the oracle has the same" in claim or "judge" in claim
 
 
-@pytest.mark.slow
 def test_a_damaged_record_that_is_believed(monkeypatch: pytest.MonkeyPatch) -> None:
     def decode_record(position: Position, payload: bytes, *, machine_version_max: int) -> Stored:
         sealed = bytearray(payload)

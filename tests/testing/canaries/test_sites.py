@@ -25,7 +25,6 @@ def test_a_site_where_the_last_writer_wins(monkeypatch: pytest.MonkeyPatch) -> N
     assert "broken invariant" in claim_found()
 
 
-@pytest.mark.slow
 def test_a_site_that_replaces_versions_unseen(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "unseen_of", lambda *_: ())
     assert "broken invariant" in claim_found()

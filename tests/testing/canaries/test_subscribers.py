@@ -14,8 +14,6 @@ from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.subscribers import Points
 from tests.events import test_subscriptions as following
 
-pytestmark = pytest.mark.slow
-
 parcels_of, take_in = subscriptions._parcels, Mailbox.take_in
 
 

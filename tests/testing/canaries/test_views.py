@@ -15,8 +15,6 @@ from tests.events import test_views_rebuilt as rebuilding
 from tests.storage.views import test_port as folding
 from tests.storage.views import test_tables as keeping
 
-pytestmark = pytest.mark.slow
-
 write, fold, begin = MemoryTable.write, Generation.fold, Generation.begin
 
 

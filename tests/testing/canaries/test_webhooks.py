@@ -33,7 +33,6 @@ def failures_do_not_wait(progress: Progress, *_: object, **__: object) -> tuple[
     return progress, None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "name", "bug"),
     [
@@ -58,7 +57,6 @@ def fails(seed: int) -> bool:
     return False
 
 
-@pytest.mark.slow
 def test_without_a_bug_nothing_is_lost() -> None:
     for seed in SEEDS:
         losses(seed)

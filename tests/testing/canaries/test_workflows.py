@@ -1,13 +1,10 @@
 """Planted bugs in workflows, each of which the simulation of workflows must catch."""
 
-import pytest
 from msgspec.structs import replace
 
 from ropewalk.coordination.workflows import dispatch
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.workflows import run_workflows
-
-pytestmark = pytest.mark.slow
 
 
 def claim_found():

@@ -2,7 +2,6 @@
 
 from itertools import permutations, product
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -94,7 +93,6 @@ def is_allowed(order: tuple[Register, ...]) -> bool:
     return True
 
 
-@pytest.mark.slow
 @settings(max_examples=400, deadline=None)
 @given(HISTORIES)
 def test_it_finds_an_order_if_and_only_if_there_is_one(history: list[Register]) -> None:

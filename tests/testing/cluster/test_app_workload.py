@@ -4,8 +4,6 @@ import asyncio
 from dataclasses import dataclass
 from datetime import timedelta
 
-import pytest
-
 from ropewalk import App
 from ropewalk.app.partitions.participant import LockParticipant
 from ropewalk.app.store.schema import LOCKS
@@ -17,8 +15,6 @@ from ropewalk.testing.cluster.simulated_nodes import run_nodes
 from ropewalk.testing.promises import Promise
 from ropewalk.testing.verdict import Passed, Violation
 from tests.app.partitions import contended
-
-pytestmark = pytest.mark.slow
 
 
 @dataclass

@@ -5,11 +5,7 @@ import sys
 import time
 from pathlib import Path
 
-import pytest
-
 from ropewalk.testing.cluster.clock_skew import ClockFile
-
-pytestmark = pytest.mark.slow
 
 READS = """
 import sys, time

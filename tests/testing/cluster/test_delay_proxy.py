@@ -3,11 +3,7 @@
 import asyncio
 from random import Random
 
-import pytest
-
 from ropewalk.testing.cluster.delay_proxy import slow_link
-
-pytestmark = pytest.mark.slow
 
 
 def test_what_passes_a_slow_link_arrives_whole_and_in_order() -> None:

@@ -15,8 +15,6 @@ from ropewalk.errors import Rejected
 from ropewalk.testing.cluster.hosts import CLIENTS, Disk, Hosts, begin_apart, shares_of
 from tests.requirements import require_namespaces
 
-pytestmark = pytest.mark.slow
-
 PATIENCE_S = 60.0
 
 Ways = set[tuple[int, int]]

@@ -1,13 +1,9 @@
 """Simulated clusters of whole nodes: nothing is lost though any node dies or is deposed at any step."""
 
-import pytest
-
 from ropewalk.testing.cluster.simulated_nodes import run_nodes
 from ropewalk.testing.verdict import Passed, Violation
 from ropewalk.testing.workloads.cluster_scenarios import run_cluster
 from ropewalk.testing.workloads.transactions import TransfersOnNodes
-
-pytestmark = pytest.mark.slow
 
 STEPS = 4_000
 """A small cluster has about as many seeds with another step each."""

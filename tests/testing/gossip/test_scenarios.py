@@ -5,8 +5,6 @@ import pytest
 from ropewalk.testing.gossip.scenarios import run_gossip
 from ropewalk.testing.verdict import Violation
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("first", range(0, 24, 6))
 def test_all_agree_who_is_there(first: int) -> None:

@@ -9,8 +9,6 @@ from ropewalk.testing.gossip.__main__ import main
 from ropewalk.testing.gossip.group import Group, Site
 from ropewalk.testing.gossip.statistics import Conditions, acquainted, measure
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_thousand_members_learn_of_one_that_comes_though_datagrams_are_lost() -> None:
     knows = set()

@@ -8,8 +8,6 @@ from ropewalk.storage.blobs import files
 from ropewalk.testing.simulation.blobs import run_blobs
 from ropewalk.testing.verdict import Passed, Violation
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 6
 
 

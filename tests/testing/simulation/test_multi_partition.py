@@ -9,8 +9,6 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Passed, Violation
 
-pytestmark = pytest.mark.slow
-
 SEEDS = {"coordination": 10, "logistics": 5, "payments": 10, "subscribers": 10, "branches": 20}
 FAULTS = [
     "unknown", "crashes", "deposed", "misled", "skipped",

@@ -14,8 +14,6 @@ from ropewalk.cli.prove_workloads import WORKLOADS
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import TRACE_LINES, Violation
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).parents[3]
 SEEDS = {"bank": 60, "coordination": 40, "payments": 20}
 

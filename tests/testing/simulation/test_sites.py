@@ -14,8 +14,6 @@ from ropewalk.storage import event_history
 from ropewalk.testing.simulation.sites import run_sites
 from ropewalk.testing.verdict import Passed, Violation
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 8
 
 

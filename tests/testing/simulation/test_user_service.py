@@ -48,30 +48,25 @@ def held(service: Service, seeds: range) -> list[Passed]:
     return verdicts
 
 
-@pytest.mark.slow
 def test_a_service_holds_under_faults() -> None:
     simulations = held(counters, range(10))
     assert sum(simulation.crashes for simulation in simulations) > 10
     assert sum(simulation.acknowledged for simulation in simulations) > 400
 
 
-@pytest.mark.slow
 def test_transactions_hold_and_are_asked_for() -> None:
     assert sum(simulation.messages for simulation in held(BANK, range(4))) > 100
 
 
-@pytest.mark.slow
 def test_sagas_hold_and_are_asked_for() -> None:
     assert sum(simulation.messages for simulation in held(TRAVEL, range(4))) > 20
 
 
-@pytest.mark.slow
 def test_subscribers_hold_and_hear_what_is_published() -> None:
     service = with_subscriber(SALES, with_subscriber(POINTS, COUPONS))
     assert sum(simulation.messages for simulation in held(service, range(4))) > 100
 
 
-@pytest.mark.slow
 def test_a_subscriber_that_can_not_take_an_event_is_told() -> None:
     def apply(_: Mapping[str, int], entry: Entry[Add | ReceivedEvent]) -> Applied[int]:
         if isinstance(entry.command, ReceivedEvent):
@@ -89,7 +84,6 @@ class Tick(msgspec.Struct, frozen=True, tag=True):
     counter: str
 
 
-@pytest.mark.slow
 def test_a_daily_timer_that_sends_a_message_and_sets_itself_again_holds() -> None:
     def apply(state: Mapping[str, int], entry: Entry[Add | Tick]) -> Applied[int]:
         tomorrow = At(entry.time_ns + 86_400 * 10**9, Tick(""))
@@ -100,7 +94,6 @@ def test_a_daily_timer_that_sends_a_message_and_sets_itself_again_holds() -> Non
     held(Service.keyed("daily", commands=Add, messages=Tick, value=int, apply=apply), range(1))
 
 
-@pytest.mark.slow
 def test_messages_that_differ_and_never_end_are_found() -> None:
     def apply(_: Mapping[str, int], entry: Entry[Add]) -> Applied[int]:
         return Applied(0, effects=[Send("a", Add(str(entry.position)))])
@@ -112,7 +105,6 @@ def test_messages_that_differ_and_never_end_are_found() -> None:
     assert "messages in a row" in watch.finding.happened
 
 
-@pytest.mark.slow
 def test_the_same_seed_gives_the_same_simulation() -> None:
     assert run_own(counters, 3) == run_own(counters, 3)
 

@@ -16,8 +16,6 @@ from tests import patient_httpx as httpx
 from tests.cli.answering import serving
 from tests.cli.running import running
 
-pytestmark = pytest.mark.slow
-
 PATIENT = {"resourceType": "Patient", "id": "1"}
 
 

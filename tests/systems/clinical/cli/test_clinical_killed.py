@@ -4,12 +4,8 @@ from collections import Counter
 from itertools import count
 from pathlib import Path
 
-import pytest
-
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, load_until_killed, running
-
-pytestmark = pytest.mark.slow
 
 TOGETHER = 5
 

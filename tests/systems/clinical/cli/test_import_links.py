@@ -15,8 +15,6 @@ from tests.cli.running import running
 from tests.systems.clinical.cli.test_clinical import asked
 from tests.systems.clinical.sites import Json, patient
 
-pytestmark = pytest.mark.slow
-
 ONE, TWO = (f"00000000-0000-4000-8000-00000000000{number}" for number in (1, 2))
 
 

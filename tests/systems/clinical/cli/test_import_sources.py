@@ -13,7 +13,7 @@ from tests.systems.clinical.sites import Json, Site, document, observation, open
 from tests.systems.clinical.test_sites import switched
 from tests.systems.clinical.test_strong import caught_up, linked
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 
 async def imported(site: Site, folder: Path, lines: list[Json], *options: str) -> tuple[int, int, Any]:

@@ -17,7 +17,7 @@ from tests.systems.clinical.sites import Json, Site, consent, observation, open_
 from tests.systems.clinical.test_access import attaching, binary, bundle, open_clinic
 from tests.systems.clinical.test_matching import MARIA
 
-pytestmark = [pytest.mark.slow, pytest.mark.anyio]
+pytestmark = pytest.mark.anyio
 
 EVERYTHING = "Patient/1/$everything?_count=100"
 

@@ -168,7 +168,6 @@ ODD: list[Any] = [
 ]
 
 
-@pytest.mark.slow
 def test_nothing_odd_is_more_than_a_problem() -> None:
     for name in ("Patient-example.json", "Observation-blood-pressure.json", "Consent-consent-example-basic.json"):
         resource = read((CLINICAL / "r4-examples" / name).read_bytes())
@@ -191,7 +190,6 @@ def places(value: Any) -> Iterator[tuple[Any, Any]]:
         yield from places(inner)
 
 
-@pytest.mark.slow
 def test_a_resource_has_a_bounded_number_of_problems() -> None:
     found = check(
         PATIENT | {"name": [{"given": [None] * 100_000, "_given": [None, *[SINCE] * 99_999]}, *[{}] * 1_000]}

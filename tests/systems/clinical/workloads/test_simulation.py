@@ -6,8 +6,6 @@ from ropewalk.systems.clinical import machine
 from ropewalk.systems.clinical.workloads.simulation import run_clinical
 from ropewalk.testing.verdict import Passed, Violation
 
-pytestmark = pytest.mark.slow
-
 SEEDS = 4
 
 

@@ -100,7 +100,6 @@ def test_other_text_stays_as_it_is(text: str) -> None:
     assert marked(text) == text_of(text) == text
 
 
-@pytest.mark.slow
 @given(st.text().map(str.strip) | st.from_regex(r"'{0,3}[=0-9.a-z]{0,5}", fullmatch=True))
 def test_every_text_is_read_back(text: str) -> None:
     assert text_of(marked(text)) == text

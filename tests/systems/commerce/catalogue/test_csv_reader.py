@@ -144,7 +144,6 @@ cup,Cup,"cup,4.00
     assert [error.line for error in reading.errors] == [2, 5]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("line", ['b","\n', 'tee,"Shirt,tee,1.00\n"a"b\n', 'a"a,"' + "a," * 5_000 + "\n"])
 def test_quotes_that_are_not_closed_cost_no_more_than_the_file_is_long(line: str) -> None:
     reading = read("Handle,Title,SKU,Price\n" + line * (2_000_000 // (len(line) + 60)))
@@ -160,7 +159,6 @@ def test_lines_that_are_skipped_are_counted_in_an_error() -> None:
     assert len(reading.errors) + sum(skipped) == 20_000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("line", ["\n", "tee,,\n", 'b","\n', "x" * 500_000 + "\n", '"' + "\n" * 9_000 + '",,,1\n'])
 def test_others_get_a_turn_while_nothing_is_imported(line: str) -> None:
     reading = read("Handle,Title,SKU,Price\n" + line * (5_000_000 // (len(line) + 60 * line.count("\n"))))

@@ -31,7 +31,6 @@ def with_shop(check: Callable[[httpx.AsyncClient], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_file_is_imported_and_says_what_was_not() -> None:
     async def check(client: httpx.AsyncClient) -> None:
         imported = await client.post(

@@ -70,7 +70,6 @@ def test_a_variant_with_a_bad_row_is_not_counted() -> None:
     run(check)
 
 
-@pytest.mark.slow
 def test_sold_and_unsent_units_are_not_put_on_sale_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
 
@@ -101,7 +100,6 @@ def test_sold_and_unsent_units_are_not_put_on_sale_again(monkeypatch: pytest.Mon
     run(check)
 
 
-@pytest.mark.slow
 def test_stocktakes_during_checkouts_and_refunds_free_no_sold_unit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
 
@@ -123,7 +121,6 @@ def test_stocktakes_during_checkouts_and_refunds_free_no_sold_unit(monkeypatch: 
     run(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("partitions", "busy_reads"), [(1, 1), (3, 2), (1, 20)])
 def test_sales_around_the_read_of_the_totals_are_subtracted_once_or_reported(
     partitions: int, busy_reads: int, monkeypatch: pytest.MonkeyPatch
@@ -177,7 +174,6 @@ def test_a_new_count_is_refused_if_the_stock_is_not_what_the_file_expects() -> N
     run(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("partitions", [1, 3])
 def test_what_happened_after_the_count_is_applied_to_it(partitions: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")

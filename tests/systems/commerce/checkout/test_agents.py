@@ -12,7 +12,6 @@ from tests.systems.commerce.checkout.listening import listening_agent
 from tests.systems.commerce.checkout.shops import open_shop
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "hosts", "is_asked"),
     [

@@ -17,7 +17,6 @@ def _simulated(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("quantity", [0, -1, 1.5, "1", 10**30, None, True])
 def test_a_quantity_is_a_whole_number_of_at_least_one(quantity: Any) -> None:
     async def main() -> None:

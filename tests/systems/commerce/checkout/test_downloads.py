@@ -6,8 +6,6 @@ import pytest
 
 from tests.systems.commerce.checkout.shops import lines, paying, shipping, shop_client
 
-pytestmark = pytest.mark.slow
-
 
 def test_only_items_that_need_shipping_pay_for_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")

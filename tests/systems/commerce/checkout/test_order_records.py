@@ -50,7 +50,6 @@ async def buyers(client: httpx.AsyncClient, query: str) -> str:
     return names
 
 
-@pytest.mark.slow
 def test_orders_of_both_versions_outlive_their_checkouts_and_new_ones_are_listed_by_date(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,8 +14,6 @@ from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import begin, open_shop
 from tests.systems.commerce.checkout.test_external_payments import ANSWERS, by_card, payments
 
-pytestmark = pytest.mark.slow
-
 UNCLEAR = ("error 502", None)
 """Each stands for a step that happened, and for one that did not."""
 

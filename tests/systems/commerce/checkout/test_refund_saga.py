@@ -188,7 +188,6 @@ def test_an_order_with_a_partial_refund_is_not_compensated_in_full() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_refunded_and_released_units_show_at_once_on_other_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
         async with client_of(commerce_with(partitions=5)) as (client, node):

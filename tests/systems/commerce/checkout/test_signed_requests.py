@@ -18,8 +18,6 @@ from tests.net.security.signed_requests import digest_of, public_key_of, sign
 from tests.systems.commerce.checkout.listening import listening_agent
 from tests.systems.commerce.checkout.shops import SHOP, lines, paying, shipping, shop_client
 
-pytestmark = pytest.mark.slow
-
 SESSIONS = "/checkout-sessions"
 BUYING = {"line_items": lines(rose=1), "fulfillment": shipping()}
 

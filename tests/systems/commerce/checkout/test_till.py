@@ -19,7 +19,6 @@ async def told(till: Till, kind: Kind, card: str = "") -> object:
     return await till.tasks[kind](TaskView("key", "payment-1", "checkout", "step", 1, False, kind, charge))
 
 
-@pytest.mark.slow
 def test_what_the_bank_refuses_is_answered_and_not_offered_again() -> None:
     async def main() -> None:
         async with client_of(payments) as (client, _), connect(str(client.base_url)) as bank:

@@ -1,11 +1,7 @@
 """A shop from the command line."""
 
-import pytest
-
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_shop_starts_and_shows_its_stock() -> None:

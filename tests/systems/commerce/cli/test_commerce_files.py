@@ -3,12 +3,8 @@
 import json
 from pathlib import Path
 
-import pytest
-
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk, running
-
-pytestmark = pytest.mark.slow
 
 FILE = "Handle,Title,Variant SKU,Variant Price,Variant Inventory Qty\ntee,Café shirt,tee,12.50,5\nmug,Mug,mug,ten,1\n"
 

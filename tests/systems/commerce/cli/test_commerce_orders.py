@@ -10,8 +10,6 @@ from tests.cli.running import ropewalk
 from tests.systems.commerce.checkout.shops import begin, lines, paying, shop_client
 from tests.systems.commerce.checkout.test_order_records import buy
 
-pytestmark = pytest.mark.slow
-
 
 def test_an_order_is_shown_with_its_lines_and_its_sum_and_refunded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("SIMULATION_SECRET", "s3cret")

@@ -180,7 +180,6 @@ def test_another_service_is_answered_when_it_is_decided(quantity: int, told: str
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_a_reservation_can_be_claimed_after_its_stock_was_divided_among_more_partitions() -> None:
     async def begin(node: Node) -> None:
         for sku in (ROSES, VASE):

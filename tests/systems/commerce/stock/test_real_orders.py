@@ -4,8 +4,6 @@ import asyncio
 import csv
 from collections import Counter
 
-import pytest
-
 from ropewalk import open_engine, open_node
 from ropewalk.core.refusals import Refused
 from ropewalk.http.endpoints import CallOptions
@@ -16,8 +14,6 @@ from ropewalk.systems.commerce.stock.routes import new_id, reserve
 from ropewalk.systems.commerce.stock.service import stock_of
 from tests.systems.commerce.shared import COMMERCE
 from tests.systems.commerce.stock.stockroom import Stockroom
-
-pytestmark = pytest.mark.slow
 
 Orders = dict[str, Counter[str]]
 BUYERS = 16

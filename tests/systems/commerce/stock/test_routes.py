@@ -46,7 +46,6 @@ def test_units_are_reserved_and_claimed() -> None:
     with_roses(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "status", "said"),
     [
@@ -73,7 +72,6 @@ def test_a_reservation_that_can_not_be_is_refused_and_changes_nothing(body: str,
     with_roses(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "body", "status", "said"),
     [

@@ -98,7 +98,6 @@ def test_a_shipment_waits_is_under_way_and_arrives_once() -> None:
     with_depot(check)
 
 
-@pytest.mark.slow
 def test_a_stage_that_was_stopped_finds_out_which_fixes_came_after_their_shipment(tmp_path: Path) -> None:
     engine = f"sqlite:{tmp_path}"
     items = [f"urn:x:{number}" for number in range(4 * EVENTS_READ_MAX)]

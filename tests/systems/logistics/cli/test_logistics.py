@@ -16,8 +16,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 FIXES = [
     {"device": "van", "time": "2026-01-01T10:00:00Z", "lat": 52.5, "lon": 13.4, "speed": 8.5},
     {"device": "van", "time": "2026-01-01T11:00:00Z", "lat": 52.6, "lon": 13.4},

@@ -14,8 +14,6 @@ from ropewalk.systems.logistics.service import logistics_with
 from tests.net.mqtt.mqtt_server import Device
 from tests.runtime.served import client_of
 
-pytestmark = pytest.mark.slow
-
 MESSAGE = b'{"_type": "location", "tid": "JJ", "lat": 52.5, "lon": 13.4, "tst": %d}'
 
 

@@ -20,7 +20,6 @@ FORWARDED = """
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("method", "path", "body"),
     [

@@ -28,7 +28,6 @@ def told(method: str, path: str, body: str, **headers: str) -> tuple[httpx.Respo
     return asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("request_", REQUESTS, ids=lambda each: f"{each['protocol']} {each['path']}")
 def test_a_request_of_traccars_tests_gets_its_verdict(request_: dict[str, str]) -> None:
     answer, fixes = told(request_["method"], request_["path"], request_["body"] or "")

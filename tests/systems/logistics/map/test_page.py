@@ -17,8 +17,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, running
 from tests.systems.logistics.map.browser import opened
 
-pytestmark = pytest.mark.slow
-
 DEPOT = {"type": "Point", "coordinates": [13.4, 52.5], "metres": 500}
 ORANGE = "228,87,46"
 

@@ -52,7 +52,6 @@ def test_a_shape_that_makes_no_sense_has_a_fault(shape: Shape, fault: str) -> No
     assert bool(fault) == bool(fault_of(shape))
 
 
-@pytest.mark.slow
 def test_many_fixes_in_a_long_border_need_little_memory() -> None:
     border = [(13 + cos(2 * pi * n / 9_999), 52 + sin(2 * pi * n / 9_999)) for n in range(9_999)]
     shapes = Shapes([Polygon(((*border, border[0]),))])

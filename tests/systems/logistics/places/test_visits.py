@@ -37,7 +37,6 @@ def some_visits(count: int) -> list[Visit]:
     return changes
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("at_once", [1, 7, 5_000])
 def test_a_list_has_the_newest_visits_as_they_are_now(at_once: int) -> None:
     changes, state = some_visits(5_000), Unlistable()

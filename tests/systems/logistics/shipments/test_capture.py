@@ -76,7 +76,6 @@ def test_an_invalid_document_is_refused_with_the_place_of_the_fault() -> None:
     with_shipments(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("body", "status"),
     [
@@ -115,7 +114,6 @@ def test_a_withdrawn_event_is_found_with_its_declaration() -> None:
     with_shipments(check)
 
 
-@pytest.mark.slow
 def test_the_documents_of_strangers_are_captured_unless_they_are_invalid() -> None:
     from tests.systems.logistics.shared import LOGISTICS
 

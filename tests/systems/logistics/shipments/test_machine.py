@@ -57,7 +57,6 @@ STEPS = ["commissioning", "packing", "storing", "shipping", "receiving", "arrivi
 WAY = [event(step, minute=minute, eventID=f"urn:x:{minute}") for minute, step in enumerate(STEPS)]
 
 
-@pytest.mark.slow
 @given(st.lists(st.sampled_from([*WAY, *map(withdrawn, WAY)]), max_size=12))
 def test_the_status_is_that_of_the_newest_event_that_was_not_withdrawn(events: list[dict[str, Any]]) -> None:
     goods = Goods()

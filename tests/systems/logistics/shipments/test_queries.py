@@ -46,7 +46,6 @@ def minutes_of(response: httpx.Response) -> list[int]:
     return [int(each["eventTime"][14:16]) for each in found]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "minutes"),
     [
@@ -121,7 +120,6 @@ def test_an_answer_is_a_valid_document_that_can_be_captured_again() -> None:
     with_events(check)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("query", "why"),
     [

@@ -72,7 +72,6 @@ def test_a_stored_sweep_goes_on() -> None:
     assert (tracks.stored(SECRET_LAT), len(track_of(tracks.machine, "a"))) == (0, 6)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("days", [None, 1])
 @pytest.mark.parametrize("seed", range(3))
 def test_sweeps_amid_merges_and_restarts_delete_exactly_what_they_should(seed: int, days: int | None) -> None:
@@ -105,7 +104,6 @@ def test_sweeps_amid_merges_and_restarts_delete_exactly_what_they_should(seed: i
         assert 6 <= steady.stored(52.4) <= 9
 
 
-@pytest.mark.slow
 def test_visits_expire_and_a_purged_device_is_in_no_file(tmp_path: Path) -> None:
     now_ms = [NOW_MS]
     service = logistics_with(keep_tracks_days=30, keep_visits_days=2)

@@ -3,14 +3,10 @@
 import asyncio
 from pathlib import Path
 
-import pytest
-
 from ropewalk.cli.local_cluster import LocalCluster, local_cluster_of, soon
 from tests import patient_httpx as httpx
 from tests.cli.running import ropewalk
 from tests.systems.media.serving import LIST, SEGMENT
-
-pytestmark = pytest.mark.slow
 
 
 async def played(url: str) -> bool | None:

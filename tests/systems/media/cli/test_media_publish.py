@@ -16,8 +16,6 @@ from ropewalk.systems.media.limits import PART_BYTES
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
 
-pytestmark = pytest.mark.slow
-
 MASTER = "#EXTM3U\n#EXT-X-STREAM-INF:BANDWIDTH=1\nhd/index.m3u8\n"
 LIST = "#EXTM3U\n#EXT-X-TARGETDURATION:6\n#EXTINF:6,\npart one.ts\n#EXT-X-ENDLIST\n"
 

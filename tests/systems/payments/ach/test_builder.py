@@ -1,7 +1,5 @@
 """Building files: what is computed, and every kind of addenda."""
 
-import pytest
-
 from ropewalk.systems.payments.ach import BatchBuilder, Code, build, header, read, write
 from ropewalk.systems.payments.ach.balance import balance
 from tests.systems.payments.ach.files import BASES, ODFI, RDFI, TRACE
@@ -52,7 +50,6 @@ def test_batches_are_numbered_and_totals_computed() -> None:
     assert (reading.debit_cents, reading.credit_cents) == (75, 150)
 
 
-@pytest.mark.slow
 def test_balancing_a_balanced_file_changes_nothing() -> None:
     for name in sorted(set(BASES) - {"broken.ach"}):
         file = read(BASES[name]()).file

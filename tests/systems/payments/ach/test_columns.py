@@ -3,7 +3,6 @@
 from datetime import date
 
 import numpy as np
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -26,7 +25,6 @@ def _is_date(text: str) -> bool:
     return text.isdigit()
 
 
-@pytest.mark.slow
 @settings(max_examples=200)
 @given(TEXTS)
 def test_each_question_is_answered_as_for_one_text(texts: list[str]) -> None:
@@ -62,7 +60,6 @@ def test_times_of_day() -> None:
     ]
 
 
-@pytest.mark.slow
 @given(st.lists(st.integers(0, 10**8 - 1), min_size=1))
 def test_a_check_digit_makes_the_weighted_sum_a_multiple_of_ten(numbers: list[int]) -> None:
     texts = [f"{number:08}" for number in numbers]

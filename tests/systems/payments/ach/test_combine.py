@@ -1,7 +1,6 @@
 """Merging and splitting keep every record and every cent, stay valid, and stay under the limit."""
 
 import numpy as np
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -34,7 +33,6 @@ def _check(before: list[File], after: list[File], *, lines_max: int) -> None:
     assert len(set(headers)) == len(headers)
 
 
-@pytest.mark.slow
 @settings(max_examples=12, deadline=None)
 @given(st.lists(st.sampled_from(MERGED), min_size=1, max_size=8), st.sampled_from([40, 60, 10_000]))
 def test_merged_files_hold_the_same_records_and_cents(names: list[str], lines_max: int) -> None:
@@ -44,7 +42,6 @@ def test_merged_files_hold_the_same_records_and_cents(names: list[str], lines_ma
     assert sorted(_payload(merged)) == sorted(_payload(files))
 
 
-@pytest.mark.slow
 @settings(max_examples=10, deadline=None)
 @given(st.integers(1, 400), st.sampled_from([10, 30, 100]))
 def test_a_file_is_split_at_any_length(entries: int, lines_max: int) -> None:

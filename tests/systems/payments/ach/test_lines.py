@@ -1,6 +1,5 @@
 """Lines become records and records lines, whatever ends them."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -12,7 +11,6 @@ LINE = st.sampled_from([RECORD, b"1" * 94, b"9" * 50, b"5" * 93, b"8" * 94 + b" 
 ENDING = st.sampled_from([b"\n", b"\r\n"])
 
 
-@pytest.mark.slow
 @settings(max_examples=300)
 @given(
     st.lists(st.tuples(LINE, ENDING), min_size=1, max_size=12), st.sampled_from([b"", b"\n", b" \r\n\x1a", RECORD])

@@ -86,7 +86,6 @@ def _places(reading: Reading) -> set[tuple[int, str, Code]]:
     return {(problem.line, problem.record, problem.code) for problem in reading.errors}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_a_valid_file_is_accepted_with_its_totals(name: str) -> None:
     reading = read(_content(name))
@@ -105,7 +104,6 @@ def test_a_valid_file_is_accepted_with_its_totals(name: str) -> None:
     } == totals
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ACCEPTED)
 def test_a_valid_file_is_written_as_the_same_bytes(name: str) -> None:
     content = _content(name)
@@ -114,7 +112,6 @@ def test_a_valid_file_is_written_as_the_same_bytes(name: str) -> None:
     assert write(file) == content
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", REFUSED)
 def test_an_invalid_file_is_refused_by_the_record_that_is_wrong(name: str) -> None:
     assert NAMED[Path(name).name] in _places(read(_content(name)))

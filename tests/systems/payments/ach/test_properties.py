@@ -14,8 +14,6 @@ from ropewalk.systems.payments.ach.layouts import RECORD_LENGTH
 from ropewalk.systems.payments.ach.samples import CORDAGE, HARBOR, OPERATOR, SAMPLES
 from tests.systems.payments.ach.files import BASES
 
-pytestmark = pytest.mark.slow
-
 HEADER = header(
     destination=OPERATOR.routing_number, origin="1990000001", creation_date="261124", creation_time="1015"
 )

@@ -86,7 +86,6 @@ def _retold(story: str) -> str:
     return "\n\n".join(chapters).rstrip("\n") + "\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_a_story_ends_as_it_is_told(path: Path) -> None:
     story = path.read_text()

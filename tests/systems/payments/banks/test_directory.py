@@ -17,7 +17,6 @@ from tests.systems.payments.processing.town import HARBOR, MEADOW, Town
 numbers = st.text("0189A-", min_size=1, max_size=17).map(str.encode)
 
 
-@pytest.mark.slow
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.integers(0, 3), numbers), max_size=60, unique=True), st.integers(0, 60))
 def test_an_account_is_found_by_its_institution_and_number(known: list[tuple[int, bytes]], split: int) -> None:

@@ -49,7 +49,6 @@ def _fits(field: Field) -> bool:
     return field.length is not Length.FIXED or field.longest <= 40
 
 
-@pytest.mark.slow
 @given(messages())
 def test_what_was_packed_is_unpacked_the_same(given_: tuple[str, Fields]) -> None:
     name, fields = given_
@@ -63,7 +62,6 @@ def test_random_bytes_raise_nothing_but_malformed(name: str, message: bytes) -> 
         CODECS[name].unpack(message)
 
 
-@pytest.mark.slow
 @given(messages(), st.data())
 def test_a_message_with_damage_raises_nothing_but_malformed(given_: tuple[str, Fields], data: st.DataObject) -> None:
     name, fields = given_
@@ -75,7 +73,6 @@ def test_a_message_with_damage_raises_nothing_but_malformed(given_: tuple[str, F
         CODECS[name].unpack(bytes(message))
 
 
-@pytest.mark.slow
 @given(messages(), st.data())
 def test_an_answer_is_packed_the_same_from_what_was_asked(given_: tuple[str, Fields], data: st.DataObject) -> None:
     name, fields = given_
@@ -115,7 +112,6 @@ def test_packing_names_the_field_that_does_not_fit() -> None:
     assert raised.value.field == "39"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CODECS)
 @pytest.mark.parametrize("more", [{}, {"22": "051"}, {"52": "0123456789ABCDEF", "102": "12"}])
 def test_earlier_messages_do_not_change_how_one_is_read(name: str, more: Fields) -> None:

@@ -15,8 +15,6 @@ from ropewalk.systems.payments.ledger.layout import ACCOUNT, TRANSFER, get
 from tests.systems.payments.cards.bank import KEY, Bank, number_of, total_of
 from tests.systems.payments.cards.oracle import Oracle
 
-pytestmark = pytest.mark.slow
-
 CARDS = [number_of(card) for card in range(4)]
 """Two are of one account, one of another, and the last was never issued."""
 

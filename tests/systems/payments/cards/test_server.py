@@ -100,7 +100,6 @@ def test_many_connections_have_many_in_flight_and_each_gets_its_own_answers() ->
         assert answers == [(message("0100", card)["2"], "00")] * 20
 
 
-@pytest.mark.slow
 def test_a_connection_that_asks_more_than_may_be_in_flight_is_answered_all_the_same() -> None:
     async def main() -> int:
         async with (
@@ -386,7 +385,6 @@ def test_an_answer_that_fits_no_message_is_a_short_one_and_everybody_is_served_o
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_more_messages_than_fit_one_record_are_answered_all_the_same() -> None:
     async def main() -> None:
         # However busy the machine is, nothing is late, so nothing is refused.

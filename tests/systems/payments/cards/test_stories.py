@@ -10,7 +10,6 @@ from tests.systems.payments.cards.story import Story
 STORIES = stories_beside(__file__)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_story(path: Path) -> None:
     check_story(path, Story().run)

@@ -95,7 +95,6 @@ def test_the_same_chain_started_again_after_it_was_forgotten_moves_nothing() -> 
     assert (banks.state("c1"), moved(banks)) == ("compensated", [60, 40, -40, 40])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("amount", [40, 101])
 def test_a_crash_at_any_record_of_any_partition_ends_in_the_same_balances(amount: int) -> None:
     whole = Banks()
@@ -143,7 +142,6 @@ def test_callers_can_not_say_what_chains_say() -> None:
         chains.receive(Received("a/0", CHAINS + encode_value(1)), time_ns=1)
 
 
-@pytest.mark.slow
 def test_a_node_of_payments_runs_chains_beside_it() -> None:
     async def main() -> None:
         async with open_node(payments, MemoryEngine()) as node:

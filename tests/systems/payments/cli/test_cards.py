@@ -13,8 +13,6 @@ from ropewalk.systems.payments.cards.tokens import card_number
 from tests.cli.running import Running, asked, ropewalk, running
 from tests.systems.payments.processing.town import HARBOR
 
-pytestmark = pytest.mark.slow
-
 NUMBER = card_number("400000123456789")
 
 

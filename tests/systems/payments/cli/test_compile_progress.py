@@ -12,8 +12,6 @@ from rich.console import Console
 from ropewalk.extras import FAST, install_command
 from ropewalk.systems.payments.cli import compile_progress
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("is_compiled", [False, True])
 def test_the_first_start_says_what_takes_so_long(monkeypatch: pytest.MonkeyPatch, is_compiled: bool) -> None:

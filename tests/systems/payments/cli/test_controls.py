@@ -11,8 +11,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, ropewalk, running
 from tests.systems.payments.processing.town import HARBOR
 
-pytestmark = pytest.mark.slow
-
 WHY = ("--who", "ann", "--why", "a reason")
 
 

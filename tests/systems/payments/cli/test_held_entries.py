@@ -2,15 +2,11 @@
 
 from pathlib import Path
 
-import pytest
-
 from ropewalk.systems.payments.ach.builder import returned
 from tests import patient_httpx as httpx
 from tests.cli.running import asked, ropewalk, running
 from tests.systems.payments.processing.billing import ORIGINAL
 from tests.systems.payments.processing.town import HARBOR, MEADOW, batch_of, file_of
-
-pytestmark = pytest.mark.slow
 
 
 def test_a_return_of_a_debit_that_was_sent_twice_waits_for_an_operator(tmp_path: Path) -> None:

@@ -19,8 +19,6 @@ from tests.cli.running import ROOT
 from tests.relay import Relay, relaying
 from tests.waiting import Wait
 
-pytestmark = pytest.mark.slow
-
 IN_SHELL = ("sh", "-c", f"{sys.executable} -c 'import sys; print(\"runs\", flush=True); sys.stdin.read()'; exit 0")
 """A shell that waits for a program: it is the program that does the work."""
 

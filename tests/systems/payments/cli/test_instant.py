@@ -15,8 +15,6 @@ from tests.cli.running import Running, asked, ropewalk, running
 from tests.systems.payments.iso20022.test_schemas import LENIENT, put
 from tests.systems.payments.routes.town import open_everything_at
 
-pytestmark = pytest.mark.slow
-
 EXAMPLES = Path(__file__).parents[4] / "examples" / "instant"
 BARBARA = ("992000231", "20000001")
 

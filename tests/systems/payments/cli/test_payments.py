@@ -14,8 +14,6 @@ from tests import patient_httpx as httpx
 from tests.cli.running import Running, asked, ropewalk, running
 from tests.systems.payments.routes.town import open_everything_at
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def service(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Running]:

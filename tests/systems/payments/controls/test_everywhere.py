@@ -16,8 +16,6 @@ from tests.systems.payments.instant.desks import Apart, Desk, Together
 from tests.systems.payments.processing import story as ach
 from tests.systems.payments.processing.town import HARBOR, MEADOW, Town
 
-pytestmark = pytest.mark.slow
-
 ACH_TOWN = """
 bank harbor
 bank meadow

@@ -186,7 +186,6 @@ def test_what_payments_made_by_itself_goes_back_in_its_own_way() -> None:
         assert reason_of(decode_reply(refused)) == "transfer"
 
 
-@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(
     asked=st.lists(

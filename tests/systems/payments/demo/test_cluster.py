@@ -5,10 +5,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
-pytestmark = [pytest.mark.slow, pytest.mark.slowest]
-
 
 def test_a_node_is_killed_in_a_burst_and_no_transfer_is_lost_or_doubled(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ropewalk", "demo", "cluster", "--json", "--seconds", "2"]

@@ -6,7 +6,6 @@ from contextlib import asynccontextmanager
 from typing import Any, cast
 
 import msgspec
-import pytest
 
 from ropewalk.errors import OutcomeUnknown
 from ropewalk.runtime.node import Node
@@ -17,8 +16,6 @@ from ropewalk.systems.payments.cards.specification import load_specification
 from ropewalk.systems.payments.demo.scenario import DemoBank, DemoTerminal
 from tests import patient_httpx as httpx
 from tests.systems.payments.cards.served import card_port, management
-
-pytestmark = pytest.mark.slow
 
 VIEW = {
     each.name: {"str": "1", "int": 0, "bool": False}.get(getattr(each.type, "__name__", ""))

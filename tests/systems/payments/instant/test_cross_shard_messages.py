@@ -220,7 +220,6 @@ def test_a_uetr_that_the_creditor_s_shard_knows_from_another_bank_is_paid(letter
     assert letters.settle("decide b accept") == "ACCC"
 
 
-@pytest.mark.slow
 def test_two_payments_under_one_uetr_that_cross_each_other_are_both_duplicates(letters: Letters) -> None:
     letters.run("pay a harbor/1000 meadow/2001 40")
     letters.town.settle()

@@ -144,7 +144,6 @@ PAY = ("pay", "a", "harbor/1000", "meadow/2000", "4")
 PAID: tuple[Any, ...] = (PAY, ("settle",))
 
 
-@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.sampled_from([(PAY,), PAID]), st.lists(ACTIONS, min_size=5, max_size=30), st.sampled_from([1, 100]))
 def test_whatever_happens_no_payment_is_half_done(first: tuple[Any, ...], script: list[Any], kept: int) -> None:
@@ -169,7 +168,6 @@ CASES: dict[str, list[tuple[Any, ...]]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_told", [True, False], ids=["answer told", "answer lost"])
 @pytest.mark.parametrize("happening", HAPPENINGS)
 @pytest.mark.parametrize("case", CASES)

@@ -74,7 +74,6 @@ def events_of(story: Story, command: bytes) -> list[Event]:
     return list(story.town.machine.apply(batch).events)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(path.stem for path in STORIES.glob("*.txt")))
 def test_a_story_goes_the_same_on_every_replica_and_after_every_restart(name: str) -> None:
     story = Story()
@@ -234,7 +233,6 @@ def test_a_long_history_keeps_its_first_note_and_the_newest(story: Story) -> Non
     assert (len(whats), whats[0], whats[1], whats[-1]) == (NOTES_MAX, "taken", "1", f"{NOTES_MAX - 1}")
 
 
-@pytest.mark.slow
 def test_many_payments_time_out_a_step_a_batch(story: Story) -> None:
     story.run("policy meadow/2001 arrivals=ask")
     letters = [chr(0x4E00 + number) for number in range(300)]

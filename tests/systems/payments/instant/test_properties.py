@@ -90,7 +90,6 @@ def play(lines: Sequence[Sequence[str]], *, kept: int) -> None:
     assert "reserved" not in story.run("balances harbor/1000 meadow/2000 meadow/2001")
 
 
-@pytest.mark.slow
 @settings(max_examples=150, deadline=None)
 @given(st.lists(LINES, max_size=30), st.sampled_from([1, 2, 100]))
 def test_what_is_answered_is_what_has_moved(lines: list[tuple[str, ...]], kept: int) -> None:

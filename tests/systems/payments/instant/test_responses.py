@@ -22,7 +22,6 @@ def schemas() -> Schemas:
     return schemas_in(PAYMENTS / "iso20022" / "xsd")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_the_answers_of_a_story_are_valid(path: Path, schemas: Schemas) -> None:
     story = Story()

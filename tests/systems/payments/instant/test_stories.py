@@ -11,13 +11,11 @@ from tests.systems.payments.instant.story import Story
 STORIES = stories_beside(__file__)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_story(path: Path) -> None:
     check_story(path, Story().run)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_a_story_goes_the_same_where_the_banks_are_kept_in_different_shards(path: Path) -> None:
     assert told(path, Story(Apart).run) == path.read_text()

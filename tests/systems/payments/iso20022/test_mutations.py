@@ -1,6 +1,5 @@
 """Whatever is done to a message, it is read or refused with a place and advice; what is read can be written."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -31,7 +30,6 @@ def is_read(content: bytes) -> bool:
     return True
 
 
-@pytest.mark.slow
 @settings(max_examples=500)
 @given(st.sampled_from(BASES).flatmap(mutated))
 def test_a_changed_message_is_read_or_refused(content: bytes) -> None:

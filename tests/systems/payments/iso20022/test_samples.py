@@ -76,7 +76,6 @@ def test_our_own_samples_are_valid(name: str) -> None:
     schemas().check(Parts(parse(SAMPLES[name]())))
 
 
-@pytest.mark.slow
 @settings(max_examples=200)
 @given(st.sampled_from([FILES[name] for name in sorted(FILES)]).flatmap(mutated))
 def test_a_changed_sample_is_valid_and_read_or_refused(content: bytes) -> None:

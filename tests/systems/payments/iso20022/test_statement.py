@@ -92,7 +92,6 @@ def test_a_statement_without_entries_has_its_balances() -> None:
     assert write_csv(statement()) == (",".join(COLUMNS) + "\r\n").encode()
 
 
-@pytest.mark.slow
 @given(st.lists(st.integers(-(10**9), 10**9), max_size=20), st.integers(-(10**9), 10**9))
 def test_the_closing_balance_is_the_opening_balance_and_all_entries(amounts: list[int], opening: int) -> None:
     made = statement(*amounts, opening=opening)

@@ -11,8 +11,6 @@ from ropewalk.systems.payments.iso20022.xml_parser import parse
 from tests.systems.payments.iso20022.test_statement import statement
 from tests.systems.payments.shared import PAYMENTS
 
-pytestmark = pytest.mark.slow
-
 TWIN = {b"camt.053.001.08": b"camt.052.001.08", b"BkToCstmrStmt": b"BkToCstmrAcctRpt", b"Stmt>": b"Rpt>"}
 
 

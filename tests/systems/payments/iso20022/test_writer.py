@@ -104,7 +104,6 @@ ENVELOPES = st.sampled_from(sorted(DEFINITIONS.values())).flatmap(
 )
 
 
-@pytest.mark.slow
 @given(ENVELOPES, st.booleans())
 def test_what_is_written_is_read_back(envelope: Envelope, is_incoming: bool) -> None:
     assert read(write(envelope, is_incoming=is_incoming)) == envelope

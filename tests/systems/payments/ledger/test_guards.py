@@ -58,7 +58,6 @@ def most_in_a_window(debits: list[tuple[int, int]], window_ns: int) -> int:
     return max((totals[end + 1] - totals[begin] for end, begin in enumerate(begins.tolist())), default=0)
 
 
-@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 2**32 - 1), amount_max=st.integers(1, 60), count_max=st.integers(0, 12))
 def test_no_window_whenever_it_begins_has_more_debits_than_the_limit_allows(

@@ -29,8 +29,6 @@ from ropewalk.systems.payments.service import ledger_with
 from tests.systems.payments.ledger.both import Both
 from tests.systems.payments.ledger.scenarios import Scenario
 
-pytestmark = pytest.mark.slow
-
 SEEDS = range(20)
 STEPS = 25
 PLAIN = """

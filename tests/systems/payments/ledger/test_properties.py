@@ -1,12 +1,9 @@
 """The ledger does what its oracle does, whatever is asked of it."""
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.systems.payments.ledger.scenarios import Scenario
-
-pytestmark = pytest.mark.slow
 
 
 @settings(max_examples=120, deadline=None)

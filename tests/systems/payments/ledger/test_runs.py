@@ -63,7 +63,6 @@ def test_a_step_copies_no_more_than_a_piece():
         assert len(shelf.names()) - before <= 2
 
 
-@pytest.mark.slow
 def test_few_files_are_open_however_many_pieces_there_are(tmp_path: Path) -> None:
     shelf = FileSegmentStore(tmp_path)
     runs = SortedRuns(shelf, "sides", words=1, piece_entries=64, open_max=5)

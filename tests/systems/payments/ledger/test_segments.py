@@ -18,8 +18,6 @@ from ropewalk.systems.payments.ledger.layout import (
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.ledger.statuses import TransferStatus
 
-pytestmark = pytest.mark.slow
-
 ACCOUNTS = 9
 TRANSFERS = 3_000
 """With segments of four rows and eight runs a merge these make runs of four levels."""

@@ -162,7 +162,6 @@ def opened(*, start_ns: int = START_NS) -> Both:
     return both
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("status", AccountStatus, ids=lambda status: status.name.lower())
 def test_account_status(status):
     both = opened()
@@ -172,7 +171,6 @@ def test_account_status(status):
     both.check()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("status", TransferStatus, ids=lambda status: status.name.lower())
 def test_transfer_status(status):
     both = opened(start_ns=TIMESTAMP_MAX - 2**60 if status is TransferStatus.OVERFLOWS_TIMEOUT else START_NS)

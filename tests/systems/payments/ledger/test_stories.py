@@ -128,7 +128,6 @@ def _fields(words: list[str]) -> tuple[dict[str, int], list[str]]:
     return {name: int(value) for name, value in pairs}, [word.upper() for word in words if "=" not in word]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_story(path):
     told = path.read_text()

@@ -92,7 +92,6 @@ def kept(ledger: Ledger, account: int) -> Rows:
     )
 
 
-@pytest.mark.slow
 def test_each_account_has_its_balance_and_all_its_transfers_in_its_part() -> None:
     whole = busy()
     parts = divided(whole)
@@ -105,7 +104,6 @@ def test_each_account_has_its_balance_and_all_its_transfers_in_its_part() -> Non
     assert sum(part.lookup_accounts(ids_of(ACCOUNTS)).size for part in parts) == len(ACCOUNTS)
 
 
-@pytest.mark.slow
 def test_ids_mean_what_they_did_and_none_is_used_again() -> None:
     whole = busy()
     ids = ids_of(range(1, 1_400))
@@ -121,7 +119,6 @@ def test_ids_mean_what_they_did_and_none_is_used_again() -> None:
         assert again["status"] == [TransferStatus.ID_ALREADY_FAILED]
 
 
-@pytest.mark.slow
 def test_a_part_goes_on_as_a_ledger_and_is_loaded_again() -> None:
     for here, part in enumerate(divided(busy())):
         first, second = ACCOUNTS[4 * here : 4 * here + 2]

@@ -1,7 +1,6 @@
 """Arithmetic on pairs of words is arithmetic on 128-bit integers, and no two ids have the same key."""
 
 import numpy as np
-import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -21,7 +20,6 @@ def words(value: int) -> tuple[np.uint64, np.uint64]:
     return np.uint64(low), np.uint64(high)
 
 
-@pytest.mark.slow
 @given(numbers, numbers)
 def test_sums_differences_and_order(a, b):
     low, high, overflows = add(*words(a), *words(b))
@@ -31,7 +29,6 @@ def test_sums_differences_and_order(a, b):
     assert join(*subtract(*words(larger), *words(smaller))) == larger - smaller
 
 
-@pytest.mark.slow
 @given(numbers, numbers)
 def test_keys_differ_where_ids_do(a, b):
     assert (spread(*words(a)) == spread(*words(b))) == (a == b)

@@ -3,10 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
-pytestmark = pytest.mark.slow
-
 PROGRAM = """
 import numpy as np
 from numba.core.dispatcher import Dispatcher

@@ -52,7 +52,6 @@ def test_the_next_banking_day_leaps_weekends_and_holidays() -> None:
     assert next_banking_day(date(2026, 11, 28), count=2) == date(2026, 12, 1)
 
 
-@pytest.mark.slow
 def test_eastern_time_is_that_of_the_tz_database_in_every_hour_of_thirty_years() -> None:
     zone = ZoneInfo("America/New_York")
     moment, step = datetime(2007, 1, 1, tzinfo=UTC), timedelta(hours=1)

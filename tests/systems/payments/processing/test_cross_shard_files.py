@@ -103,7 +103,6 @@ def is_forgotten(town: Branches) -> bool:
     return not any(each.divided.asked or each.divided.held or each.divided.contents.blobs() for each in states)
 
 
-@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(st.integers(0, 999), st.sampled_from((0.0, 0.1)), st.permutations(BANKS))
 def test_each_shard_takes_its_batches_in_whatever_dies(seed: int, dies: float, banks: list[str]) -> None:
@@ -131,7 +130,6 @@ def test_each_shard_takes_its_batches_in_whatever_dies(seed: int, dies: float, b
         assert [(entry.row, entry.state) for entry in entries] == [(0, "posted"), (1, "posted")]
 
 
-@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 2**32))
 def test_files_of_few_names_that_meet_are_each_taken_whole_or_not_at_all(seed: int) -> None:
@@ -254,7 +252,6 @@ def test_a_shard_that_has_nothing_against_a_file_keeps_its_name_and_parts_until_
     assert is_forgotten(town)
 
 
-@pytest.mark.slow
 def test_two_files_of_one_name_that_cross_are_not_both_taken() -> None:
     for seed in range(10):
         town = opened(seed=seed)
@@ -274,7 +271,6 @@ def test_two_files_of_one_name_that_cross_are_not_both_taken() -> None:
         assert is_forgotten(town)
 
 
-@pytest.mark.slow
 def test_so_many_files_may_wait_for_other_shards() -> None:
     town = opened()
     home = town._shard(HARBOR)
@@ -328,7 +324,6 @@ def test_what_is_asked_again_while_a_snapshot_is_written_stays_on_the_shelf() ->
     assert is_forgotten(town)
 
 
-@pytest.mark.slow
 def test_the_last_refusals_are_kept() -> None:
     town = opened()
     first, *others, last = [

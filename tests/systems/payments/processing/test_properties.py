@@ -10,7 +10,6 @@ from typing import Any
 
 import msgspec
 import numpy as np
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -39,8 +38,6 @@ from ropewalk.systems.payments.processing.messages import (
     SubmitFile,
 )
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, Town, batch_of, file_of
-
-pytestmark = pytest.mark.slow
 
 STEPS = Steps(entries=3, answers=2)
 BANKS = (HARBOR, MEADOW)

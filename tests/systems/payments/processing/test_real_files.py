@@ -33,7 +33,6 @@ def test_the_collection_is_there() -> None:
     assert len(FILES) >= 25, f"{FOLDER} holds {len(FILES)} files: bring the shared data beside the repository"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
 def test_a_file_is_processed_to_its_end(path: Path) -> None:
     town = Town()

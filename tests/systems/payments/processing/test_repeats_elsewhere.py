@@ -175,7 +175,6 @@ SAVED = (
 """Ways in which a program or an editor may save the same file."""
 
 
-@pytest.mark.slow
 @settings(max_examples=10, deadline=None)
 @given(st.integers(0, 10**6))
 def test_no_order_of_submissions_and_decisions_stops_a_shard(seed: int) -> None:

@@ -36,7 +36,6 @@ def town() -> Town:
     return town
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(set(samples.SAMPLES) - {"broken.ach"}))
 def test_returns_of_every_sample_are_valid(town: Town, name: str) -> None:
     reply = town.do(SubmitFile(samples.SAMPLES[name]()))
@@ -49,7 +48,6 @@ def test_returns_of_every_sample_are_valid(town: Town, name: str) -> None:
         assert reading.entries == listed["entries"]
 
 
-@pytest.mark.slow
 def test_many_returns_go_out_in_parts_under_ten_thousand_lines(town: Town) -> None:
     batch = batch_of("PPD", company=samples.ROPE_WORKS.company_identification, odfi=HARBOR)
     count = RETURN_FILE_ENTRIES + 3

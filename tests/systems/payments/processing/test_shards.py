@@ -168,7 +168,6 @@ def check_rest(play: Play) -> None:
     msgspec.msgpack.decode(play.town.ask(ListWindows()))
 
 
-@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(actions, st.integers(0, 99), st.sampled_from((0.0, 0.05)))
 def test_every_entry_ends_and_every_cent_is_accounted_for_over_all_shards(

@@ -11,13 +11,11 @@ from tests.systems.payments.processing.story import Story
 STORIES = stories_beside(__file__)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_story(path: Path) -> None:
     check_story(path, Story().run)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("shards", "dies"), [(2, 0.0), (5, 0.3)])
 @pytest.mark.parametrize("path", STORIES, ids=lambda path: path.stem)
 def test_a_story_goes_the_same_in_any_number_of_shards_that_die_now_and_then(

@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-import pytest
-
 from ropewalk.systems.payments.ach import read, samples
 from ropewalk.systems.payments.banks.accounts import USD
 from ropewalk.systems.payments.service import payments
@@ -34,7 +32,6 @@ async def settled(client: httpx.AsyncClient) -> dict[str, Any]:
             return window
 
 
-@pytest.mark.slow
 def test_files_become_settled_accounts_and_returns_and_the_book_balances() -> None:
     async def story(client: httpx.AsyncClient) -> None:
         for content in (samples.payroll(), samples.utility()):

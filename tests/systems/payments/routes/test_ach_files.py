@@ -16,7 +16,6 @@ from tests.systems.payments.routes.town import open_everything
 from tests.waiting import until
 
 
-@pytest.mark.slow
 def test_a_file_of_many_parts_is_taken_whole_and_a_key_is_good_for_one_file() -> None:
     content = write(samples.bulk(25_000, accounts=10))
     assert len(content) > 2 * PART_BYTES_MAX
@@ -90,7 +89,6 @@ def test_a_payroll_that_is_exported_again_is_taken_with_a_warning_or_held() -> N
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("part_bytes", [PART_BYTES_MAX, 500])
 def test_a_service_can_hold_what_comes_twice_until_a_person_releases_it(
     monkeypatch: pytest.MonkeyPatch, part_bytes: int

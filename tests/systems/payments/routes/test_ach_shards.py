@@ -119,7 +119,6 @@ async def away(_: Delivery) -> int:
     raise NotAccepted("away", retry_after_s=0.01)
 
 
-@pytest.mark.slow
 def test_a_file_of_two_banks_is_one_file_to_who_sends_it_and_kept_by_both() -> None:
     async def story(client: httpx.AsyncClient, node: Node) -> None:
         content, headers = of_two(entries=6_000), {"Idempotency-Key": "both"}
@@ -146,7 +145,6 @@ def test_a_file_of_two_banks_is_one_file_to_who_sends_it_and_kept_by_both() -> N
     ask(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("part_bytes", [PART_BYTES_MAX, 500])
 def test_a_file_of_two_banks_that_is_exported_again_is_taken_with_a_warning_or_held(
     monkeypatch: pytest.MonkeyPatch, part_bytes: int
@@ -188,7 +186,6 @@ def test_what_is_unknown_in_another_shard_is_told_and_nothing_is_taken() -> None
     ask(story)
 
 
-@pytest.mark.slow
 def test_a_refusal_that_others_have_pushed_out_is_told_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("ropewalk.systems.payments.processing.cross_shard_state.REFUSALS_KEPT", 1)
 
@@ -215,7 +212,6 @@ def test_who_waits_for_a_shard_that_is_away_is_told_to_ask_again() -> None:
     ask(story)
 
 
-@pytest.mark.slow
 def test_a_shard_that_is_away_stops_no_file_of_others_and_what_is_one_too_many_may_come_again() -> None:
     async def story(client: httpx.AsyncClient, node: Node) -> None:
         home = cast(PaymentsMachine, node.replicas[node.service.partition_of(HARBOR)].partition.machine)
@@ -249,7 +245,6 @@ def test_who_can_not_be_told_what_became_of_a_file_is_not_told_that_nothing_did(
     ask(story)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "form",
     [
@@ -306,7 +301,6 @@ def test_files_settle_across_shards_and_net_positions_sum_to_zero() -> None:
     ask(story)
 
 
-@pytest.mark.slow
 def test_who_asks_again_while_a_window_closes_is_told_of_it_unless_it_leaves_out_what_came_since() -> None:
     async def story(client: httpx.AsyncClient, node: Node) -> None:
         await submit(client, payroll(HARBOR, to=[(MEADOW, "2", 10)]))
@@ -355,7 +349,6 @@ def test_a_window_is_shown_at_once_even_if_no_shard_has_heard_of_it() -> None:
     ask(story)
 
 
-@pytest.mark.slow
 def test_statements_and_lists_are_of_all_shards() -> None:
     async def story(client: httpx.AsyncClient, node: Node) -> None:
         file = await submit(client, payroll(HARBOR, to=[(MEADOW, "2", 1_000)]))

@@ -13,8 +13,6 @@ from ropewalk.systems.payments.service import payments
 from tests import patient_httpx as httpx
 from tests.runtime.served import client_of, problem
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("service", [payments, coordination], ids=lambda service: service.name)
 def test_a_field_that_there_is_none_of_is_refused_by_every_operation(service: Service) -> None:

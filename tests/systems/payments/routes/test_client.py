@@ -37,7 +37,6 @@ def everywhere(check: Callable[[ServiceClient], Awaitable[None]]) -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 def test_money_moves_once_and_is_seen() -> None:
     async def check(client: ServiceClient) -> None:
         ada, ben = [await client.ask(bank.GET_ACCOUNT, bank.GetAccount(HARBOR, number)) for number in "12"]

@@ -56,7 +56,6 @@ def test_controls_of_several_shards_are_listed_oldest_first(banks: tuple[str, st
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 2])
 def test_limits_freezes_and_reversals_are_done_and_listed(shards: int) -> None:
     async def main() -> None:
@@ -133,7 +132,6 @@ def test_what_cannot_be_is_refused_with_a_status() -> None:
     asyncio.run(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shards", [1, 2])
 def test_a_reversal_is_answered_with_its_outcome(shards: int) -> None:
     async def main() -> None:

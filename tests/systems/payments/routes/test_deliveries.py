@@ -23,8 +23,6 @@ from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batc
 from tests.systems.payments.routes.test_access import BANKS, Network
 from tests.waiting import Wait, pause_up_to
 
-pytestmark = pytest.mark.slow
-
 
 def mixed_file(bank: str, *, entries: int = 20, modifier: str = "A") -> bytes:
     random, batches = Random(bank), [batch_of("PPD", odfi=bank, company=each) for each in ("ONE", "TWO")]

@@ -299,7 +299,6 @@ class Noting(RemotePartition):
         return read
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("longest_s", [0.0005, 0.01])
 def test_a_cut_of_shards_that_pay_each_other_all_the_time_is_of_one_moment(longest_s: float) -> None:
     """Also where an answer may take longer than a message between two shards, which is written in 2 ms."""
@@ -338,7 +337,6 @@ def test_a_cut_of_shards_that_pay_each_other_all_the_time_is_of_one_moment(longe
     run_virtual(main())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("paid_to", "path"),
     [

@@ -9,8 +9,6 @@ from tests.runtime.elsewhere import led_elsewhere
 from tests.runtime.served import client_of
 from tests.systems.payments.routes.scenes import CHECKS, Check
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("shards", [1, 2])
 @pytest.mark.parametrize("check", CHECKS, ids=lambda check: check.__name__)

@@ -16,7 +16,6 @@ from tests.systems.payments.routes.test_instant import BARBARA, PAYMENT, sent, s
 from tests.systems.payments.routes.test_instant_shards import balances
 
 
-@pytest.mark.slow
 @pytest.mark.anyio
 @pytest.mark.parametrize("shards", [1, 2])
 async def test_each_senders_payment_settles_once_and_is_returned_by_itself(shards: int) -> None:

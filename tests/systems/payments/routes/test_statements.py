@@ -141,7 +141,6 @@ def test_days_that_are_over_or_to_come_have_their_balances() -> None:
     ask(story)
 
 
-@pytest.mark.slow
 def test_a_statement_of_many_pages_is_whole_and_one_of_too_many_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(client: httpx.AsyncClient) -> None:
         rows = [

@@ -14,8 +14,6 @@ import pytest
 from tests.systems.payments.shards.checks import check_cut, check_rest, state_of
 from tests.systems.payments.shards.town import LIMITED, Row, Town, transfer
 
-pytestmark = pytest.mark.slow
-
 FUNDS = 10
 STEPS_MAX = 40
 

@@ -5,14 +5,11 @@ After every step money is conserved, counting what is on its way; once all is de
 
 from typing import Any
 
-import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.systems.payments.shards.checks import check_cut, check_rest, state_of
 from tests.systems.payments.shards.town import LIMITED, Row, Town, transfer
-
-pytestmark = pytest.mark.slow
 
 Action = tuple[Any, ...]
 

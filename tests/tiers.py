@@ -1,0 +1,144 @@
+"""A pytest plugin that selects and orders tests by their measured cost (`tests.costs`), and measures it.
+
+    --tier first      the cases of each test that fit into its budget, and all that are marked `first_tier` or `quick`
+    --tier second     all other cases
+    --tier quick      one case of each cheap test that starts no process, and all that are marked `quick`
+    --tier unit       all cases of the tests that start no process and are in the first tier
+    --measure         record the costs of the tests that run
+
+Promise:    each case is in exactly one of the first and the second tier. A test is in the first until it is measured.
+Checked by: tests/test_tiers.py
+"""
+
+import os
+import time
+from collections import defaultdict
+from collections.abc import Generator, Mapping, Sequence
+from itertools import islice
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import settings
+
+from tests.costs import COSTS, Cost, read_costs, write_costs
+from tests.requirements import programs_used_by
+
+QUICK_EXAMPLES = 10
+"""The examples of a property that doesn't set their number."""
+
+LONG_CASE_S = 15.0
+"""A file with such a case runs early. At the end it would leave the other workers idle."""
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--tier", choices=["quick", "unit", "first", "second"], help="run one tier: see tests/tiers.py")
+    parser.addoption("--measure", action="store_true", help=f"record the costs of the tests that run in {COSTS}")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "first_tier: part of `make test`, whatever it costs")
+    config.addinivalue_line("markers", "quick: part of `make quick` and `make test`, whatever it costs")
+    if config.option.measure:
+        if config.option.tier:
+            raise pytest.UsageError("--measure needs all cases of a test. Leave out --tier.")
+        config.pluginmanager.register(_Stopwatch())
+    if config.option.tier == "quick":
+        settings.register_profile("quick", settings.default, max_examples=QUICK_EXAMPLES)
+        settings.load_profile("quick")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
+    """Select the tier before `-k` applies, so that a case's tier doesn't depend on it."""
+    costs = read_costs(config.rootpath)
+    if tier := config.option.tier:
+        tests = defaultdict(list)
+        for item in items:
+            tests[_test_of(item.nodeid)].append(item)
+        kept = {item for test, cases in tests.items() for item in _select(tier, cases, costs.get(test, Cost()))}
+        config.hook.pytest_deselected(items=[item for item in items if item not in kept])
+        items[:] = [item for item in items if item in kept]
+    yield
+    if (workers := int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))) > 1:
+        items[:] = _long_files_first(items, costs, workers)
+
+
+def _select(tier: str, cases: Sequence[pytest.Item], cost: Cost) -> set[pytest.Item]:
+    """Return a tier's cases of one test. They are evenly spaced from the last, which is usually the largest."""
+    quick = {item for item in cases if item.get_closest_marker("quick")}
+    if tier == "quick":
+        return {*quick, cases[-1]} if cost.is_quick else quick
+    count = cost.first_tier_cases(len(cases))
+    if tier == "unit":
+        return {*cases} if count and not cost.programs else quick
+    first = {cases[-1 - number * len(cases) // count] for number in range(count)}
+    first |= quick | {item for item in cases if item.get_closest_marker("first_tier")}
+    return first if tier == "first" else {*cases} - first
+
+
+def _long_files_first(items: Sequence[pytest.Item], costs: Mapping[str, Cost], workers: int) -> list[pytest.Item]:
+    """Give each worker an equal part of the cases, which begins with its share of the files with long ones."""
+    long: dict[Path, list[pytest.Item]] = {
+        item.path: [] for item in items if costs.get(_test_of(item.nodeid), Cost()).case_s >= LONG_CASE_S
+    }
+    others: list[pytest.Item] = []
+    for item in items:
+        long.get(item.path, others).append(item)
+    files, rest = [*long.values()], iter(others)
+    parts = [[item for file in files[number::workers] for item in file] for number in range(workers)]
+    share = -(-len(items) // workers)
+    return [item for part in parts for item in (*part, *islice(rest, max(0, share - len(part))))] + [*rest]
+
+
+class _Stopwatch:
+    """The plugin of `--measure`. Workers attach a case's cost to its report, and the main process writes the file."""
+
+    def __init__(self) -> None:
+        self._fixtures_s: dict[object, float] = {}
+        self._began_s = 0.0
+        self._cases: dict[str, list[Cost]] = defaultdict(list)
+
+    def pytest_runtest_logstart(self) -> None:
+        self._began_s = time.monotonic()
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: pytest.FixtureDef[Any]) -> Generator[None, object, object]:
+        """Time a shared fixture separately. Otherwise only the first of its tests would look expensive."""
+        began_s = time.monotonic()
+        value = yield
+        if fixturedef.scope != "function":
+            self._fixtures_s[fixturedef] = time.monotonic() - began_s
+            self._began_s += self._fixtures_s[fixturedef]
+        return value
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_runtest_makereport(self, item: pytest.Function) -> Generator[None, Any, Any]:
+        report = yield
+        if report.when == "call" and report.passed:
+            shared_s = sum(self._fixtures_s.get(each[-1], 0) for each in item._fixtureinfo.name2fixturedefs.values())
+            report.cost = (time.monotonic() - self._began_s, shared_s, programs_used_by(item))
+        return report
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if cost := getattr(report, "cost", None):
+            self._cases[_test_of(report.nodeid)].append(Cost(*cost))
+
+    def pytest_sessionfinish(self, session: pytest.Session) -> None:
+        if not hasattr(session.config, "workerinput"):
+            record(session.config.rootpath, self._cases)
+
+
+def record(root: Path, measured: Mapping[str, Sequence[Cost]]) -> None:
+    """Replace the stored costs of these tests by the means of their cases."""
+    costs = read_costs(root)
+    for test, cases in measured.items():
+        times_s, fixtures_s, programs = zip(*cases, strict=True)
+        cost = costs[test] = Cost(sum(times_s) / len(cases), max(fixtures_s), tuple(sorted(set().union(*programs))))
+        if cost.is_quick and cost.first_tier_cases(len(cases)) == len(cases):
+            del costs[test]
+    write_costs(root, costs)
+
+
+def _test_of(case: str) -> str:
+    return case.partition("[")[0]
