@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from hashlib import sha256
 from shutil import which
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.programs import PATH
 
@@ -21,7 +21,7 @@ class ObjectStore:
     def __init__(self, folder):
         self.folder = folder
         names = [f"{part}.port{kind}" for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")]
-        self.ports = dict(zip(names, free_ports(len(names)), strict=True))
+        self.ports = dict(zip(names, claim_ports(len(names)), strict=True))
         self.url = f"http://127.0.0.1:{self.ports['s3.port']}"
         self.environment = {"AWS_ENDPOINT_URL": self.url, "AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
         user = {

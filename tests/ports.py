@@ -1,11 +1,12 @@
 """Ports for `--port` with `--nodes`, which gives each node the next one."""
 
-from ropewalk.host.system import claim_port, free_ports
+from ropewalk.host.ports import claim_port, claim_ports
 
 
 def consecutive_ports(count):
-    while True:
-        [first] = free_ports(1)
+    for _ in range(100):
+        [first] = claim_ports(1)
         ports = range(first, first + count)
         if all(map(claim_port, ports[1:])):
             return ports
+    raise AssertionError(f"No {count} consecutive ports are free.")

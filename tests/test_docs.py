@@ -27,7 +27,7 @@ import pytest
 from benchmarks.environment import look_around
 from benchmarks.measures import Measure, Result
 from benchmarks.report import Report, to_json
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests.ports import consecutive_ports
 from tests.programs import PROGRAMS
 from tests.requirements import require
@@ -119,7 +119,7 @@ def free_ports_for(script: str) -> dict[str, str]:
     """Return a free port for each port that a script uses."""
     nodes = consecutive_ports(len(NODE_PORTS))
     named = sorted(set(PORT.findall(script)).difference(NODE_PORTS))
-    return dict(zip([*NODE_PORTS, *named], map(str, [*nodes, *free_ports(len(named))]), strict=True))
+    return dict(zip([*NODE_PORTS, *named], map(str, [*nodes, *claim_ports(len(named))]), strict=True))
 
 
 def run(page_steps: list[Step], folder: Path) -> list[list[str]]:

@@ -26,7 +26,7 @@ from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
 from ropewalk.cli_toolkit.options import stacked
 from ropewalk.cli_toolkit.terminal import reporting, say
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.replication.sites.service import SECRET, at_site
 from ropewalk.runtime.service import Service
@@ -96,7 +96,7 @@ async def _run(
 ) -> None:
     """Run the sites until a stop signal arrives, and restart any that exits."""
     stopped = stop_signal()
-    ports = [port + number for number in range(count)] if port else free_ports(count)
+    ports = [port + number for number in range(count)] if port else claim_ports(count)
     if access is not None:
         # Under access control sites must sign their requests. They inherit this secret.
         os.environ.setdefault(SECRET, access.derived_keys("local sites")[0].hex())

@@ -31,7 +31,7 @@ from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
 from ropewalk.cli_toolkit.options import SecretText, stacked
 from ropewalk.cli_toolkit.terminal import open_console, reporting, say
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_port, claim_ports
 from ropewalk.http.httpx_clients import API_KEY_VARIABLE, WITHOUT_KEY, async_http_client
 from ropewalk.net.security.access_folder import AccessFolder
 from ropewalk.storage.cache_budget import resolve_cache_mb
@@ -256,8 +256,11 @@ def _table(nodes: Sequence[Running], members: Mapping[str, Any] | None) -> Table
 def _ports(folder: Path, count: int, port: int) -> _Ports:
     """Return the ports saved by an earlier start, or new ones. Nodes use consecutive ports from `port`."""
     kept = folder / "ports.json"
+    given = [port + number for number in range(count)] if port else []
+    _claim_fixed(given)
     if kept.exists():
         ports = msgspec.json.decode(kept.read_bytes(), type=_Ports)
+        _claim_fixed([each for server in ports.servers for each in server])
         if absent := ", ".join(map(node_name, range(count, len(ports.nodes)))):
             say(
                 f"Warning: {folder} had {len(ports.nodes)} nodes, and starts without {absent}. Unless they were "
@@ -265,18 +268,17 @@ def _ports(folder: Path, count: int, port: int) -> _Ports:
                 err=True,
             )
     else:
-        # All at once: a port that is released is free for the next to ask.
-        servers = _servers_for(count)
-        free = iter(free_ports(3 * servers + count))
-        ports = _Ports([(next(free), next(free), next(free)) for _ in range(servers)], [*free])
-    if port:
-        ports.nodes = [port + number for number in range(count)]
-    elif kept.exists():
-        # The servers don't run yet, so their ports look free.
-        taken = {each for server in ports.servers for each in server}
-        ports.nodes = [each for each in free_ports(count + len(taken)) if each not in taken][:count]
+        free = iter(claim_ports(3 * _servers_for(count)))
+        ports = _Ports([*zip(free, free, free, strict=True)], [])
+    ports.nodes = given or claim_ports(count)
     kept.write_bytes(msgspec.json.encode(ports))
     return ports
+
+
+def _claim_fixed(ports: Sequence[int]) -> None:
+    """Claim the ports that are unused. A server whose port is in use reports that when it starts."""
+    for port in ports:
+        claim_port(port)
 
 
 def _servers_for(nodes: int) -> int:

@@ -1,37 +1,23 @@
 """The system's clock and randomness, to inject into code that takes them as arguments."""
 
 import ctypes
-import errno
-import fcntl
 import hashlib
 import itertools
 import os
 import random
 import signal
-import socket
 import sys
 import sysconfig
 import time
-from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from typing import Final
 
+from ropewalk.host.ports import claim_ports
+
 _PR_SET_PDEATHSIG: Final = 1
-
-_SERVER_PORTS: Final = range(10_000, 32_768)
-"""Ports below the ephemeral range, which starts at 32,768 on Linux and at 49,152 on other systems."""
-
-_CLAIMED_PORTS: Final = deque[int]()
-"""The last ports that this process has claimed. They look free while their servers start or restart."""
-
-_CLAIMED_PORTS_MAX: Final = 2_000
-"""A tenth of the server ports, so that a long-lived process leaves enough for the others."""
-
-_PORT_LOCKS: Final = f"/var/tmp/ropewalk-ports-{os.getuid()}.lock"
-"""An empty file, in which a lock on byte N claims port N. Not in TMPDIR, which differs between processes."""
 
 _UPTIME: Final[int | None] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
 """The clock that includes suspend. `time.monotonic` leaves that out on Linux and macOS."""
@@ -70,52 +56,8 @@ def random_below(bound: int) -> int:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return `count` free local ports.
-
-    They are below the ephemeral range, so no outgoing connection can take one before a server binds it. Other calls
-    return different ports, in this user's other processes too.
-    """
-    # Not the common generator: processes that were given the same seed would try the same ports.
-    candidates = random.SystemRandom().sample(_SERVER_PORTS, len(_SERVER_PORTS))
-    return list(itertools.islice(filter(claim_port, candidates), count))
-
-
-def claim_port(port: int) -> bool:
-    """Keep other callers from choosing a local port. Return False if it is claimed or in use.
-
-    Any server can still bind the port. The claim ends with this process, or when it is the oldest of too many.
-    """
-    # The lock comes first, because the probe would make the bind of another process's server fail.
-    if port in _CLAIMED_PORTS or not _lock_port(port, fcntl.LOCK_EX | fcntl.LOCK_NB):
-        return False
-    try:
-        with socket.socket() as probe:
-            probe.bind(("127.0.0.1", port))
-    except OSError:
-        _lock_port(port, fcntl.LOCK_UN)
-        return False
-    _CLAIMED_PORTS.append(port)
-    if len(_CLAIMED_PORTS) > _CLAIMED_PORTS_MAX:
-        _lock_port(_CLAIMED_PORTS.popleft(), fcntl.LOCK_UN)
-    return True
-
-
-def _lock_port(port: int, operation: int) -> bool:
-    """Lock or unlock a port's byte. Return False only if another process holds it: locks are best-effort."""
-    try:
-        if (descriptor := _open_port_locks()) is not None:
-            fcntl.lockf(descriptor, operation, 1, port)
-    except OSError as error:
-        return error.errno not in (errno.EACCES, errno.EAGAIN)
-    return True
-
-
-@cache
-def _open_port_locks() -> int | None:
-    """Open the lock file for the life of the process, since closing it would release every lock."""
-    with suppress(OSError):
-        return os.open(_PORT_LOCKS, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
-    return None
+    """Return `count` unused local ports. Another process may take them: `claim_ports` prevents that."""
+    return claim_ports(count, holds=False)
 
 
 @cache

@@ -51,11 +51,11 @@ def reserve_port(host: str, port: int) -> socket.socket:
 
     Raises Rejected if the port is in use, even by shared listeners, or is reserved.
     """
-    if not port:
-        # The system would take back a port of its own choice when the socket stops listening.
-        with open_listener(host, 0) as probe:
-            port = probe.getsockname()[1]
-    reserved = open_listener(host, port)
+    # The system would take back a port of its own choice when the listener stops, so another socket holds it first.
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        holder.bind(("", 0))
+        reserved = open_listener(host, port or holder.getsockname()[1])
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)
     reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
     reserved.shutdown(socket.SHUT_RD)

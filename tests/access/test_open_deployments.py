@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk import open_node
 from ropewalk.access.service import check_marks
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.replication.caches.group import Group
 from ropewalk.storage.memory import MemoryEngine
 from tests.runtime.town import town
@@ -25,7 +25,7 @@ def test_gossip_beyond_loopback_needs_a_key(monkeypatch, is_loopback, key):
 
     async def main():
         async with open_node(town(1), MemoryEngine(), check=False) as node:
-            node.cluster.url = f"http://127.0.0.1:{free_ports(1)[0]}"
+            node.cluster.url = f"http://127.0.0.1:{claim_ports(1)[0]}"
             async with Group().joined_by(node):
                 return problems(node)
 

@@ -18,6 +18,7 @@ from ropewalk.advice.measurement.measure import PLANNED, STEPS, Wanted, measure
 from ropewalk.advice.measurement.postgresql import Database, installed, own_parameters, parameters_of, server
 from ropewalk.cli.main import main
 from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.host.ports import claim_ports
 
 
 @pytest.fixture(scope="module")
@@ -77,8 +78,7 @@ def test_ctrl_c_leaves_nothing_behind(tmp_path: Path) -> None:
 
 
 def test_who_does_not_answer_is_named_before_anything_is_measured(tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as closed:
-        port = closed.getsockname()[1]
+    [port] = claim_ports(1)
     told: list[str] = []
     with pytest.raises(NotAccepted, match=f"Nobody answers at 127.0.0.1:{port}"):
         measure(Wanted(tmp_path, "here", peers=[f"127.0.0.1:{port}"]), told.append)

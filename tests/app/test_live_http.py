@@ -15,7 +15,7 @@ from fastapi import FastAPI
 from ropewalk import Refuse, open_node
 from ropewalk.app.live import feed
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.http.application import Edge
 from ropewalk.storage.shared_memory import SharedMemory
@@ -157,7 +157,7 @@ def test_a_connected_watcher_moves_to_another_node_and_ends_with_its_connection(
                 await stack.enter_async_context(open_node(bank().app.service(), shared.engine(), check=False))
                 for _ in "ab"
             ]
-            ports = free_ports(2)
+            ports = claim_ports(2)
             async with b.app.connect(*(f"http://127.0.0.1:{port}" for port in ports)):
                 with pytest.raises(NotAccepted, match="can't be watched"):
                     await anext(b.account.using(deadline_s=0.2).watch(name))

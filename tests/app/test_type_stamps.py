@@ -19,7 +19,7 @@ from ropewalk.app.background import job_deploys
 from ropewalk.app.calls.type_stamps import check_answer, split_result, table_stamps
 from ropewalk.app.deploys import deploy_checks
 from ropewalk.errors import Failed, Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
@@ -288,7 +288,7 @@ def test_no_view_shows_a_stamp():
 
     async def main():
         async with (
-            app.open("memory:", port=(port := free_ports(1)[0])),
+            app.open("memory:", port=(port := claim_ports(1)[0])),
             httpx.AsyncClient(base_url=f"http://127.0.0.1:{port}") as http,
         ):
             await (await ship.start(STATE.PAID)).result()

@@ -20,7 +20,7 @@ from ropewalk import App, open_engine, open_node
 from ropewalk.app.split_control.tenant_keys import readings_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.cli.online_split import _alternatives
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.runtime.cluster import Cluster, headroom
 from ropewalk.storage.shared_memory import SharedMemory
@@ -111,7 +111,7 @@ def test_a_waiting_split_says_why_and_outlives_its_command_and_its_node(tmp_path
         write(node.url, "acme", *map(str, range(3_000)))
         write(node.url, "zeta", "same", "same")
     monkeypatch.setenv("UNIQUE_TITLES", "1")
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     url, server = f"http://127.0.0.1:{port}", (*serve(tmp_path), "--json", "--port", str(port))
     split = "split", "--url", url, "--partitions", "2"
     with started(*server) as node:

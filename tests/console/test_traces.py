@@ -1,11 +1,11 @@
 """A trace says where a request spent its time, on all nodes, and leads to what it is about."""
 
 import asyncio
-import socket
 
 import pytest
 
 from ropewalk.console.tracing import CONSOLE_SYSTEMS_VARIABLE, Traces
+from ropewalk.host.ports import claim_ports
 from ropewalk.observability.trace_buffer import KeptSpan, TraceBuffer
 from ropewalk.runtime.cluster import Cluster
 from tests.console.consoles import Opened
@@ -74,7 +74,6 @@ def test_another_system_that_does_not_answer_hides_no_step(monkeypatch: pytest.M
         found = await Traces(Cluster("a", dict, None), kept).find(ID)
         assert [(each.node, each.at, each.span.name) for each in found] == [("a", "", "POST /pay")]
 
-    with socket.create_server(("127.0.0.1", 0)) as closed:
-        url = f"http://127.0.0.1:{closed.getsockname()[1]}"
+    url = f"http://127.0.0.1:{claim_ports(1)[0]}"
     monkeypatch.setenv(CONSOLE_SYSTEMS_VARIABLE, f"bank={url}, {url}/, not a URL,")
     asyncio.run(main())

@@ -4,7 +4,7 @@ import json
 import subprocess
 from contextlib import ExitStack, contextmanager, suppress
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.deploy.test_files import said
 from tests.waiting import until_sync
@@ -15,7 +15,7 @@ TOKEN = "test-only-token"
 @contextmanager
 def api_server(folder):
     """Yield an HTTP client of an admin. `folder/kubeconfig` has the same login."""
-    port, *others = free_ports(3)
+    port, *others = claim_ports(3)
     url, (store, peer) = f"https://127.0.0.1:{port}", (f"http://127.0.0.1:{each}" for each in others)
     said("openssl", "genrsa", "-out", folder / "accounts.key", "2048")
     (folder / "tokens.csv").write_text(f"{TOKEN},test,test,system:masters\n")

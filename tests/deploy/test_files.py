@@ -16,7 +16,7 @@ from ropewalk.access.service import node_folder
 from ropewalk.cli.serve import serve
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import NotAccepted
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.connection import check_syncs, connect
 from ropewalk.storage.nats.engine import open_nats
 from ropewalk.storage.nats.reports import Monitors
@@ -196,7 +196,7 @@ async def certificate_warnings(port: str, options: Mapping[str, str]) -> list[st
 
 
 def test_the_server_s_file_passes_what_a_node_checks(tmp_path: Path) -> None:
-    client, route, monitor = map(str, free_ports(3))
+    client, route, monitor = map(str, claim_ports(3))
     config, keys = secured_config(tmp_path), tmp_path / "nats-tls"
     redate(keys, days=9)
     config.write_text(config.read_text().replace("8222", monitor).replace("0.0.0.0:6222", f"127.0.0.1:{route}"))

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from starlette.responses import Response
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.http.connections import ConnectionBounds
 from ropewalk.http.server import serving_application
 from tests import patient_httpx as httpx
@@ -41,7 +41,7 @@ def node(tmp_path_factory):
         node = stack.enter_context(served(folder, patch, *SERVE, connections=1_000))
         patch.setenv("ROPEWALK_API_KEY", node.admin)
         patch.setenv("XDG_CACHE_HOME", str(folder))
-        nginx, haproxy = free_ports(2)
+        nginx, haproxy = claim_ports(2)
         temporary = "".join(
             f"{each}_temp_path {each};" for each in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
         )

@@ -9,7 +9,7 @@ from starlette.requests import Request
 
 from ropewalk.core.limits import COMMAND_BYTES_MAX, DEADLINE_MAX_S
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.http.reverse_proxy import ForwardedRequest, ReverseProxy, forwarding, passed_of
 from ropewalk.http.server import serving_application
 from tests import patient_httpx as httpx
@@ -67,7 +67,7 @@ async def listening(*answers: bytes) -> AsyncIterator[Server]:
 
 
 def nobody() -> str:
-    return f"http://127.0.0.1:{free_ports(1)[0]}"
+    return f"http://127.0.0.1:{claim_ports(1)[0]}"
 
 
 @asynccontextmanager

@@ -10,7 +10,8 @@ from collections import Counter
 from contextlib import suppress
 
 from benchmarks import commits
-from ropewalk.host.system import end_with_parent, free_ports
+from ropewalk.host.ports import claim_ports
+from ropewalk.host.system import end_with_parent
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
 from tests.waiting import Wait, pause_up_to
@@ -24,7 +25,7 @@ class Cluster:
     def __init__(self, folder, old_tree, arguments, partitions, stack):
         self.folder, self.arguments, self.partitions, self.stack = folder, arguments, partitions, stack
         self.trees = {"old": old_tree, "new": commits.ROOT}
-        ports = iter(free_ports(12))
+        ports = iter(claim_ports(12))
         self.servers = LocalServers(folder, [Ports(next(ports), next(ports), next(ports)) for _ in NODES])
         stack.callback(self.servers.stop_all)
         self.ports = list(ports)

@@ -12,7 +12,7 @@ from pathlib import Path
 from threading import Event, Thread
 
 from ropewalk.cli.launcher import node_engine
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer
@@ -76,14 +76,14 @@ class Deployment:
         engines = [f"sqlite:{folder / 'data'}"]
         names = [f"region-{number}" for number in range(count)] if regions else []
         if count > 1:
-            ports = iter(free_ports(3 * count))
+            ports = iter(claim_ports(3 * count))
             each_server = [Ports(*islice(ports, 3)) for _ in range(len(names) or 1)]
             servers = self.servers = LocalServers(folder / "nats", each_server, regions=names)
             stack.callback(servers.stop_all)
             asyncio.run(servers.start_all())
             engines = [node_engine(servers, number, folder / f"n{number}") for number in range(count)]
         self.nodes = []
-        for number, (engine, port) in enumerate(zip(engines, free_ports(count), strict=True)):
+        for number, (engine, port) in enumerate(zip(engines, claim_ports(count), strict=True)):
             words = ["--archive", self.archive.where, *options, *(["--region", names[number]] if names else [])]
             self.nodes.append(Node(folder, f"n{number}", engine, port, words))
             stack.callback(self.nodes[-1].end)

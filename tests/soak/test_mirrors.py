@@ -3,7 +3,7 @@
 from contextlib import ExitStack
 from random import Random
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.app.sql.conftest import Target
 from tests.cli.running import ROOT
@@ -14,7 +14,7 @@ from tests.waiting import until_sync
 
 
 def test_mirrors_show_whole_commands_through_faults_and_then_equal_an_export(tmp_path, database):  # noqa: F811
-    [port], random = free_ports(1), Random(1)
+    [port], random = claim_ports(1), Random(1)
     url = f"http://127.0.0.1:{port}"
 
     def deploy(code):

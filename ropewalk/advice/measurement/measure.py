@@ -29,7 +29,8 @@ from ropewalk.advice.profile import TYPICAL, Ceiling, Profile
 from ropewalk.advice.profile_store import this_machine
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
 from ropewalk.extras import NATS, install_command
-from ropewalk.host.system import end_with_parent, free_ports
+from ropewalk.host.ports import claim_ports
+from ropewalk.host.system import end_with_parent
 
 COPIES: Final = (3, 5)
 
@@ -143,7 +144,7 @@ def on_cluster(folder: Path, *, copies: int, seconds: float, callers: tuple[int,
     # Imported here: its client is an extra.
     from ropewalk.storage.nats.local_servers import LocalServers, Ports
 
-    free = iter(free_ports(3 * copies))
+    free = iter(claim_ports(3 * copies))
     servers = LocalServers(folder, [Ports(next(free), next(free), next(free)) for _ in range(copies)])
     url = f"nats://{','.join(servers.addresses)}?replicas={copies}&folder={folder / 'node'}&name=node"
 

@@ -24,7 +24,8 @@ from ropewalk.cli.launcher import launch_for_faults, node_engine
 from ropewalk.cli.local_cluster import LocalCluster, soon
 from ropewalk.cli.supervisor import Running
 from ropewalk.errors import NotAccepted
-from ropewalk.host.system import end_with_parent, free_ports
+from ropewalk.host.ports import claim_ports
+from ropewalk.host.system import end_with_parent
 from ropewalk.http.httpx_clients import async_http_client
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from ropewalk.testing.cluster.clients import Callers
@@ -122,7 +123,7 @@ async def trial_hosts(
     """
     async with AsyncExitStack() as stack:
         addresses = ["127.0.0.1"] * count if network is None else network.addresses
-        free = iter(free_ports(4 * count))
+        free = iter(claim_ports(4 * count))
         ports = [Ports(next(free), next(free), next(free), address) for address in addresses]
 
         def entering(number: int) -> Callable[[], None] | None:

@@ -22,7 +22,7 @@ from ropewalk.cli.local_cluster import soon
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.supervisor import Running
 from ropewalk.cli_toolkit.registry import INSTALLED, LazyTable, load_part
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.http.httpx_clients import async_http_client
 from ropewalk.testing.cluster.delay_proxy import slow_link
 from ropewalk.testing.cluster.sites import SiteProcesses
@@ -81,7 +81,7 @@ async def _sites(
     folder: Path, words: Sequence[str], count: int, random: Random
 ) -> AsyncIterator[Mapping[str, Running]]:
     """Run sites for the duration of the block, with skewed clocks and slow links between them."""
-    ports = free_ports(count)
+    ports = claim_ports(count)
     async with AsyncExitStack() as stack:
         links = {
             (port, peer): await stack.enter_async_context(slow_link(peer, random))

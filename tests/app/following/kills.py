@@ -22,7 +22,8 @@ from threading import Event
 import psycopg
 
 from ropewalk.advice.measurement.postgresql import USER, installed, server
-from ropewalk.host.system import end_with_parent, free_ports
+from ropewalk.host.ports import claim_ports
+from ropewalk.host.system import end_with_parent
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
 from tests.app.following.rentals import APP
@@ -40,7 +41,7 @@ SCHEMA = """
 
 class KillableServer:
     def __init__(self, folder):
-        self.folder, [self.port] = folder, free_ports(1)
+        self.folder, [self.port] = folder, claim_ports(1)
         self.url = f"postgresql://{USER}@127.0.0.1:{self.port}/postgres"
         folder.mkdir()
         with server(folder, installed()):
@@ -133,7 +134,7 @@ def engine_urls(kind, folder, stack):
     if kind == "postgresql":
         logs = stack.enter_context(running_server())
         return [logs.url(folder / name) for name in "ab"]
-    servers = LocalServers(folder / "nats", [Ports(*free_ports(3))])
+    servers = LocalServers(folder / "nats", [Ports(*claim_ports(3))])
     stack.callback(servers.stop_all)
     asyncio.run(servers.start_all())
     return [f"nats://{servers.addresses[0]}?replicas=1&name={name}&folder={folder / name}" for name in "ab"]

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests.app.frameworks.conftest import EXAMPLE
 from tests.cli.running import ropewalk, running
 from tests.waiting import until_sync
@@ -31,7 +31,7 @@ def test_each_kind_of_worker_calls_a_node_and_then_uses_django(project):
 
 @pytest.mark.parametrize("kind", ["-ksync", "-kgevent"])
 def test_embedded_workers_share_an_app_and_its_port_follows_the_leader(project, tmp_path, kind):
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     with project.gunicorn(WSGI, "-w2", kind, ENGINE=f"sqlite:{tmp_path}/data", OPERATOR_PORT=str(port)) as client:
         assert visits(client) == [*range(16)]
         os.kill(client.get("/").json()["leader"], signal.SIGKILL)
@@ -54,7 +54,7 @@ with app.open("sqlite:{tmp_path}/data", partitions=2):
 
 
 def test_an_app_that_was_opened_before_the_fork_says_what_to_do(project):
-    with project.gunicorn(WSGI, "--preload", ENGINE="memory:", OPERATOR_PORT=str(*free_ports(1))) as client:
+    with project.gunicorn(WSGI, "--preload", ENGINE="memory:", OPERATOR_PORT=str(*claim_ports(1))) as client:
         assert "without --preload" in client.get("/").json()["error"]
 
 

@@ -6,14 +6,14 @@ import ssl
 import pytest
 
 from ropewalk.errors import Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.app.frameworks.counter import app, visit
 from tests.cli.running import ropewalk
 
 
 def test_it_serves_local_operators_but_no_calls_and_no_proxies(tmp_path):
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     url = f"http://127.0.0.1:{port}"
     with app.open(f"sqlite:{tmp_path}/data", port=port), httpx.Client(base_url=url) as client:
         assert ropewalk("console", "invite", "ada", "--url", url).returncode == 0
@@ -31,7 +31,7 @@ def test_it_serves_local_operators_but_no_calls_and_no_proxies(tmp_path):
 
 
 def test_with_an_access_folder_it_needs_tls_and_a_credential(tmp_path):
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     assert ropewalk("access", "init", str(tmp_path / "acc"), "--host", "127.0.0.1").returncode == 0
     trust = ssl.create_default_context(cafile=tmp_path / "acc/node/ca.pem")
     with app.open("memory:", port=port, access=tmp_path / "acc/node"), httpx.Client(verify=trust) as client:

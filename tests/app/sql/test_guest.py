@@ -13,7 +13,7 @@ import pytest
 from ropewalk.advice.measurement.postgresql import USER
 from ropewalk.app.sql.layout import ColumnType, SqlLayout
 from ropewalk.app.sql.target import OtherMirror
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests.app.sql.conftest import Target
 from tests.waiting import Wait
 
@@ -26,7 +26,7 @@ def postgresql(database):
 @pytest.fixture
 def pooler(database, tmp_path):
     """The port of a PgBouncer in transaction mode, whose clients all share one connection."""
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     (tmp_path / "pooler.ini").write_text(
         f"[databases]\npostgres = host=127.0.0.1 port={database.port} user={USER} timezone=Asia/Tokyo\n[pgbouncer]\n"
         f"listen_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"

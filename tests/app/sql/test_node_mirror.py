@@ -11,7 +11,7 @@ import pytest
 from ropewalk.cli.nodes import words_of
 from ropewalk.cli.serve import serve
 from ropewalk.errors import Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.app.sql.billing import billing as new_app
 from tests.app.test_export import run
@@ -87,7 +87,7 @@ def test_restored_data_overwrites_the_mirror_only_on_request(file, tmp_path):
 
 
 def test_an_unreachable_database_is_reported_without_its_password(tmp_path, capfd):
-    with served("APP", tmp_path, f"postgresql://me:hunter2@127.0.0.1:{free_ports(1)[0]}/reports") as server:
+    with served("APP", tmp_path, f"postgresql://me:hunter2@127.0.0.1:{claim_ports(1)[0]}/reports") as server:
         health = wait_for_warning(server, "reports has stopped following")
         book(server, "a")
         log = []

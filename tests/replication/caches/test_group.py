@@ -8,7 +8,7 @@ import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.errors import Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.http.server import serving
 from ropewalk.net.gossip.udp import gossiping
 from ropewalk.replication.caches.group import EdgeState, Group, Role
@@ -21,7 +21,7 @@ from tests.waiting import until
 
 def free_url() -> str:
     """Return the URL of a port that nobody gossips at."""
-    return f"http://127.0.0.1:{free_ports(1)[0]}"
+    return f"http://127.0.0.1:{claim_ports(1)[0]}"
 
 
 @pytest.mark.parametrize("members", [2, 4, 9])

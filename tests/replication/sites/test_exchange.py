@@ -13,7 +13,7 @@ from ropewalk.core.event_feed import Feed
 from ropewalk.core.limits import COMMAND_BYTES_MAX
 from ropewalk.errors import Rejected, Unseen
 from ropewalk.events.webhooks.service import with_webhooks
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.replication.sites.changes import Change
 from ropewalk.replication.sites.conflicts import decide, read_versions
 from ropewalk.replication.sites.exchange import is_local
@@ -106,7 +106,7 @@ def test_a_conflict_is_shown_at_both_sites_and_decided_at_one() -> None:
 
 def test_a_site_that_lost_its_disk_gets_everything_back() -> None:
     async def main() -> None:
-        [port] = free_ports(1)
+        [port] = claim_ports(1)
         async with open_site("north") as north:
             async with open_site("south", peers=[north.url], port=port) as south:
                 # Each is a record of its own there. In the new log all come back in one.

@@ -8,14 +8,15 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from benchmarks.debian import program
-from ropewalk.host.system import end_with_parent, free_ports
+from ropewalk.host.ports import claim_ports
+from ropewalk.host.system import end_with_parent
 
 
 class Server:
     """A server that keeps its port. `words` are what it is started with there."""
 
     def __init__(self, kind: str, *words: str) -> None:
-        self.port = free_ports(1)[0]
+        self.port = claim_ports(1)[0]
         self.url = f"{kind}://127.0.0.1:{self.port}"
         self._command = [
             str(program(PACKAGES[kind], package=PACKAGES[kind])),

@@ -12,7 +12,7 @@ from redis import Redis
 
 from benchmarks.debian import program
 from ropewalk import extras
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.caches.urls import open_cache
 from tests.storage.caches.cache_servers import Server, cache_server
 from tests.storage.caches.test_caches import LARGEST, PATIENT_S, put_until_found, saying
@@ -55,7 +55,7 @@ def test_tls_needs_a_trusted_certificate_for_the_host_and_the_password(
     subprocess.run(
         [program("openssl", package="openssl"), *request.split()], cwd=tmp_path, check=True, capture_output=True
     )
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     files = ["--tls-cert-file", f"{tmp_path}/server.pem", "--tls-key-file", f"{tmp_path}/key.pem"]
     with cache_server("redis", "--tls-port", str(port), *files, "--tls-auth-clients", "no", "--requirepass", "p@ss"):
         url = f"rediss://:p%40ss@localhost:{port}/1"
@@ -70,7 +70,7 @@ def test_tls_needs_a_trusted_certificate_for_the_host_and_the_password(
 
 def test_a_cluster_spreads_the_keys_over_its_nodes(tmp_path: Path) -> None:
     with ExitStack() as stack:
-        nodes, buses = [], free_ports(2)
+        nodes, buses = [], claim_ports(2)
         for bus, slots in zip(buses, [(0, 8_191), (8_192, 16_383)], strict=True):
             options = f"--cluster-enabled yes --cluster-port {bus} --cluster-config-file {tmp_path}/{bus}.conf"
             nodes.append(stack.enter_context(cache_server("redis", *options.split())))

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 
 
 def running(factory: pytest.TempPathFactory, count: int) -> Iterator[LocalServers]:
-    ports = iter(free_ports(3 * count))
+    ports = iter(claim_ports(3 * count))
     servers = LocalServers(
         factory.mktemp("nats"), [Ports(next(ports), next(ports), next(ports)) for _ in range(count)]
     )
@@ -52,7 +52,7 @@ def configured(folder: Path, settings: str) -> Iterator[LocalServers]:
                 if not probe.connect_ex((ports.host, ports.client)):
                     return
 
-    client, route, monitor = free_ports(3)
+    client, route, monitor = claim_ports(3)
     ports = Ports(client, route, monitor)
     server = Configured(folder, [ports])
     try:

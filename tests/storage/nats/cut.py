@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 
 _ROUTES = """cluster {{
@@ -119,7 +119,7 @@ async def ended(writer: asyncio.StreamWriter) -> AsyncIterator[None]:
 @contextmanager
 def cuttable(folder: Path) -> Iterator[tuple[CutServers, Relays]]:
     """Start the servers and the relays."""
-    ports = iter(free_ports(11))
+    ports = iter(claim_ports(11))
     servers = [Ports(next(ports), next(ports), next(ports)) for _ in range(3)]
     relays = [next(ports), next(ports)]
     between = Relays({relay: server.route for relay, server in zip(relays, servers[1:], strict=True)})

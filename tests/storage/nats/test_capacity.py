@@ -19,8 +19,8 @@ from ropewalk import Applied, Entry, Service, open_node
 from ropewalk.cli.servers import remove_server
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
+from ropewalk.host.ports import claim_ports
 from ropewalk.host.retry_loops import retry
-from ropewalk.host.system import free_ports
 from ropewalk.http.health import health_of
 from ropewalk.runtime.partition.recovery import has_records_after
 from ropewalk.storage.log import Log, LogFull, Trimmed
@@ -46,7 +46,7 @@ class EditedServers(LocalServers):
     """Servers whose configuration has some texts replaced."""
 
     def __init__(self, folder: Path, count: int, edits: dict[str, str]) -> None:
-        ports = iter(free_ports(3 * count))
+        ports = iter(claim_ports(3 * count))
         super().__init__(folder, [Ports(next(ports), next(ports), next(ports)) for _ in range(count)])
         self._edits = edits
 

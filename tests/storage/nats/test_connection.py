@@ -12,7 +12,7 @@ import pytest
 
 from ropewalk.core.chain import START
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.connection import Connection, connect
 from ropewalk.storage.nats.engine import NatsEngine
 from ropewalk.storage.nats.local_servers import LocalServers
@@ -142,7 +142,7 @@ def test_a_login_is_written_once_and_used_for_every_server(written: str, login: 
 
 
 def test_a_server_that_can_not_be_used_is_named_with_the_reason() -> None:
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
 
     async def main() -> None:
         await connect([f"nats://127.0.0.1:{port}"], name="lost", timeout_s=0.2)

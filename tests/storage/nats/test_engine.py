@@ -14,7 +14,7 @@ from nats.aio.client import Client
 
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage import snapshot_transfer
 from ropewalk.storage.log import PlacedLog, SharedLog
 from ropewalk.storage.nats import engine as engine_module
@@ -156,7 +156,7 @@ def test_a_server_that_accepts_only_small_messages_is_warned_of(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(servers, "_SERVER", servers._SERVER.replace("max_payload: 8MB", "max_payload: 64KB"))
-    server = LocalServers(tmp_path / "small", [Ports(*free_ports(3))])
+    server = LocalServers(tmp_path / "small", [Ports(*claim_ports(3))])
     try:
         asyncio.run(server.start_all())
 
@@ -231,7 +231,7 @@ def test_a_server_that_does_not_sync_every_write_is_refused(
     assert asyncio.run(opened()) == []
     careless = tmp_path / "careless"
     monkeypatch.setattr(servers, "_SERVER", servers._SERVER.replace(", sync_interval: always", ""))
-    ports = free_ports(3)
+    ports = claim_ports(3)
     server = LocalServers(careless, [Ports(*ports)])
     try:
         asyncio.run(server.start_all())
@@ -246,7 +246,7 @@ def test_a_server_whose_monitoring_port_is_silent_is_used_and_asked_again(
     one_server: LocalServers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(engine_module, "_CHECK_AGAIN_S", 0)
-    [port] = free_ports(1)
+    [port] = claim_ports(1)
     url = f"nats://{one_server.addresses[0]}?replicas=1&folder={tmp_path}&monitor=127.0.0.1:{port}"
 
     async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

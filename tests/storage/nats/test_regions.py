@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 from ropewalk.storage.log import LocatedLog
 from ropewalk.storage.nats.failover_log import NatsFailoverLog
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
@@ -31,7 +31,7 @@ async def place_on(log: NatsFailoverLog, server: str) -> None:
 
 
 def test_each_region_has_one_copy_of_a_log_and_can_lead_the_stream_in_use(tmp_path: Path) -> None:
-    ports = iter(free_ports(3 * len(REGIONS)))
+    ports = iter(claim_ports(3 * len(REGIONS)))
     places = [Ports(next(ports), next(ports), next(ports)) for _ in REGIONS]
     servers = LocalServers(tmp_path / "servers", places, regions=[*REGIONS.values()])
 

@@ -9,7 +9,7 @@ import psycopg
 import pytest
 
 from ropewalk.advice.measurement.postgresql import USER, address, installed, server
-from ropewalk.host.system import free_ports
+from ropewalk.host.ports import claim_ports
 
 
 class Server:
@@ -40,7 +40,7 @@ def database() -> Iterator[Server]:
 def running_server() -> Iterator[Server]:
     with tempfile.TemporaryDirectory() as made, ExitStack() as stack:
         Path(made).chmod(0o755)
-        [port] = free_ports(1)
+        [port] = claim_ports(1)
         with pytest.MonkeyPatch.context() as patch:
             # The server and all that looks for it take it from here.
             patch.setenv("PGPORT", str(port))
