@@ -2,9 +2,9 @@ PYTHON ?= python3
 BIN := .venv/bin
 
 # Blocks of a megabyte go back to the system when they are freed (mallopt(3)): else some tests grow to gigabytes.
-test uncompiled quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
+test test-all second-tier costs uncompiled quick lowest newest: export MALLOC_MMAP_THRESHOLD_ ?= 1048576
 
-.PHONY: demo setup compile test uncompiled quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
+.PHONY: demo setup compile test test-all second-tier costs first-programs all-programs uncompiled quick programs lint check lowest newest newest-python prove prove-cluster bench reference docs
 
 SHOWN := story payments clinical cluster commerce logistics media
 
@@ -23,17 +23,35 @@ compile = $(1)/python -m tools.compile || { [ -z "$$CI" ] && echo "Compiling fai
 
 COMPILE_LEDGER := $(BIN)/python -c 'from ropewalk.systems.payments.warmup import warm_up_payments; warm_up_payments()'
 
-test: .venv/collected  ## every test; as root with apt-get, first install the outside programs that are missing
-	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(BIN)/python tests/programs.py || true; fi
-	@$(call compile,$(BIN))
-	@$(COMPILE_LEDGER)
-	$(BIN)/python -m pytest -q -n 4 --dist worksteal --durations 40 --durations-min 20 $(TEST)
+PYTEST := $(BIN)/python -m pytest -q -n 4 --dist worksteal --durations 20 --durations-min 20
+
+# $(call prepare,PROGRAMS): install and compile side by side.
+prepare = $(MAKE) --no-print-directory --jobs 3 $(1) compile .venv/collected && $(COMPILE_LEDGER)
+
+test:  ## the first tier: cheap cases, a seed of each simulation, some stories; TEST=tests/core runs all tests there
+	@$(call prepare,$(if $(TEST),all-programs,first-programs))
+	$(PYTEST) $(or $(TEST),--tier first)
+
+test-all:  ## every test, with all outside programs
+	@$(call prepare,all-programs)
 	$(if $(TEST),,@$(MAKE) --no-print-directory uncompiled)
+	$(PYTEST) $(TEST)
+
+second-tier: uncompiled  ## after `make programs test`: the rest of `make test-all`
+	$(PYTEST) --tier second $(TEST)
+
+costs:  ## run tests, and record the costs that decide their tiers: make costs TEST=tests/core
+	@$(call prepare,all-programs)
+	$(PYTEST) --measure $(TEST)
+
+# Only root gets programs unasked. For other users, the tests' last lines say what to install.
+first-programs all-programs:
+	@if [ "$$(id -u)" = 0 ] && command -v apt-get > /dev/null; then $(PYTHON) tests/programs.py $(if $(filter first-%,$@),--first-tier) || true; fi
 
 uncompiled: .venv/ready  ## the tests of the compiled modules, with their source instead
 	ROPEWALK_COMPILED=0 $(BIN)/python -m pytest -q -n 2 --dist worksteal tests/app/test_timeouts.py $$($(BIN)/python -m tools.compile --tests)
 
-quick: compile .venv/collected  ## a sample of the tests, with no outside program; TEST=tests/app for all but its slow ones
+quick: compile .venv/collected  ## a sample of the tests, with no outside program; TEST=tests/app for its cheap tests that start no process
 	@$(COMPILE_LEDGER)
 	$(BIN)/python -m pytest -q -n 2 --dist worksteal --tier $(if $(TEST),unit $(TEST),quick)
 
@@ -62,7 +80,7 @@ lowest:  ## every test with the oldest dependencies that pyproject.toml allows
 	.venv-lowest/bin/python -m pytest -q -n 2 $(TEST)
 
 # Without the extras' upper bounds too, to learn when one can be raised. Unoptimized extensions build sooner.
-newest:  ## all but the slow tests, with the newest release of every dependency
+newest:  ## the cheap tests that start no process, with the newest release of every dependency
 	$(PYTHON) -m venv --clear .venv-newest
 	$(PYTHON) -c 'import tomllib; p = tomllib.load(open("pyproject.toml", "rb"))["project"]; print(*p["dependencies"], *p["optional-dependencies"]["dev"], sep="\n")' \
 		| sed 's/,<[0-9.]*//' > .venv-newest/newest.txt
@@ -73,17 +91,17 @@ newest:  ## all but the slow tests, with the newest release of every dependency
 
 NEWEST_PYTHON := $(or $(shell python3.14 -c 'import sys; print(sys.executable)' 2> /dev/null),.tools/python3.14/bin/python)
 EXAMPLE_TESTS := tests/systems/test_story.py tests/benchmarks/test_tpcc.py tests/http/test_router.py tests/test_fastapi.py
-# All slow tests of apps would take CI too near its limit. These start servers, and read what earlier releases stored.
+# All tests of apps would take CI too near its limit. These start servers, and read what earlier releases stored.
 APP_TESTS := tests/app/test_earlier_rows.py tests/app/test_running.py tests/app/test_web.py
 
 newest-python: export EARLIER_PYTHON := $(CURDIR)/$(BIN)/python
-newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=tests/app adds all slow tests
-	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="tests/app $(EXAMPLE_TESTS)"
+newest-python: $(NEWEST_PYTHON) .venv/ready  ## apps and examples on Python 3.14; APP_TESTS=FILES runs all tests of these
+	$(MAKE) newest PYTHON=$(NEWEST_PYTHON) TEST="tests/app $(addprefix --ignore ,$(APP_TESTS))"
 	.venv-newest/bin/python -m pytest -q -n 4 --dist worksteal $(APP_TESTS) $(EXAMPLE_TESTS)
 	.venv-newest/bin/python -m pytest -q -n 4 tests/test_docs.py -k "what_a_page_shows and (README or first-)"
 
-.tools/python3.14/bin/python:
-	micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python3.14 --channel conda-forge python=3.14
+.tools/python%/bin/python:
+	micromamba create --yes --quiet --prefix $(CURDIR)/.tools/python$* --channel conda-forge python=$*
 
 NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --no-compile
 
@@ -93,6 +111,8 @@ prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove coordination --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove commerce --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove logistics --seeds $(or $(SEEDS),4000)
+	$(BIN)/python -m ropewalk prove branches --seeds $(or $(SEEDS),200)
+	$(BIN)/python -m ropewalk prove subscribers --seeds $(or $(SEEDS),200)
 	$(BIN)/python -m ropewalk prove media --seeds $(or $(SEEDS),400)
 	$(BIN)/python -m ropewalk prove apps --seeds $(or $(SEEDS),1000)
 	$(BIN)/python -m ropewalk prove tests.app.partitions.contended:app --partitions 4 --seeds $(or $(SEEDS),1000)

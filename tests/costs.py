@@ -3,7 +3,7 @@
     tests/app/test_web.py                               a file
       test_a_restart_keeps_rows 1.2 0.4 curl python     seconds a case, seconds of shared fixtures, programs
 
-A test that is cheap and starts no process has no line. This file uses only the standard library.
+A test that is cheap and starts no process has no line.
 
 Checked by: tests/test_tiers.py
 """
@@ -13,19 +13,21 @@ from itertools import groupby
 from pathlib import Path
 from typing import NamedTuple
 
+from tests.programs import FIRST_TIER_PROGRAMS
+
 COSTS = Path("tests/costs.txt")
 
 QUICK_S = 0.2
 """The most that a case of `make quick` may take. Like all these times, with four workers on two cores."""
 
-BUDGET_S = 1.0
-"""The time that the first tier gives to each test, for as many of its cases as fit."""
+CHEAP_S = 0.05
+"""The first tier runs all cases that take no longer."""
+
+BUDGET_S = 0.8
+"""The time that the first tier gives to each other test, for as many of its cases as fit."""
 
 FIXTURES_S = 3.0
 """The most that the shared fixtures of a test in the first tier may take. Each worker may set them up."""
-
-FIRST_TIER_PROGRAMS = ("curl", "ffmpeg", "ffprobe", "initdb", "openssl", "redis-server")
-"""The outside programs that `make test` installs. A test that runs another one is in the second tier."""
 
 _HEADER = "# Written by `make costs`. tests/costs.py has the format.\n"
 
@@ -48,7 +50,7 @@ class Cost(NamedTuple):
         """Return how many of the test's cases the first tier runs."""
         if self.fixtures_s > FIXTURES_S or not {*self.programs} <= {"python", *FIRST_TIER_PROGRAMS}:
             return 0
-        return min(cases, int(BUDGET_S / self.case_s)) if self.case_s else cases
+        return min(cases, int(BUDGET_S / self.case_s)) if self.case_s > CHEAP_S else cases
 
 
 def read_costs(root: Path) -> dict[str, Cost]:

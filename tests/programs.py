@@ -9,7 +9,7 @@ Checked by: tests/test_requirements.py
 import os
 import subprocess
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from enum import Enum
 from functools import cache
 from pathlib import Path
@@ -79,6 +79,9 @@ PROGRAMS = {
 }
 """By the name of the command or script. `nats-server` is not here: it comes with `.venv`."""
 
+FIRST_TIER_PROGRAMS = ("curl", "ffmpeg", "ffprobe", "initdb", "openssl", "redis-server")
+"""The programs that `make test` installs. A test that runs another one is in the second tier."""
+
 
 @cache
 def is_installed(name: str) -> bool:
@@ -106,10 +109,10 @@ def advice(names: Iterable[str]) -> list[str]:
     ]
 
 
-def install() -> list[str]:
+def install(names: Collection[str] = PROGRAMS) -> list[str]:
     """Install the missing programs as far as this machine can, and return those that are still missing."""
     for installer in Installer:
-        missing = [name for name in _missing() if PROGRAMS[name].installer is installer]
+        missing = [name for name in _missing(names) if PROGRAMS[name].installer is installer]
         if not missing or not _is_usable(installer):
             continue
         sys.stderr.write(f"Installing {', '.join(missing)} with {installer.value}.\n")
@@ -119,11 +122,11 @@ def install() -> list[str]:
             except (OSError, subprocess.CalledProcessError) as error:
                 sys.stderr.write(f"{error}\n")
         is_installed.cache_clear()
-    return _missing()
+    return _missing(names)
 
 
-def _missing() -> list[str]:
-    missing = [name for name in PROGRAMS if not is_installed(name)]
+def _missing(names: Collection[str]) -> list[str]:
+    missing = [name for name in names if not is_installed(name)]
     # No test runs npm. It only fetches the scripts.
     needs_npm = any(PROGRAMS[name].installer is Installer.NPM for name in missing)
     return [name for name in missing if name != "npm" or needs_npm]
@@ -157,5 +160,5 @@ def _commands(installer: Installer, packages: Sequence[str]) -> list[list[str]]:
 
 
 if __name__ == "__main__":
-    if still_missing := install():
+    if still_missing := install(FIRST_TIER_PROGRAMS if "--first-tier" in sys.argv else PROGRAMS):
         sys.exit("\n".join([f"Not installed: {', '.join(still_missing)}.", *advice(still_missing)]))

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.costs import COSTS, FIRST_TIER_PROGRAMS, Cost, read_costs, write_costs
-from tests.programs import PROGRAMS
+from tests.costs import COSTS, Cost, read_costs, write_costs
+from tests.programs import FIRST_TIER_PROGRAMS, PROGRAMS
 
 TESTS = """
 import pytest
@@ -27,7 +27,7 @@ def test_browser(): pass
 def test_cluster(): pass
 """
 MEASURED = {
-    "test_all.py::test_seeds": Cost(0.4),
+    "test_all.py::test_seeds": Cost(0.3),
     "test_all.py::test_long": Cost(20.0),
     "test_all.py::test_story": Cost(9.0, 0.0, ("initdb",)),
     "test_all.py::test_process": Cost(0.1, 0.0, ("python",)),

@@ -7,11 +7,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.cli.answering import BEHIND_A_PROXY
 
 REPOSITORY = Path(__file__).parents[2]
 
 
+@pytest.mark.first_tier
 def test_the_demonstration_settles_the_examples_and_balances() -> None:
     command = [sys.executable, "-m", "ropewalk", "demo", "--once", "--entries", "2000", "--seconds", "0.2"]
     environment = os.environ | BEHIND_A_PROXY

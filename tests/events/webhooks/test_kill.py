@@ -9,6 +9,8 @@ from pathlib import Path
 from random import Random
 from time import monotonic
 
+import pytest
+
 from tests import patient_httpx as httpx
 from tests.cli.running import Running, load_until_killed, running
 
@@ -115,6 +117,7 @@ def waiting_at_the_end(service: Running) -> set[str]:
     return {letter["subject"] for letter in letters}
 
 
+@pytest.mark.first_tier
 def test_killed_again_and_again_every_acknowledged_event_is_taken_or_waits(tmp_path: Path) -> None:
     load, random = Load(), Random(8)
     words = ("serve", "tests.events.webhooks.shop:SERVICE", "--engine", f"sqlite:{tmp_path}")

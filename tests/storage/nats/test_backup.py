@@ -27,6 +27,7 @@ def named(name: str) -> Service:
     return msgspec.structs.replace(town(4), name=name)
 
 
+@pytest.mark.first_tier
 def test_money_that_moves_between_nodes_is_in_it_once(one_server: LocalServers, tmp_path: Path) -> None:
     [host] = one_server.addresses
     service = named("hamlet")

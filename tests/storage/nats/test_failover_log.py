@@ -154,6 +154,7 @@ def test_a_server_that_was_just_lost_gets_no_lead(losable: LocalServers, tmp_pat
     asyncio.run(main())
 
 
+@pytest.mark.first_tier
 def test_a_node_returns_to_its_own_server_when_that_is_back(losable: LocalServers, tmp_path: Path) -> None:
     async def main() -> None:
         engine = NatsEngine(losable.urls_from(0), tmp_path)

@@ -445,6 +445,7 @@ def test_a_server_that_falls_silent_is_given_up_and_asked_again(
     asyncio.run(scenario())
 
 
+@pytest.mark.first_tier
 def test_nodes_share_a_service_and_go_on_when_the_server_has_crashed(database: Server, tmp_path: Path) -> None:
     service = msgspec.structs.replace(COUNTERS, name=new_name())
 

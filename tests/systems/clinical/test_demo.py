@@ -8,6 +8,7 @@ from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.clinical.demo import show_clinical
 
 
+@pytest.mark.first_tier
 def test_two_versions_become_one_and_an_altered_trail_is_found(capsys: pytest.CaptureFixture[str]) -> None:
     told = asyncio.run(show_clinical(open_console(markup=True)))
     assert told.versions == 2

@@ -8,6 +8,7 @@ from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.logistics.demo import DAY, show_logistics
 
 
+@pytest.mark.first_tier
 def test_each_fix_is_stored_once_and_each_visit_told_once_though_a_stage_is_killed(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -8,6 +8,7 @@ from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.systems.media.demo import show_media
 
 
+@pytest.mark.first_tier
 def test_every_viewer_gets_every_segment_though_an_edge_and_the_publisher_are_killed(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
