@@ -7,8 +7,8 @@
 To load it takes each command half a second of a processor, and payments two seconds. Tests of how a command starts,
 and those that give it another environment, start it as users do.
 
-Not given:  another order of sets in each command. `tests/test_determinism.py` has that, and so have the nodes of
-            clusters, which are always started anew.
+Not given:  another order of sets in each command, unless each has its own `server`. `tests/test_determinism.py` has
+            that, and so have the nodes of `--nodes`, which are always started anew.
 Checked by: tests/cli/test_main.py
 """
 
@@ -22,13 +22,14 @@ import socket
 import subprocess
 import sys
 import tempfile
-from collections.abc import Sequence
+import threading
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from pathlib import Path
 from types import TracebackType
-from typing import IO, Any, NamedTuple
+from typing import IO, Any, NamedTuple, NoReturn
 
 ROOT = Path(__file__).parents[1]
 ASKED_BYTES_MAX = 200_000
@@ -52,15 +53,23 @@ class Forked:
     """A command that runs, with what tests use of `subprocess.Popen`."""
 
     def __init__(
-        self, words: Sequence[str], folder: Path, files: Sequence[int], stdout: IO[str] | None = None
+        self,
+        words: Sequence[str],
+        folder: Path,
+        files: Sequence[int],
+        stdout: IO[str] | None = None,
+        *,
+        environment: Mapping[str, str] = os.environ,
+        server: socket.socket | None = None,
     ) -> None:
         self.args = words
         self.stdout = stdout
         self.returncode: int | None = None
+        self._waiting = threading.RLock()
         self._told, theirs = socket.socketpair()
-        asked = json.dumps([words, str(folder), dict(os.environ)]).encode()
+        asked = json.dumps([words, str(folder), dict(environment)]).encode()
         with theirs:
-            socket.send_fds(_server(), [asked], [*files, theirs.fileno()])
+            socket.send_fds(server or fork_server(), [asked], [*files, theirs.fileno()])
         self.pid = self._number()
 
     def __enter__(self) -> "Forked":
@@ -73,26 +82,32 @@ class Forked:
 
     def wait(self, timeout: float | None = None) -> int:
         """Return how it ended: the number of a signal is negative."""
-        if self.returncode is None:
-            self._told.settimeout(timeout)
-            try:
-                self.returncode = self._number()
-            except TimeoutError as error:
-                raise subprocess.TimeoutExpired(self.args, timeout or 0.0) from error
-            # Until now nobody else can have got its number.
-            self._told.close()
+        with self._waiting:
+            if self.returncode is None:
+                self._told.settimeout(timeout)
+                try:
+                    self.returncode = self._number()
+                except TimeoutError as error:
+                    raise subprocess.TimeoutExpired(self.args, timeout or 0.0) from error
+                # Until now nobody else can have got its number.
+                self._told.close()
         return self.returncode
 
     def poll(self) -> int | None:
-        """Return how it ended; None if it runs."""
-        with suppress(subprocess.TimeoutExpired, BlockingIOError):
-            return self.wait(0.0)
-        return None
+        """Return how it ended; None if it runs, or if another thread is waiting for it."""
+        if self._waiting.acquire(blocking=False):
+            try:
+                with suppress(subprocess.TimeoutExpired, BlockingIOError):
+                    self.wait(0.0)
+            finally:
+                self._waiting.release()
+        return self.returncode
 
     def send_signal(self, number: int) -> None:
         """Send a signal, if it has not ended."""
         if self.returncode is None:
-            os.kill(self.pid, number)
+            with suppress(ProcessLookupError):
+                os.kill(self.pid, number)
 
     def terminate(self) -> None:
         """Ask it to end."""
@@ -109,8 +124,8 @@ class Forked:
 
 
 @cache
-def _server() -> socket.socket:
-    """Start the server for the commands of this process."""
+def fork_server(name: str = "") -> socket.socket:
+    """Start a server for the commands of this process. Each name has its own, with its own hash seed."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     command = [sys.executable, "-m", __name__, str(theirs.fileno())]
     nothing = subprocess.DEVNULL
@@ -118,11 +133,39 @@ def _server() -> socket.socket:
         server = subprocess.Popen(command, cwd=ROOT, stdin=nothing, stdout=nothing, pass_fds=[theirs.fileno()])
 
     def stop() -> None:
+        # A process that a script has left behind may still hold this end.
+        ours.shutdown(socket.SHUT_WR)
         ours.close()
         server.wait()
 
     atexit.register(stop)
     return ours
+
+
+def write_shim(folder: Path) -> int:
+    """Write a `ropewalk` for shell scripts into a folder, and return the descriptor that the shell must inherit."""
+    descriptor = fork_server().fileno()
+    program = f"import sys; sys.path.append({str(ROOT)!r}); from {__name__} import shim; shim({descriptor})"
+    (folder / "ropewalk").write_text(f"#!{sys.executable} -IS\n{program}\n")
+    (folder / "ropewalk").chmod(0o755)
+    return descriptor
+
+
+def shim(descriptor: int) -> NoReturn:
+    """Run this process's arguments as a forked command, and exit as it does.
+
+    A shell's background job, which ignores Ctrl-C, starts anew, because scripts kill and suspend it by its own id.
+    """
+    if signal.getsignal(signal.SIGINT) is signal.SIG_IGN or not Path(f"/dev/fd/{descriptor}").is_socket():
+        installed = Path(sys.executable).with_name("ropewalk")
+        with suppress(OSError):
+            os.close(descriptor)
+        os.execv(installed, [installed, *sys.argv[1:]])
+    command = Forked(sys.argv[1:], Path.cwd(), [0, 1, 2], server=socket.socket(fileno=descriptor))
+    for number in signal.SIGINT, signal.SIGTERM:
+        signal.signal(number, lambda number, _: command.send_signal(number))
+    code = command.wait()
+    sys.exit(code if code >= 0 else 128 - code)
 
 
 class _Asked(NamedTuple):
@@ -170,6 +213,8 @@ def _load(words: Sequence[str]) -> None:
                 break
             command = command.get_command(context, word)
     match words:
+        case ["serve" | "work", *_]:
+            import_module("ropewalk.app.application")
         case ["up", system, *_] if system in SERVICES:
             import_module(SERVICES[system])
             if system in COMPILED:

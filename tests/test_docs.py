@@ -29,6 +29,7 @@ from benchmarks.measures import Measure, Result
 from benchmarks.report import Report, to_json
 from ropewalk.host.ports import claim_ports
 from tests.ports import consecutive_ports
+from tests.preloaded import write_shim
 from tests.programs import PROGRAMS
 from tests.requirements import require
 from tools.reference.measured import HEADLINES
@@ -122,15 +123,15 @@ def free_ports_for(script: str) -> dict[str, str]:
     return dict(zip([*NODE_PORTS, *named], map(str, [*nodes, *claim_ports(len(named))]), strict=True))
 
 
-def run(page_steps: list[Step], folder: Path) -> list[list[str]]:
-    """Run the commands in one shell and return what each printed."""
+def run(page_steps: list[Step], folder: Path, shims: Path | None = None) -> list[list[str]]:
+    """Run the commands in one shell and return what each printed. With a folder for `shims`, ours are forked."""
     # What still runs would keep the pipe open that its output is read from, also after a command has failed.
     lines = ["set -e", "trap 'kill $(jobs -p) 2>/dev/null || true' EXIT"]
     for step in page_steps:
         lines += [step.command, f"echo '{MARK}'"]
     script = CARD_CLIENT.sub(r"\g<0> --address 127.0.0.1:8583", "\n".join(lines))
     ports = free_ports_for(script)
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    path = ":".join(str(each) for each in (shims, Path(sys.executable).parent, os.environ["PATH"]) if each)
     bash = subprocess.Popen(
         ["bash", "-c", replaced(script, {**ports, CLONE: str(ROOT)})],
         cwd=folder,
@@ -139,6 +140,7 @@ def run(page_steps: list[Step], folder: Path) -> list[list[str]]:
         stderr=subprocess.STDOUT,
         text=True,
         start_new_session=True,
+        pass_fds=[write_shim(shims)] if shims else [],
     )
     killed = threading.Timer(PAGE_SECONDS, lambda: os.killpg(bash.pid, signal.SIGKILL))
     killed.start()
@@ -150,11 +152,20 @@ def run(page_steps: list[Step], folder: Path) -> list[list[str]]:
     return [without_blanks(each.splitlines()) for each in printed]
 
 
-@pytest.mark.parametrize("page", [page for page in PAGES if FENCE.search(page.read_text())], ids=relative)
-def test_what_a_page_shows_runs_and_prints_what_it_says(page: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "page",
+    [
+        pytest.param(page, marks=[pytest.mark.first_tier] if page == ROOT / "README.md" else [], id=relative(page))
+        for page in PAGES
+        if FENCE.search(page.read_text())
+    ],
+)
+def test_what_a_page_shows_runs_and_prints_what_it_says(page: Path, tmp_path: Path, tmp_path_factory) -> None:
+    # A newcomer's first pages run the installed command itself.
+    shims = None if page.name in ("README.md", "first-app.md") else tmp_path_factory.mktemp("shims")
     page_steps = [step for step in steps(page.read_text()) if not is_of_a_clone(step)]
     require(*programs_of(page_steps))
-    for step, printed in zip(page_steps, run(page_steps, tmp_path), strict=True):
+    for step, printed in zip(page_steps, run(page_steps, tmp_path, shims), strict=True):
         if step.printed is not None:
             assert matches(printed, step.printed), "\n".join([f"$ {step.command}", *printed])
 
@@ -192,8 +203,10 @@ def test_the_outside_programs_of_a_page_are_found() -> None:
 
 
 def test_every_make_command_of_the_documentation_is_in_the_makefile() -> None:
-    targets = set(re.findall(r"^(\w+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
-    used = {word for page in PAGES for word in re.findall(r"(?:^|`)make ([a-z]+)", page.read_text(), re.MULTILINE)}
+    targets = set(re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE))
+    used = {
+        word for page in PAGES for word in re.findall(r"(?:^|`)make ([a-z][a-z-]*)", page.read_text(), re.MULTILINE)
+    }
     assert {"demo", "test"} <= used
     assert used <= targets
 

@@ -1,9 +1,6 @@
 """A node under access control, for tests."""
 
-import json
 import ssl
-import subprocess
-import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from pathlib import Path
@@ -13,6 +10,7 @@ from ropewalk.access import create_access_folders, open_guarded_nodes
 from ropewalk.http import serving
 from ropewalk.storage.engine import Engine
 from tests import patient_httpx as httpx
+from tests.cli.running import running as running_command
 
 
 def access_folder(folder: Path, settings: str = "", **replaced: str) -> Path:
@@ -79,9 +77,5 @@ def problem(response: httpx.Response) -> tuple[int, str]:
 @contextmanager
 def running(folder: Path, *arguments: object) -> Iterator[dict]:
     """Run `ropewalk ARGUMENTS --port 0 --json` in a folder, and yield the line that says where it serves."""
-    command = [sys.executable, "-m", "ropewalk", *map(str, arguments), "--port", "0", "--json"]
-    with subprocess.Popen(command, cwd=folder, stdout=subprocess.PIPE) as process:
-        try:
-            yield json.loads(process.stdout.readline())
-        finally:
-            process.kill()
+    with running_command(*map(str, arguments), folder=folder) as command:
+        yield command.started

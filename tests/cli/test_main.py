@@ -66,7 +66,7 @@ def test_a_command_that_can_not_be_imported_says_so_when_tests_fork_it(
 ) -> None:
     (tmp_path / "httpx.py").write_text("raise ImportError('torn')")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
-    monkeypatch.setattr(preloaded, "_server", cache(preloaded._server.__wrapped__))
+    monkeypatch.setattr(preloaded, "fork_server", cache(preloaded.fork_server.__wrapped__))
     failed = forked("status")
     assert (failed.returncode, "ImportError: torn" in failed.stderr) == (1, True), failed.stderr
     assert forked("--help").returncode == 0

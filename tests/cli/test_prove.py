@@ -25,12 +25,8 @@ def test_results_as_json() -> None:
 
 def test_a_broken_simulation_is_shown_with_the_one_command_that_repeats_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(ReplyStore, "_remember", lambda *_: None)
-    broken = [
-        ran.output
-        for seed in range(20)
-        if (ran := CliRunner().invoke(prove, ["bank", "--seed", str(seed)])).exit_code == 1
-    ]
-    assert broken
-    seed = broken[0].partition("BROKEN in seed ")[2].partition(":")[0]
-    assert f"repeat it with: ropewalk prove bank --seed {seed}\n" in broken[0]
-    assert "site 0 leads from" in broken[0]
+    runs = (CliRunner().invoke(prove, ["bank", "--seed", str(seed)]) for seed in range(20))
+    broken = next(ran.output for ran in runs if ran.exit_code == 1)
+    seed = broken.partition("BROKEN in seed ")[2].partition(":")[0]
+    assert f"repeat it with: ropewalk prove bank --seed {seed}\n" in broken
+    assert "site 0 leads from" in broken

@@ -4,8 +4,6 @@ import asyncio
 import os
 import signal
 import ssl
-import subprocess
-import sys
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import islice
 from pathlib import Path
@@ -17,6 +15,7 @@ from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer
 from tests.cli.running import ROOT
+from tests.preloaded import Forked, fork_server
 from tests.soak.archives import Archive
 
 
@@ -31,12 +30,12 @@ class Node:
 
     def start(self):
         apps = "tests.soak.untidy:app", "tests.soak.untidy:audit"
-        command = [sys.executable, "-m", "ropewalk", "serve", *apps, *self.words]
         # Each restart is a deploy or a rollback.
         self.release = len(self.exit_codes) % 2 if self.rolls_back else 1
         environment = {**os.environ, "UNTIDY_RELEASE": str(self.release)}
         with self.log.open("ab") as log:
-            self.process = subprocess.Popen(command, cwd=ROOT, env=environment, stdout=log, stderr=log)
+            files, server = [0, log.fileno(), log.fileno()], fork_server(self.log.stem)
+            self.process = Forked(["serve", *apps, *self.words], ROOT, files, environment=environment, server=server)
 
     def end(self):
         process = self.process

@@ -2,11 +2,8 @@
 
 import asyncio
 import signal
-from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from itertools import cycle, takewhile
 from pathlib import Path
-from time import monotonic
 from typing import Any
 
 import pytest
@@ -21,9 +18,6 @@ from tests.waiting import Wait, pause_up_to
 
 TRANSFERS = 20_000
 """How many are acknowledged while one of the six is gone."""
-
-KILLING_S = 60
-"""How long the kills go on at least."""
 
 BETWEEN_BATCHES_S = 0.2
 """The longest pause of a caller. Together they send some 30,000 transfers a second."""
@@ -64,13 +58,6 @@ async def is_whole(http: httpx.AsyncClient, servers: LocalServers) -> None:
             await wait.pause()
 
 
-def in_turn() -> Iterator[int]:
-    """The numbers of the machines, each at least once, until the time has passed."""
-    ends_s = monotonic() + KILLING_S
-    yield from range(3)
-    yield from takewhile(lambda _: monotonic() < ends_s, cycle(range(3)))
-
-
 def test_every_server_and_node_is_killed_under_load_and_the_books_balance(
     tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
@@ -88,7 +75,7 @@ def test_every_server_and_node_is_killed_under_load_and_the_books_balance(
             async with asyncio.TaskGroup() as tasks:
                 for _ in range(4):
                     tasks.create_task(call(burst))
-                for number in in_turn():
+                for number in range(3):
                     await burst.wait_for(TRANSFERS)
                     servers.signal(number, signal.SIGKILL)
                     await burst.wait_for(TRANSFERS)

@@ -22,6 +22,7 @@ from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed, Violation
 from tests.app.partitions import contended
 from tests.app.partitions.contended import Name
+from tests.known_seeds import known_first
 
 
 @dataclass
@@ -61,7 +62,7 @@ def go_off_duty(name: Name, deputy: Name) -> None:
 
 def claim_found(app):
     """Return the first violation. Most seeds find each bug, so the many others are only a margin."""
-    verdicts = (run_concurrently(app, seed, partitions=4) for seed in range(60))
+    verdicts = (run_concurrently(app, seed, partitions=4) for seed in known_first(range(60)))
     return next((each.claim for each in verdicts if isinstance(each, Violation)), "nothing was found")
 
 

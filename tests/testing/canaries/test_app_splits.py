@@ -8,6 +8,7 @@ from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Violation
 from tests.app.partitions import contended
+from tests.known_seeds import known_first
 
 BUGS = {
     "later writes are not copied": (ShareCopy, "before_write", lambda *_: ()),
@@ -20,5 +21,5 @@ BUGS = {
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_found(monkeypatch, bug):
     monkeypatch.setattr(*BUGS[bug])
-    verdicts = (run_concurrently(contended.app, seed, partitions=4, splits=True) for seed in range(12))
+    verdicts = (run_concurrently(contended.app, seed, partitions=4, splits=True) for seed in known_first(range(12)))
     assert any(isinstance(each, Violation) for each in verdicts)

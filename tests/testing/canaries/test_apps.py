@@ -8,10 +8,11 @@ from ropewalk.core.proposal import Proposal
 from ropewalk.runtime.partition.evaluator import Evaluator
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.app_journal import run_journal
+from tests.known_seeds import known_first
 
 
 def claim_found(seeds=20):
-    verdicts = map(run_journal, range(seeds))
+    verdicts = map(run_journal, known_first(range(seeds)))
     return next((each.claim for each in verdicts if isinstance(each, Violation)), "nothing was found")
 
 

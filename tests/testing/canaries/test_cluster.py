@@ -16,6 +16,7 @@ from ropewalk.testing.cluster import simulated_nodes
 from ropewalk.testing.cluster.simulated_nodes import run_nodes
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.transactions import TransfersOnNodes
+from tests.known_seeds import known_first
 from tests.runtime import test_replicas
 
 SEEDS = 20
@@ -24,7 +25,7 @@ FAULTS = ("kill", "stop", "cut", "clock", "lead")
 
 def claim_found(*, first: int = 0, seeds: int = SEEDS, faults: Sequence[str] = FAULTS, seconds: float = 2.0) -> str:
     """The first broken promise in so many clusters."""
-    for seed in range(first, first + seeds):
+    for seed in known_first(range(first, first + seeds)):
         transfers = TransfersOnNodes(1, coordinators=1)
         verdict = run_nodes(transfers.service, transfers, seed, nodes=3, seconds=seconds, kinds=faults)
         if isinstance(verdict, Violation):

@@ -19,13 +19,14 @@ from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads import locks_history
 from ropewalk.testing.workloads.locks import Coordination
 from ropewalk.testing.workloads.locks_history import COUNTER, LOCKS, SHARED_KEY, check_clients
+from tests.known_seeds import known_first
 
 SEEDS = 20
 
 
 def claim_found(*, seeds: int = SEEDS) -> str:
     """The first broken promise in so many simulations."""
-    for seed in range(seeds):
+    for seed in known_first(range(seeds)):
         verdict = run_single_partition(Coordination(), seed)
         if isinstance(verdict, Violation):
             return verdict.claim

@@ -7,6 +7,7 @@ from ropewalk.net.gossip.member import Gossip
 from ropewalk.net.gossip.membership import MemberList
 from ropewalk.testing.gossip.scenarios import run_gossip
 from ropewalk.testing.verdict import Violation
+from tests.known_seeds import known_first
 from tests.net.gossip import test_member
 
 SEEDS = 30
@@ -14,7 +15,7 @@ SEEDS = 30
 
 def claim_found() -> str:
     """The first broken promise in so many simulations."""
-    verdicts = (run_gossip(seed) for seed in range(SEEDS))
+    verdicts = (run_gossip(seed) for seed in known_first(range(SEEDS)))
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 

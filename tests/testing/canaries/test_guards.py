@@ -9,6 +9,7 @@ import pytest
 
 from ropewalk.systems.payments.ledger import oracle
 from ropewalk.systems.payments.ledger.oracle import Guard, State
+from tests.known_seeds import known_first
 from tests.systems.payments.ledger.scenarios import Scenario
 
 SEEDS, STEPS = 80, 60
@@ -16,7 +17,7 @@ SEEDS, STEPS = 80, 60
 
 def is_found() -> bool:
     """Whether the two differ in so many scenarios."""
-    for seed in range(SEEDS):
+    for seed in known_first(range(SEEDS)):
         scenario = Scenario(seed)
         try:
             for _ in range(STEPS):

@@ -14,13 +14,14 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads import message_bank
 from ropewalk.testing.workloads.message_bank import Branches
+from tests.known_seeds import known_first
 
 SEEDS = 12
 
 
 def claim_found(seeds: int = SEEDS) -> str:
     """The first broken promise in so many simulations."""
-    verdicts = (run_simulation(Branches(), seed) for seed in range(seeds))
+    verdicts = (run_simulation(Branches(), seed) for seed in known_first(range(seeds)))
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 

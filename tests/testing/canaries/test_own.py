@@ -4,6 +4,7 @@ import pytest
 
 from ropewalk.testing.simulation.user_service import run_own
 from ropewalk.testing.verdict import Violation
+from tests.known_seeds import known_first
 from tests.testing.canaries import mistaken
 
 SEEDS = 10
@@ -27,7 +28,7 @@ MISTAKES = {
 
 @pytest.mark.parametrize("name", MISTAKES)
 def test_a_mistake_is_found_and_told_with_a_short_story(name: str) -> None:
-    verdicts = (run_own(getattr(mistaken, name), seed) for seed in range(SEEDS))
+    verdicts = (run_own(getattr(mistaken, name), seed) for seed in known_first(range(SEEDS)))
     breach = next((verdict for verdict in verdicts if isinstance(verdict, Violation)), None)
     assert breach is not None
     assert MISTAKES[name] in breach.claim

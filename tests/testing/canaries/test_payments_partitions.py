@@ -18,13 +18,14 @@ from ropewalk.systems.payments.workloads.shards import Shards
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workload import PartitionedWorkload
+from tests.known_seeds import known_first
 
 SEEDS = 5
 
 
 def claim_found(workload: Callable[[], PartitionedWorkload] = Shards) -> str:
     """The first broken promise in so many simulations."""
-    verdicts = (run_simulation(workload(), seed) for seed in range(SEEDS))
+    verdicts = (run_simulation(workload(), seed) for seed in known_first(range(SEEDS)))
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 

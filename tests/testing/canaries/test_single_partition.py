@@ -30,13 +30,14 @@ from ropewalk.testing.checkers.history import Acknowledged, Broken, _check_ackno
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.keyed_bank import Move
+from tests.known_seeds import known_first
 
 SEEDS = 60
 
 
 def claim_found(name: str = "bank", *, first: int = 0, seeds: int = SEEDS) -> str:
     """The first broken promise in so many simulations."""
-    for seed in range(first, first + seeds):
+    for seed in known_first(range(first, first + seeds)):
         verdict = run_single_partition(WORKLOADS[name](seed), seed)
         if isinstance(verdict, Violation):
             return verdict.claim
@@ -45,7 +46,7 @@ def claim_found(name: str = "bank", *, first: int = 0, seeds: int = SEEDS) -> st
 
 def settlement_claim_found() -> str:
     """The same in simulations of ACH files."""
-    verdicts = (run_single_partition(Settlement(), seed) for seed in range(SEEDS))
+    verdicts = (run_single_partition(Settlement(), seed) for seed in known_first(range(SEEDS)))
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 

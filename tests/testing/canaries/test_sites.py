@@ -8,13 +8,14 @@ from ropewalk.replication.sites.signatures import Gathered
 from ropewalk.replication.sites.versions import with_version
 from ropewalk.testing.simulation.sites import run_sites
 from ropewalk.testing.verdict import Violation
+from tests.known_seeds import known_first
 
 SEEDS = 12
 
 
 def claim_found() -> str:
     """The first broken promise in so many simulations."""
-    verdicts = (run_sites(seed) for seed in range(SEEDS))
+    verdicts = (run_sites(seed) for seed in known_first(range(SEEDS)))
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 

@@ -13,6 +13,7 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.verdict import Violation
 from ropewalk.testing.workloads.subscribers import Points
 from tests.events import test_subscriptions as following
+from tests.known_seeds import known_first
 
 parcels_of, take_in = subscriptions._parcels, Mailbox.take_in
 
@@ -58,12 +59,12 @@ def test_a_planted_bug_is_found(
 
 def claim_found(seeds: int = 12) -> str:
     """The first broken promise in so many simulations with subscribers."""
-    verdicts = (run_simulation(Points(), seed) for seed in range(seeds))
+    verdicts = (run_simulation(Points(), seed) for seed in known_first(range(seeds)))
     return next((verdict.claim for verdict in verdicts if isinstance(verdict, Violation)), "nothing was found")
 
 
 def test_without_a_bug_nothing_is_found_in_simulations() -> None:
-    # Ten such simulations are run by tests/testing/simulation/test_multi_partition.py.
+    # More such simulations are run by tests/testing/simulation/test_multi_partition.py.
     assert claim_found(seeds=2) == "nothing was found"
 
 

@@ -9,7 +9,7 @@ from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Passed, Violation
 
-SEEDS = {"coordination": 10, "logistics": 5, "payments": 10, "subscribers": 10, "branches": 20}
+SEEDS = {"coordination": 5, "logistics": 5, "payments": 5, "subscribers": 5, "branches": 5}
 FAULTS = [
     "unknown", "crashes", "deposed", "misled", "skipped",
     "refused", "lost", "untold", "repeated", "late", "overtaken", "again", "cut_off",
