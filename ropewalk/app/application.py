@@ -38,14 +38,14 @@ from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
-from ropewalk.app.rows.sql_constraints import add_implied_indexes, warn_of_sql_constraints
+from ropewalk.app.rows.sql_constraints import warn_of_sql_constraints
 from ropewalk.app.serving.lifespan import Opening, fewer_collections
 from ropewalk.app.store.keys import field_names
 from ropewalk.app.store.read_sets import note_clock
 from ropewalk.app.testing import AppTest
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import cancel_in
-from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints, update_implied_references
+from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints
 from ropewalk.app.transactions.tables import Table, check_fields
 from ropewalk.app.transactions.transaction import current
 from ropewalk.app.workflows import Workflow
@@ -114,6 +114,8 @@ class App:
     `dropped` names tables and functions that are gone, and whose stored rows and enqueued runs may be deleted.
     `webhooks` adds routes under /webhooks, which send what `publish` publishes. `events_kept` keeps events on disk.
     Raise `schema_version` to return on purpose to tables that were deployed before.
+    `compat="0.4"` switches off the rules that release 0.5.0 added to unchanged programs, and "0.5" switches them on.
+    By default they are off only for data that comes straight from 0.4.0.
     """
 
     def __init__(
@@ -125,11 +127,12 @@ class App:
         webhooks: bool = False,
         events_kept: EventsKept | None = None,
         schema_version: int = 1,
+        compat: Literal["0.4", "0.5"] | None = None,
     ) -> None:
         if type(schema_version) is not int or not 0 < schema_version < 2**63:
             raise AppUsageError("`schema_version` is a whole number, from 1.")
         self.name, self.partitions = name, partitions
-        self.code = Registry(_names(dropped), schema_version)
+        self.code = Registry(_names(dropped), schema_version, compat=compat)
         self._has_webhooks = webhooks
         self._bare = Service(name, self._machine, partitions=partitions, events_kept=events_kept)
         self._backend: Backend | None = None
@@ -153,6 +156,7 @@ class App:
         name: str | None = None,
         partition_by: str | None = None,
         private: Collection[str] = (),
+        derived: Collection[str] | None = None,
         renamed: Mapping[str, str] | None = None,
         dropped: Collection[str] = (),
         upgrade: Callable[[dict[str, Any]], dict[str, Any]] | None = None,
@@ -170,6 +174,10 @@ class App:
         the fields in `private`. `history` keeps each replaced version of a row for that long: see `Table.history`.
         A stored history goes on without the option, and `timedelta(0)` deletes it. Every partition has all rows
         of a `replicated` table: reads are local, and a write is atomic in all.
+
+        `derived` lists the fields that the class's hooks keep up to date, and may be empty. Hooks then run once on a
+        copy of each changed row, and may refuse the change. Only what they assign to these fields is stored.
+        `__init__` runs only when you call it.
 
         `references={"customer": customers}` refuses a row whose customer doesn't exist, and the deletion of a
         customer that has rows. With `on_delete={"customer": "cascade"}`, those rows are deleted too, and with
@@ -189,7 +197,10 @@ class App:
         name, fields = name or row_type.__name__, _names(key)
         if key == "id" and "id" not in (field_names(row_type) or ()):
             raise AppUsageError(f'{row_type.__name__} has no field `id`. Name its key, as in `key="isbn"`.')
-        check_fields(row_type, [*(fields or [""]), *_names(private)])
+        if derived is not None and not isinstance(derived, Collection):
+            raise AppUsageError('`derived` is a list of fields, as in derived=["total"], or derived=[] for none.')
+        listed = None if derived is None else sorted(_names(derived), key=str)
+        check_fields(row_type, [*(fields or [""]), *_names(private), *(listed or ())])
         renames = stored_renames(row_type, renamed or {}, _names(dropped))
         self._check_name(name, self.code.tables, "table")
         if partition_by not in (None, fields[0]):
@@ -208,7 +219,7 @@ class App:
         if config is not None and config.array_like:
             raise AppUsageError("A row's fields are stored by name. Remove `array_like`.")
         try:
-            codec = RowCodec(row_type, key=(key,) if isinstance(key, str) else key)
+            codec = RowCodec(row_type, key=(key,) if isinstance(key, str) else key, derived=listed)
         except TypeError as error:
             raise AppUsageError(f"{row_type.__name__} can't be stored: {error}.") from error
         definition = TableDefinition(
@@ -223,9 +234,8 @@ class App:
         if follows is not None:
             follow(definition, follows, self.code.tables.values())
         add_constraints(definition, self.code.tables.values(), references or {}, on_delete or {}, expires)
-        add_implied_indexes(definition)
         self.code.tables[name] = definition
-        update_implied_references(self.code.tables.values())
+        self.code.compat.apply_to([definition])
         return Table(definition)
 
     @overload

@@ -36,6 +36,8 @@ class Deployment:
         self._placement: tuple[Tables, Placement] | None = None
         self._accepted: Schema | None = None
         """The stored schema that this code was last checked against."""
+        self._is_from_04: bool | None = None
+        self._switches = 0
 
     def note_schema(self) -> None:
         """Take note of a new stored schema."""
@@ -72,7 +74,8 @@ class Deployment:
     def layout(self) -> tuple[Schema, Tables]:
         """Return the schema that the code needs, and its tables under that."""
         state = self._state
-        if self._needed is None:
+        if self._needed is None or self._switches != self.code.compat.switches:
+            self._switches = self.code.compat.switches
             needed = needed_schema(state.schema, self.code, state.store, state.place)
             self._needed = state.schema if needed == state.schema else needed, tables_under(needed, self.code)
         return self._needed
@@ -80,6 +83,9 @@ class Deployment:
     def check_code(self, *, is_starting: bool) -> None:
         """Check that this code can work on the stored schema: see `core.proposal.Evaluating`."""
         state = self._state
+        if self._is_from_04 is not state.is_from_04 and not state.topology.is_dormant:
+            self._is_from_04 = state.is_from_04
+            self.code.compat.note_data(state.place.partition, is_from_04=state.is_from_04)
         if self.only_shows or state.schema is self._accepted:
             return
         if state.topology.is_dormant:

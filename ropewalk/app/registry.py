@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.calls.renamed_fields import Renames
+from ropewalk.app.compatibility import Compatibility
 from ropewalk.app.frameworks.job_hooks import JobHooks
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
 from ropewalk.app.refused_jobs import RefusedJobs
@@ -38,10 +39,11 @@ _RUN_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 class Registry:
     """An app's definitions by name. `dropped` names the tables and functions whose stored data may be deleted."""
 
-    def __init__(self, dropped: Collection[str] = (), version_number: int = 1) -> None:
+    def __init__(self, dropped: Collection[str] = (), version_number: int = 1, compat: str | None = None) -> None:
         self._version_number = version_number
         self._versions: dict[int, SchemaVersion] = {}
         self.tables: dict[str, TableDefinition] = {}
+        self.compat = Compatibility(self.tables, compat)
         self.commands: dict[str, Command[Any, Any]] = {}
         self.queries: dict[str, Query[Any, Any]] = {}
         self.jobs: dict[str, Job[Any, Any]] = {}
@@ -140,7 +142,9 @@ class Registry:
                 for name, each in self.tables.items()
             }
             rules = behavior_of([each.function for each in self.functions.values()], with_mutable=False).checksum
-            id_ = _checksum([structure, changes, sorted(self.dropped), self._version_number])
+            # With a new declaration, code is not an earlier version, even if it has the indexes of one.
+            compat = filter(None, [self.compat.declared])
+            id_ = _checksum([structure, changes, sorted(self.dropped), self._version_number, *compat])
             self._versions[size] = SchemaVersion(id_, _checksum(structure), self._version_number, [rules])
         return self._versions[size]
 

@@ -16,6 +16,7 @@ from ropewalk.app.messages import Results
 from ropewalk.app.resharding.resharder import Resharder
 from ropewalk.app.store.read_snapshots import ReadSnapshots
 from ropewalk.app.store.schema import (
+    COMPAT,
     QUEUE,
     QUEUE_END,
     SCHEMA,
@@ -51,6 +52,9 @@ class OwnResults(msgspec.Struct, frozen=True):
     errors: Mapping[Failure, BaseException]
 
 
+_VERSION_OF_04: Final = 3
+_VERSION_OF_05: Final = 4
+
 _RESULTS: Final = msgspec.msgpack.Decoder(Results)
 _NO_RESULTS: Final = OwnResults(b"", Results([], [], [], [], [], [], [], b""), {})
 
@@ -58,12 +62,14 @@ _NO_RESULTS: Final = OwnResults(b"", Results([], [], [], [], [], [], [], b""), {
 class AppState(StoreMachine):
     """A partition's store, stored `schema` and splits: see `core.proposal.ResultStore`. It runs no app code."""
 
-    version: Final = 4
+    version: Final = 5
     """Version 2 stores rows without serializers, and checksums of canonical calls. Older nodes misread both.
 
     Version 3 keeps the history of rows. An older leader would change rows without it, and never purge it.
 
     Version 4 keeps the seeds of inbox entries, and can hold timers.
+
+    Version 5 marks data that comes straight from release 0.4.0.
     """
 
     expires_versions = True
@@ -72,6 +78,7 @@ class AppState(StoreMachine):
     def __init__(self, store: OrderedStore, place: PartitionId) -> None:
         self.name, self.store, self.place = place.service, store, place
         self.schema = Schema()
+        self.version_applied, self._has_compat = 0, False
         self.histories: list[VersionStore] = []
         self._work_due_ns: int | None = None
         self.mailbox, self.feed, self.resharder = Mailbox(), Feed(), Resharder(store, place)
@@ -103,6 +110,10 @@ class AppState(StoreMachine):
         if own is _NO_RESULTS:
             self.discard_waiters()
         self.time_ns = batch.time_ns
+        if self.version_applied == _VERSION_OF_04 and batch.version > _VERSION_OF_05:
+            # In the very record that replaces the evidence, whichever tool writes that.
+            self.store.put(COMPAT, b"0.4")
+            self._has_compat = True
         self._write(batch, results)
         received = [self._receive(batch, index, message) for index, message in enumerate(batch.messages)]
         copies, split_due_ns = self._reshard(batch, results)
@@ -206,6 +217,7 @@ class AppState(StoreMachine):
 
     def _read_schema(self) -> None:
         self.schema = decode_schema(None if self.topology.is_dormant else self.store.get(SCHEMA))
+        self._has_compat = self.store.get(COMPAT) is not None
         self.held_ns = held_since_ns(self.store)
         self._work_due_ns, self.resharder.schema = self.schema.work_due_ns, self.schema
         tables = self.schema.tables.values() if self.expires_versions else ()
@@ -249,6 +261,11 @@ class AppState(StoreMachine):
         due = (queue.due_ns_of(key) for key, row in rows if not is_tombstone(queue.ENQUEUED.decode(row).call))
         times_ns = next(due, None), self._work_due_ns, *(each.expiry_ns(self.store) for each in self.histories)
         return min((each for each in times_ns if each is not None), default=None)
+
+    @property
+    def is_from_04(self) -> bool:
+        """True if release 0.4.0 has written to this data, and 0.5.0 has not."""
+        return self._has_compat or self.version_applied == _VERSION_OF_04
 
     @property
     def has_waiters(self) -> bool:

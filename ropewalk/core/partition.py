@@ -236,8 +236,14 @@ class Partition:
             self._new_terms += 1
         else:
             self._new_terms = 0
-        self._version_applied = max(self._version_applied, stored.record.machine_version)
+        if stored.record.machine_version > self._version_applied:
+            self._set_version(stored.record.machine_version)
         return replies
+
+    def _set_version(self, version: int) -> None:
+        self._version_applied = version
+        if isinstance(self.machine, ResultStore):
+            self.machine.version_applied = version
 
     def followed_by(self, position: Position) -> int:
         """Return how many admitted records were sent after the one at `position` was acknowledged."""
@@ -349,7 +355,8 @@ class Partition:
         self._is_half_applied = False
         self.head = self.applied = saved.head
         self.read_through = saved.head.position
-        self.term, self._version_applied = saved.term, saved.version
+        self.term = saved.term
+        self._set_version(saved.version)
         self._term_applied, self._settings, self._confirmed = saved.term, saved.settings, deque()
         self._shape_admitted = self._shape_applied = saved.shape
         self._programs, self._rules, self.leader = list(saved.programs), saved.rules, saved.leader

@@ -161,6 +161,8 @@ class ResultStore(Protocol):
     """The partition's stored replies, which a split copies. The partition sets it."""
     feed: Feed
     """The partition's events, for reading. The partition sets it."""
+    version_applied: int
+    """The highest machine version of the records that have been applied. The partition sets it."""
 
 
 @runtime_checkable

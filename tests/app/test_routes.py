@@ -1,13 +1,13 @@
 """An app's commands and queries over HTTP."""
 
 import asyncio
-from contextlib import nullcontext
 
 import msgspec
 import pytest
 from pydantic import AliasChoices, BaseModel, Field
 
 from ropewalk import Refuse
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.http.application import Edge, document_of
 from tests import patient_httpx as httpx
 from tests.app.bank import KINDS, bank, row_type
@@ -68,24 +68,42 @@ def test_the_document_has_the_schemas_of_arguments_and_results(kind):
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.parametrize(
-    ("given", "is_refused"),
+    ("given", "is_logged"),
     [
         *(({name: 5}, True) for name in ("ammount", "AMOUNT", "maonut")),
         *((given, False) for given in ({"amount": 5, "ammount": 6}, {"comment": "new"}, {})),
     ],
 )
-def test_a_misspelt_field_is_refused_if_the_real_one_would_get_its_default(kind, given, is_refused):
+def test_a_misspelt_field_is_logged_once_if_the_real_one_gets_its_default(kind, given, is_logged, caplog):
+    warn_once.cache_clear()
     app, refund_type = bank(kind).app, row_type(kind, "Refund", order=int, amount=(int, 100))
 
     @app.command
     def refund(refunds: dict[str, list[refund_type | None]]) -> None: ...
 
     body = msgspec.json.encode({"refunds": {"ammount": [None, {"order": 1, **given}]}})
-    with pytest.raises(Refuse, match="Did you mean `amount`") if is_refused else nullcontext():
-        assert refund.call_from(body).name == "refund"
+    assert [refund.call_from(body).name for _ in range(2)] == ["refund"] * 2
+    assert caplog.text.count("Did you mean `amount`") == is_logged
 
 
-def test_a_similar_field_that_a_model_reads_is_not_refused():
+@pytest.mark.parametrize("forbids", [True, False])
+@pytest.mark.parametrize("base", [BaseModel, msgspec.Struct])
+def test_a_class_that_forbids_unknown_fields_refuses_with_a_suggestion(base, forbids):
+    options = {"extra": "forbid"} if base is BaseModel else {"forbid_unknown_fields": True}
+
+    class Refund(base, **options if forbids else {}):
+        order: int
+        amount: int = 100
+
+    @bank().app.command
+    def refund(refund: Refund) -> None: ...
+
+    with pytest.raises(Refuse, match="invalid_argument") as refused:
+        refund.call_from(b'{"refund": {"ammount": 5, "order": %b}}' % (b"1" if forbids else b"[]"))
+    assert ("Did you mean `amount`" in refused.value.detail) == forbids
+
+
+def test_a_similar_field_that_a_model_reads_is_not_logged(caplog):
     class Refund(BaseModel, extra="allow"):
         amount: int = 100
         unit_price: int = Field(0, validation_alias=AliasChoices("unit_price", "unitPrice"))
@@ -94,3 +112,4 @@ def test_a_similar_field_that_a_model_reads_is_not_refused():
     def refund(refund: Refund) -> None: ...
 
     assert refund.call_from(b'{"refund": {"amounts": [1], "unitPrice": 2}}').name == "refund"
+    assert not caplog.text

@@ -401,7 +401,8 @@ def test_a_counter_is_also_refused_in_a_constructor_and_in_text():
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_change_that_a_hook_undoes_is_refused_but_not_one_that_it_normalizes(kind):
+def test_a_change_is_refused_if_a_hook_undoes_all_of_it_and_logged_if_a_part(kind, caplog):
+    warn_once.cache_clear()
     clock = count()
 
     def hook(row):
@@ -414,11 +415,28 @@ def test_a_change_that_a_hook_undoes_is_refused_but_not_one_that_it_normalizes(k
         for name, value in ("balance", 5), ("notes", ["a"]):
             with pytest.raises(Refuse, match=f"overwrites `{name}`"):
                 do(**{name: value})
-            with pytest.raises(Refuse, match=f"overwrites `{name}`"):
-                do(code="b", **{name: value})
+            for code in "bc":
+                do(code=code, **{name: value})
+            assert (read().code, caplog.text.count(f"overwrites `{name}`")) == ("c", 1)
         do(code="A")
         do(updated=-1)
         assert (read().code, read().updated > 0) == ("a", True)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_an_undone_change_of_a_nested_object_is_refused_only_if_the_row_has_no_other(kind):
+    fee = class_of(kind, "Fee", {"cents": int}, lambda row: setattr(row, "cents", 0))
+    order = class_of(kind, "Order", {"id": int, "units": int, "fee": fee})
+    with table_of(order) as (table, do, read):
+
+        def price(units):
+            table[1].units, table[1].fee.cents = units, 5
+
+        do(lambda: table.add(order(id=1, units=1, fee=fee(cents=0))))
+        with pytest.raises(Refuse, match="overwrites `cents`"):
+            do(lambda: price(1))
+        do(lambda: price(2))
+        assert (read().units, read().fee.cents) == (2, 0)
 
 
 class Comment(msgspec.Struct, frozen=True):

@@ -96,10 +96,10 @@ def typed(value):
 
 
 @contextmanager
-def table_of(row_type):
+def table_of(row_type, **options):
     """Yield a table, a function that runs code in a command, and one that reads row 1 after a crash."""
     app, work = App("rows"), []
-    table = app.table(row_type)
+    table = app.table(row_type, **options)
 
     @app.command
     def run() -> None:

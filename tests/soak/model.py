@@ -3,7 +3,7 @@
 from collections import Counter
 from itertools import count
 
-from tests.soak.untidy import KEPT_EVERY, LARGE, SAMPLED_EVERY, Books, Operation
+from tests.soak.untidy import FEE, KEPT_EVERY, LARGE, SAMPLED_EVERY, Books, Operation
 
 WEIGHTS = {"sound": 200, "refuse": 60, "raise": 30, "exit": 5, "large": 15, "oversized": 5, "endless": 2, "slow": 1}
 WEIGHTS["dangling"] = 5
@@ -55,7 +55,7 @@ def held_of(done):
 
 
 def books_of(done):
-    books = Books(Counter(), {}, {}, Counter())
+    books = Books(Counter(), {}, {}, Counter(), {})
     for each in done:
         if each.route == "workflow":
             # A run that raises is stuck, and nothing is undone.
@@ -63,6 +63,8 @@ def books_of(done):
     for each in posted_of(done):
         books.balances[each.account] += each.cents
         books.postings[each.id] = 1, 1 if each.route == "job" else outcome_of(each)
+        total, version, _ = books.statements.get(each.account, (0, 1, FEE))
+        books.statements[each.account] = total + each.cents, version + 1, FEE
         if each.id % SAMPLED_EVERY == 0:
             books.sampled[each.account] += each.cents
     return books

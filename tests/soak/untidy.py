@@ -26,6 +26,7 @@ LARGE = 60_000
 SLOW_S = 1.5
 SAMPLED_EVERY = 5
 KEPT_EVERY = 3
+FEE = 30
 
 
 class Operation(BaseModel):
@@ -68,6 +69,20 @@ class Sample:
 
     id: int
     cents: int = 0
+
+
+@dataclass
+class Statement:
+    """A row whose hook sums, counts and adds a fee. The fee is not derived, so it is due once."""
+
+    id: int
+    amounts: list[int]
+    total: int = 0
+    version: int = 0
+    fee: int = 0
+
+    def __post_init__(self):
+        self.total, self.version, self.fee = sum(self.amounts), self.version + 1, self.fee + FEE
 
 
 @dataclass
@@ -123,6 +138,7 @@ class Books:
     postings: dict[int, tuple[int, int]]
     charged: dict[int, int]
     sampled: dict[int, int]
+    statements: dict[int, tuple[int, int, int]]
 
 
 accounts = app.table(Account, history=timedelta(days=1))
@@ -134,6 +150,7 @@ coupons = app.table(Coupon, references={"campaign": campaigns}, on_delete={"camp
 by_digit = labels.index(each="digits")
 trails, audit_trails = (each.table(Trail, key=("account", "stage")) for each in (app, audit))
 samples = app.table(Sample, replicated=True)
+statements = app.table(Statement, derived=["total", "version"])
 by_account, by_receipt = postings.index("account"), postings.unique("receipt")
 if os.environ.get("UNTIDY_RELEASE") == "1":
     charges.unique("operation", "cents")
@@ -166,6 +183,7 @@ def post(operation: Operation) -> str:
     account.cents += operation.cents
     posting = postings.get(operation.id) or postings.add(Posting(operation.id, operation.account, 0, ""))
     posting.times += 1
+    (statements.get(account.id) or statements.add(Statement(account.id, []))).amounts.append(operation.cents)
     if operation.id % SAMPLED_EVERY == 0:
         (samples.get(account.id) or samples.add(Sample(account.id))).cents += operation.cents
     app.publish("posted", str(account.id), operation.id)
@@ -319,6 +337,7 @@ def books() -> Books:
         {each.id: (each.times, len(each.note)) for each in by_account.find()},
         charged,
         {each.id: each.cents for each in samples},
+        {each.id: (each.total, each.version, each.fee) for each in statements},
     )
 
 

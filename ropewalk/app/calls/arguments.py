@@ -31,6 +31,7 @@ from ropewalk.app.errors import AppUsageError, Refuse
 from ropewalk.app.limits import NESTING_MAX
 from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows, marks_of
 from ropewalk.app.rows.stored import is_stored_row
@@ -51,6 +52,9 @@ _LONG_NUMBER: Final = re.compile(rb"[:,[]\s*-?[\d.]{17}")
 
 _MISSPELLINGS_MAX: Final = 4
 """Each suspect costs a validation of the whole object."""
+
+_SUSPECTS_MAX: Final = 32
+"""Callers choose the names, so a function logs no more than about this many."""
 
 _AGING_ERRORS: Final = ("value_error", "assertion_error", "date_future", "datetime_future")
 
@@ -122,17 +126,43 @@ class Arguments:
         """True if a class among the arguments has a default, which a misspelt field would get."""
         return self._has_classes and any(node.defaults for node in self.layout[ROOT + 1 :])
 
-    def check_spelling(self, json: bytes) -> None:
-        """Raise Refuse if a valid object has an ignored field whose name resembles that of an omitted one."""
+    def warn_of_misspellings(self, json: bytes) -> None:
+        """Log each ignored field of a valid object whose name resembles that of an omitted one, once."""
+        if len(self._suspects) >= _SUSPECTS_MAX:
+            return
         whole = decode_exactly(json := self._current(json))
-        for members, name, nearest in islice(misspelt_fields(whole, self.layout), _MISSPELLINGS_MAX):
+        for members, name, nearest in islice(misspelt_fields(whole, self.layout, self._suspects), _MISSPELLINGS_MAX):
+            self._suspects.add(name)
             # An alias or a validator may read it.
-            value, is_ignored = members.pop(name), False
-            with suppress(Refuse):
-                is_ignored = same(self.decode(to_json(whole)), self.decode(json))
-            if is_ignored:
-                raise self._invalid(f"The field `{name}` is unknown. Did you mean `{nearest}`?")
+            value = members.pop(name)
+            with suppress(Exception):
+                if same(self.decode(to_json(whole)), self.decode(json)):
+                    warn_once(
+                        f"{self._function_name} ignores the unknown field {name!r}. Did you mean `{nearest}`? To "
+                        'refuse such calls, use extra="forbid" or forbid_unknown_fields=True.'
+                    )
             members[name] = value
+
+    def with_suggestion(self, refusal: Refuse, json: bytes) -> Refuse:
+        """Return the refusal of a caller's JSON, with the nearest name if an unknown field is among its causes."""
+        with suppress(Exception):
+            whole = decode_exactly(self._current(json))
+            for members, name, nearest in islice(misspelt_fields(whole, self.layout), _MISSPELLINGS_MAX):
+                value, detail = members.pop(name), ""
+                try:
+                    self.accept(to_json(whole), is_stored=False)
+                except Refuse as other:
+                    detail = other.detail
+                if detail != refusal.detail:
+                    suggestion = f"The field `{name}` is unknown. Did you mean `{nearest}`?"
+                    return Refuse(refusal.code, f"{refusal.detail} {suggestion}", refusal.status)
+                members[name] = value
+        return refusal
+
+    @cached_property
+    def _suspects(self) -> set[str]:
+        """The unknown names that `warn_of_misspellings` has examined."""
+        return set()
 
     @staticmethod
     def is_canonical(json: bytes) -> bool:
@@ -212,7 +242,7 @@ class Arguments:
         for name, value in arguments.items():
             codec = self._codecs[name]
             try:
-                json, stored = _encoded(codec, value, may_have_aged=is_stored)
+                json, stored = _encoded(codec, value, self._code, may_have_aged=is_stored)
                 if stored:
                     exact[name], validated[name] = codec.exact.load_exact(stored), Raw(stored) if json else _IN_PLACE
             except INVALID as error:
@@ -403,10 +433,20 @@ class Arguments:
         return Refuse("invalid_argument", f"{self._function_name}: {detail}", 422)
 
 
-def _encoded(codec: Codec, value: Any, *, may_have_aged: bool) -> tuple[bytes, bytes]:
+def _encoded(codec: Codec, value: Any, code: AppTables, *, may_have_aged: bool) -> tuple[bytes, bytes]:
     """Return a value as an HTTP caller would send it, and as a row if that is more exact. Either may be empty."""
     if codec.is_plain and not codec.is_ambiguous:
         return _sent(codec, value), b""
+    tables = [each.codec for each in code.tables.values()]
+    declared = tuple(cls for cls in codec.classes for each in tables if each.declares_hooks_of(cls))
+    has_declared = declared and any(
+        isinstance(each, declared) and _validates_itself(each) for each in all_rows(value)
+    )
+    if has_declared and not _survives_validation(codec, value) and codec.fits_exactly(value):
+        # The receiver's validation would keep all that hooks and `__init__` assign.
+        value = codec.exact.validated_copy(value, tables=tables)
+        if not _survives_validation(codec, value):
+            return b"", codec.exact.dump(value)
     try:
         json = _sent(codec, value) if codec.is_plain else _faithful(codec, value, may_have_aged=may_have_aged)
         if json is not None:
@@ -414,7 +454,7 @@ def _encoded(codec: Codec, value: Any, *, may_have_aged: bool) -> tuple[bytes, b
                 return json, b""
             if _arrives(loaded := codec.load(json), value) or not codec.fits_exactly(value):
                 return json, b""
-            value = codec.exact.validated_copy(value)
+            value = codec.exact.validated_copy(value, tables=tables)
             return b"" if codec.has_zoned_time(value) else json, b"" if _arrives(loaded, value) else codec.exact.dump(
                 value
             )
@@ -425,7 +465,7 @@ def _encoded(codec: Codec, value: Any, *, may_have_aged: bool) -> tuple[bytes, b
         if may_have_aged and codec.may_age and not any(marks_of(each).bypassed for each in all_rows(value)):
             check_limits(value)
             return b"", codec.exact.dump(value)
-    return b"", codec.exact.dump(codec.exact.validated_copy(value))
+    return b"", codec.exact.dump(codec.exact.validated_copy(value, tables=tables))
 
 
 def _arrives(loaded: Any, value: Any) -> bool:
@@ -452,6 +492,14 @@ def _is_derived(model: Any, name: str) -> bool:
 
 def _sent(codec: Codec, value: Any) -> bytes:
     return _without_unset(codec.dump(value), value) if codec.has_models else codec.dump(value)
+
+
+def _survives_validation(codec: Codec, value: Any) -> bool:
+    for dump in codec.dump, codec.dump_plain:
+        with suppress(*INVALID):
+            if same(codec.load(dump(value)), value):
+                return True
+    return False
 
 
 def _faithful(codec: Codec, value: Any, *, may_have_aged: bool) -> bytes | None:

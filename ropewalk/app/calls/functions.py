@@ -362,11 +362,15 @@ class Function(Generic[P, R]):
 
     def call_from(self, json: bytes) -> Call:
         """Return the call for a caller's JSON object of arguments. Raises as `arguments_in` does."""
-        canonical, values = self.arguments.parse_usual(json) or self.arguments.accept(
-            json, is_stored=self.may_be_async
-        )
-        if self.arguments.may_be_misspelt:
-            self.arguments.check_spelling(json)
+        arguments = self.arguments
+        try:
+            canonical, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=self.may_be_async)
+        except Refuse as refusal:
+            if not arguments.may_be_misspelt:
+                raise
+            raise arguments.with_suggestion(refusal, json) from refusal.__cause__
+        if arguments.may_be_misspelt:
+            arguments.warn_of_misspellings(json)
         return self._call_with(canonical, values)
 
     def stored_call(self, json: bytes) -> Call:

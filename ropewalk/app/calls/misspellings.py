@@ -1,11 +1,11 @@
 """Unknown fields in a caller's arguments whose names resemble those of omitted fields.
 
-Other unknown fields are ignored, so that a newer caller can send them.
+A similar name only gives a warning or a suggestion. The class decides whether unknown fields are refused.
 
 Checked by: tests/app/test_routes.py
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from difflib import get_close_matches
 from typing import Any, Final
 
@@ -17,8 +17,10 @@ _COMPARISONS_MAX: Final = 64
 """Comparing names is slow, so a call pays for no more than these."""
 
 
-def misspelt_fields(data: Any, layout: Layout) -> Iterator[tuple[dict[str, Any], str, str]]:
-    """Yield the object and the name of each different suspect, and the name of the field that it resembles."""
+def misspelt_fields(
+    data: Any, layout: Layout, known: Container[str] = ()
+) -> Iterator[tuple[dict[str, Any], str, str]]:
+    """Yield the object and the name of each suspect that is not `known`, and the field that it resembles."""
     pending, compared = [(data, layout[ROOT])], set[tuple[str, tuple[str, ...]]]()
     while pending:
         data, node = pending.pop()
@@ -31,7 +33,7 @@ def misspelt_fields(data: Any, layout: Layout) -> Iterator[tuple[dict[str, Any],
                     pending.append((data[given], layout[inner]))
                 elif name not in node.fields and len(name) <= _NAME_CHARS_MAX and len(compared) < _COMPARISONS_MAX:
                     omitted = tuple([each for each in node.defaults if each not in names])
-                    if omitted and (name, omitted) not in compared:
+                    if omitted and given not in known and (name, omitted) not in compared:
                         compared.add((name, omitted))
                         yield from ((data, given, each) for each in _resembling(name, omitted))
 

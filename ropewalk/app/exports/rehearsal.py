@@ -36,6 +36,7 @@ class Rehearsal(msgspec.Struct, frozen=True):
 
 def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     """Try code on a copy, which it changes."""
+    code.compat.note_data(0, is_from_04=copy.machines[0].is_from_04)
     refusals = [
         each
         for machine in copy.machines

@@ -19,6 +19,7 @@ from ropewalk.app.locking.lock_messages import PART_BYTES
 from ropewalk.app.resharding.shares import ShareRule, Shares
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import (
+    COMPAT,
     COUNTS,
     LINK_GATE,
     NO_ROUTES,
@@ -105,7 +106,7 @@ class ShareCopy(msgspec.Struct, array_like=True):
         if shares.before.partitions == 1:
             store.put(ROUTES, NO_ROUTES)
         counts = [COUNTS + prefix for prefix, rule in shares.rules.items() if rule is ShareRule.REPLICATED]
-        common_keys = SCHEMA, ORIGIN, ROUTES, TIMER_HOLD, LINK_GATE, *counts
+        common_keys = SCHEMA, ORIGIN, COMPAT, ROUTES, TIMER_HOLD, LINK_GATE, *counts
         common = [(key, value) for key in common_keys if (value := store.get(key))]
         for prefix, moved in self.moved.items():
             store.put(COUNTS + prefix, b"%d" % (int(store.get(COUNTS + prefix) or 0) - sum(moved.values())))

@@ -8,7 +8,7 @@ Checked by: tests/app/test_row_types.py
 """
 
 import re
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import make_dataclass
 from functools import cached_property, partial
@@ -19,6 +19,7 @@ import msgspec
 from ropewalk.app.limits import DECIMAL_EXPONENT_MAX, NESTING_MAX
 from ropewalk.app.rows.classes import adapter_of, is_pydantic, needs_pydantic
 from ropewalk.app.rows.encodings import IS_STORING, EncodingError, is_encoded
+from ropewalk.app.rows.field_validators import converted
 from ropewalk.app.rows.forms import (
     TAG,
     ArrayForm,
@@ -34,10 +35,14 @@ from ropewalk.app.rows.forms import (
     untagged,
     without_tags,
 )
+from ropewalk.app.rows.hooks import DeclaredHooks
+from ropewalk.app.rows.inference.hooks import ArgumentHooks, Inference, InferredHooks
 from ropewalk.app.rows.origins import (
     TRACKED,
     Origin,
     Origins,
+    Seen,
+    Values,
     all_rows,
     copied,
     mark,
@@ -48,8 +53,9 @@ from ropewalk.app.rows.origins import (
 )
 from ropewalk.app.rows.prepared import checking_encoder_of, encoder_of, is_scalar
 from ropewalk.app.rows.records import IS_LEGACY, NEW_MEMBERS, Forms, RecordForm, UnionForm, by_path, reads
+from ropewalk.app.rows.rules import Rules
 from ropewalk.app.rows.sql_checks import checks_of
-from ropewalk.app.rows.validation import converted, validate
+from ropewalk.app.rows.validation import HookRule, validate
 
 MARK: Final = b" "
 
@@ -65,14 +71,24 @@ _encode: Final = msgspec.json.Encoder().encode
 class RowCodec:
     """The stored form of a type. Raises TypeError, with the reason, if its values can't be stored.
 
-    With `keeps_unset`, Pydantic models keep their `model_fields_set`. A table's codec has its `key` fields.
+    With `keeps_unset`, Pydantic models keep their `model_fields_set`. A table's codec has its `key` fields, and
+    its `derived` ones if it declares them.
     """
 
-    def __init__(self, type_: Any, *, keeps_unset: bool = False, key: Collection[str] = ()) -> None:
-        self.type = type_
+    def __init__(
+        self,
+        type_: Any,
+        *,
+        keeps_unset: bool = False,
+        key: Collection[str] = (),
+        derived: Sequence[str] | None = None,
+    ) -> None:
+        self.type, self.derived = type_, derived
+        self._hooks = Inference() if derived is None else DeclaredHooks(derived)
         self.sql_checks = checks_of(type_) if key else []
         self._adapter = adapter_of(type_) if needs_pydantic(type_) else None
         self._forms = Forms(keeps_unset=keeps_unset, table=type_, key=key)
+        self._forms.construct = self._construct
         self._form = self._forms.of(type_, self._adapter is not None)
         self._parse: Callable[[bytes], Any] | None = None
         if isinstance(self._form, RecordForm) and all(each.is_simple for each in self._form.reachable(set())):
@@ -168,6 +184,8 @@ class RowCodec:
             if (origin := origins.get(id(row))) is not None:
                 # The transaction keeps the row itself, and counts references to it.
                 origins[id(row)] = Origin(None, *origin[1:])
+            elif is_valid and self.row_functions:
+                origins["json", id(row)] = Origin(None, {"": json}, True)
 
     def remember_edit(self, row: Any, before: Any, fields: Mapping[str, Any], origins: Origins) -> None:
         """Note a row that was decoded from edited `fields`, as if a command had assigned the differences."""
@@ -177,6 +195,7 @@ class RowCodec:
             # `decode` has already validated values of another type, though without the hooks.
             if name in form.rules.custom and key in fields and not reads(form.fields[name], fields[key]):
                 origins[id(row)].values[name] = getattr(row, name)
+                origins[id(row)] = origins[id(row)]._replace(validated={*origins[id(row)].validated, name})
                 form.rules.run(copied(form.row_class.values(row)), {})
 
     def validated(self, row: Any, json: bytes, origins: Origins) -> tuple[Any, bytes]:
@@ -191,15 +210,57 @@ class RowCodec:
             check_limits(row)
         if self._parse is not None and not is_tagged:
             return self._parse(json), json
-        if validate(self._forms, row, origins):
+        if self._validate(row, origins):
             json = self.dump(row)
             check_limits(row)
         self._check_constraints(row)
         # Derived attributes may be indexed, and only a read renews them.
         return self.load_exact(json), json
 
-    def validated_copy(self, value: Any, *, is_raw: bool = False) -> Any:
-        """Return a copy of a value of any type, after the validators that haven't seen it: all, if it `is_raw`."""
+    def _validate(self, row: Any, origins: Origins) -> bool:
+        def stored() -> Values:
+            read = origins.get(("json", id(row)))
+            return self._forms.record(self.type).row_class.values(self.load(read.values[""])) if read else {}
+
+        if isinstance(self._hooks, Inference):
+            return self._hooks.validate_row(self._forms, row, origins, stored)
+        return validate(self._forms, row, origins, self._hooks)
+
+    def _construct(self, rules: Rules, values: Values) -> Any:
+        """Return the result of a class's own `__init__`, or None if that is no rule. Raises what it raises."""
+        constructor = self._hooks.constructor_of(rules) if isinstance(self._hooks, Inference) else None
+        return None if constructor is None else constructor.check(values)
+
+    def set_runs_init(self, runs_init: bool) -> None:
+        """Set whether a model's own `__init__` runs at each change, if the table has no `derived` fields."""
+        if isinstance(self._hooks, Inference):
+            self._hooks.runs_init = runs_init
+            vars(self).pop("row_functions", None)
+
+    def declares_hooks_of(self, cls: type) -> bool:
+        """Return True if this table has `derived` fields, and a class in its rows has hooks or an `__init__`."""
+        return self.derived is not None and cls in self._forms.records and self._forms.records[cls].rules.has_hooks
+
+    def _rule_for_copies(self, cls: type) -> HookRule | None:
+        """Return the rule for one of this table's classes in an argument, unless it is the usual one."""
+        if cls not in self._forms.records:
+            return None
+        if isinstance(self._hooks, Inference):
+            return None if self._hooks.runs_init else InferredHooks(self._hooks)
+        rule = ArgumentHooks(self.derived or ())
+        outer = [name for name, each in self._forms.record(self.type).nested if issubclass(cls, each)]
+        return rule if cls is self.type else rule.inside(max(outer, key=rule.may_assign)) if outer else None
+
+    def validated_copy(self, value: Any, *, is_raw: bool = False, tables: Collection["RowCodec"] = ()) -> Any:
+        """Return a copy of a value of any type, after the validators that haven't seen it: all, if it `is_raw`.
+
+        The classes of the `tables` have their table's rule for hooks.
+        """
+
+        def rule_of(cls: type) -> HookRule | None:
+            owners = [each for each in tables if each.type is cls] or [self, *tables]
+            return next(filter(None, (each._rule_for_copies(cls) for each in owners)), None)
+
         check_limits(value)
         copy, known, origins = self.load_exact(self.dump(value)), TRACKED.get() or {}, Origins()
         for old, new in zip(all_rows(value), all_rows(copy), strict=True):
@@ -212,7 +273,9 @@ class RowCodec:
             if notes := vars(marks_of(old)):
                 mark(new, **notes)
         holder = self._holder.row_class.build({"value": copy})
-        validate(self._forms, holder, origins | {id(holder): Origin(holder, {}, False)}, self._holder)
+        origins[id(holder)] = Origin(holder, {}, False)
+        rule = InferredHooks(self._hooks if isinstance(self._hooks, Inference) else Inference())
+        validate(self._forms, holder, origins, rule, self._holder, rule_of)
         return holder.value
 
     @cached_property
@@ -269,9 +332,14 @@ class RowCodec:
         if form.has_user_code:
             kept = {name: value for name, value in values.items() if name not in new - parsed}
             remember(row, origins := Origins(), is_valid=True)
-            origins[id(row)] = Origin(row, kept, True)
-            validate(self._forms, row, origins)
-            if missing := [name for name, key in names.items() if key not in data]:
+            origins[id(row)] = Origin(row, kept, True, seen=Seen.UPGRADED)
+            self._validate(row, origins)
+            missing = [name for name, key in names.items() if key not in data]
+            if self.derived is not None:
+                missing = [
+                    name for name in missing if name in (*self.derived, *form.rules.derived) or name not in values
+                ]
+            if missing:
                 with suppress(Exception):
                     copy = form.row_class.values(self.load_exact(self.dump(row)))
                     derived = form.rules.run(copy, {name: [] for name in missing if name in form.rules.derived})
@@ -286,8 +354,7 @@ class RowCodec:
         for each in nested_rows(values):
             self.check(each)
         form.rules.run(copied(values), {name: [] for name in form.fields if name in values})
-        if form.rules.constructor is not None:
-            form.rules.constructor.check(values)
+        self._construct(form.rules, values)
         if type(row) is self.type:
             self._check_constraints(row)
 
@@ -300,7 +367,8 @@ class RowCodec:
         with suppress(Exception):
             for each in all_rows(row) if self.row_functions else ():
                 form = self._forms.record(type(each))
-                form.rules.check_stored(form.row_class.values(each))
+                form.rules.check_stored(values := form.row_class.values(each))
+                self._construct(form.rules, values)
             self._check_constraints(row)
             return True
         return False
@@ -308,7 +376,9 @@ class RowCodec:
     @cached_property
     def row_functions(self) -> list[object]:
         """The functions and constraints that `passes_hooks` runs."""
-        functions = [one for each in self.forms if isinstance(each, RecordForm) for one in each.rules.row_functions]
+        runs_init = isinstance(self._hooks, Inference) and self._hooks.runs_init
+        rules = [each.rules for each in self.forms if isinstance(each, RecordForm)]
+        functions = [one for each in rules for one in each.row_functions + each.constructors * runs_init]
         return [*functions, *self.sql_checks]
 
     @property

@@ -58,7 +58,7 @@ class IndexDefinition(msgspec.Struct, eq=False, dict=True):
     nulled: Sequence[str] = ()
     """The fields that become None when the referenced row is deleted."""
     is_implied: bool = False
-    """True for a reference that only the row's class declares, as an SQL foreign key."""
+    """True if only the row's class declares it, as an SQL foreign key or unique constraint."""
     expires: bool = False
 
     def __post_init__(self) -> None:
@@ -136,6 +136,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     """True if the app takes over a followed table even though its rows may differ from their source."""
     unenforced: list[set[str]] = []
     """The fields of each SQL foreign key that the app has turned off."""
+    has_rules_of_04: bool = False
+    """True under `compat="0.4"`: see `app.compatibility`."""
     is_partition_local: bool = False
     """True if it is defined as release 0.3.0 required for several partitions: see `app.sharding.view`."""
     referrers: list[tuple["TableDefinition", IndexDefinition]] = []

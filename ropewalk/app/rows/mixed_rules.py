@@ -16,7 +16,7 @@ import msgspec
 from ropewalk.app.rows.classes import RowClass, is_pydantic
 from ropewalk.app.rows.forms import same
 from ropewalk.app.rows.origins import Origins, Values, copied, items_in, predecessor_of, was_read
-from ropewalk.app.rows.rules import PydanticRules, Rules, Selection, Unchanged, shallow_type
+from ropewalk.app.rows.rules import PydanticRules, Rules, Selection, Stage, Unchanged, shallow_type
 
 _SWEEP_MIN: Final = 16
 
@@ -53,6 +53,7 @@ class MixedRules(Rules):
         self.row_functions += [*twin.row_functions, *(one for each in twin.validators.values() for one in each)]
         # Checked alone, a field would lack the others.
         self.foreign = {name: each for name, each in self.foreign.items() if name not in self.dependent}
+        self.has_model_validators = twin.has_model_validators
         row_class.defers_validators = True
         self._transformed: dict[int, tuple[Any, Values]] = {}
         self._sweep_at = _SWEEP_MIN
@@ -61,6 +62,11 @@ class MixedRules(Rules):
         """Return a new row, after validating the selected fields and running the hooks."""
         twin = self._twin.run(values, self._for_twin(values, selected))
         return self.row_class.initialized(self._twin.row_class.values(twin))
+
+    def run_stages(self, values: Values, fields: Stage, build: Stage) -> Any:
+        """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
+        twin = self._twin.row_class
+        return build(twin.values(self._twin.run_stages(values, fields, twin.build)))
 
     def run_fields(self, values: Values, selected: Selection) -> Values:
         """Return the fields after validating the selected ones, without the hooks."""

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from copy import copy, deepcopy
+from enum import Enum, auto
 from functools import wraps
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
@@ -25,11 +26,26 @@ from ropewalk.app.rows.forms import SCALARS, contents, same
 Values = dict[str, Any]
 
 
+class Seen(Enum):
+    """The moment at which an object's fields were noted."""
+
+    LATE = auto()
+    """At some time after it was made."""
+    CONSTRUCTED = auto()
+    UNVALIDATED = auto()
+    """After a plain dataclass's constructor, which runs none of Pydantic's validators."""
+    IN_HOOK = auto()
+    """At the last assignment of a struct's hook."""
+    DECODED = auto()
+    """When a repair made it, without any hook."""
+    UPGRADED = auto()
+
+
 class Origin(NamedTuple):
     """The fields of an object when a command read it (`is_valid`) or first saw it. `owner` keeps its id in use.
 
     The validators of the `raw` fields have not run, and those of the `validated` ones have. A change `is_update` if
-    a command makes it to a stored row.
+    a command makes it to a stored row. `constructed` has the fields as its constructor left them, if `values` differ.
     """
 
     owner: Any
@@ -38,6 +54,8 @@ class Origin(NamedTuple):
     is_update: bool = False
     raw: Collection[str] = ()
     validated: Collection[str] = ()
+    seen: Seen = Seen.LATE
+    constructed: Values | None = None
 
 
 Origins = dict[Hashable, Origin]
@@ -56,11 +74,14 @@ class Marks(set[str]):
     """A model's `model_fields_set`, with notes that copies keep too.
 
     `bypassed` has the fields that were set without validation, with their values before. `assigned` has the results
-    of `validate_assignment`. If the model `is_raw`, no validator has seen it.
+    of `validate_assignment`, and `side_effects` the other fields that it changed, before and after. If the model
+    `is_raw`, no validator has seen it, and `constructed` has the result of its `model_post_init`.
     """
 
     bypassed: Mapping[str, Any] = {}
     assigned: Mapping[str, Any] = {}
+    side_effects: Mapping[str, tuple[Any, Any]] = {}
+    constructed: Mapping[str, Any] = {}
     is_raw = False
 
 
@@ -85,23 +106,28 @@ def note_validated(row: Any) -> None:
     vars(marks_of(row)).clear()
 
 
-def remember(row: Any, origins: Origins, *, is_valid: bool = False) -> None:
+def remember(row: Any, origins: Origins, *, is_valid: bool = False, seen: Seen = Seen.LATE) -> None:
     """Note the present fields of an object and of those nested in it, unless earlier ones are known."""
     values = _values(row)
     if type(row) in _CUSTOM_FIELDS and (is_valid or id(row) not in origins):
-        origins[id(row)] = Origin(row, copied(values), is_valid, is_valid)
+        origins[id(row)] = Origin(row, copied(values), is_valid, is_valid, seen=seen)
         if is_valid and type(row) in _DEFERRING:
             _note_read(row, origins)
+    elif (origin := origins.get(id(row))) and origin.seen is Seen.IN_HOOK and same(origin.values, values):
+        origins[id(row)] = origin._replace(seen=Seen.CONSTRUCTED)
     for value in values.values():
         if type(value) not in SCALARS:
             for each in nested_rows(value):
-                remember(each, origins, is_valid=is_valid)
+                is_made_here = seen is not Seen.LATE and not isinstance(each, msgspec.Struct)
+                remember(each, origins, is_valid=is_valid, seen=Seen.CONSTRUCTED if is_made_here else Seen.LATE)
 
 
 def remember_argument(row: Any, origins: Origins) -> None:
     """Do as `remember` does for an object that its library has validated."""
     remember(row, origins)
     for each in all_rows(row):
+        if id(each) in origins:
+            origins[id(each)] = origins[id(each)]._replace(seen=Seen.CONSTRUCTED)
         _note_given(each, origins)
 
 
@@ -178,7 +204,7 @@ def remember_edit(row: Any, before: Any, origins: Origins) -> None:
     """Note an object as an edited copy of a valid one, or as all new if `before` has another type."""
     is_update = type(before) is type(row)
     known = _values(before) if is_update else {}
-    origins[id(row)] = Origin(row, copied(known), is_update, is_update)
+    origins[id(row)] = Origin(row, copied(known), is_update, is_update, seen=Seen.DECODED)
     for name, value in _values(row).items():
         for each, old in _matched(value, known.get(name)):
             remember_edit(each, old, origins)
@@ -187,6 +213,12 @@ def remember_edit(row: Any, before: Any, origins: Origins) -> None:
 def items_in(value: Any) -> list[Any]:
     """Return all values inside a collection or row, at any depth."""
     return [part for each in contents(value) or () for part in (each, *items_in(each))]
+
+
+def is_immutable(value: Any) -> bool:
+    """Return True for a scalar, and for a tuple or frozenset of such values."""
+    inner = contents(value)
+    return inner is None or (isinstance(value, tuple | frozenset) and all(map(is_immutable, inner)))
 
 
 def nested_rows(value: Any) -> Iterator[Any]:
@@ -287,17 +319,17 @@ def untracked(function: Callable[..., Any], /, *arguments: Any, **keywords: Any)
         TRACKED.reset(token)
 
 
-def _tracked(row: Any) -> Any:
+def _tracked(row: Any, seen: Seen = Seen.LATE) -> Any:
     if (origins := TRACKED.get()) is not None:
         # An object with a cycle can be used, but not stored.
         with suppress(RecursionError):
-            remember(row, origins)
+            remember(row, origins, seen=seen)
     return row
 
 
 def _init(init: Callable[..., None], row: Any, /, *arguments: Any, **keywords: Any) -> None:
     untracked(init, row, *arguments, **keywords)
-    _tracked(row)
+    _tracked(row, Seen.CONSTRUCTED)
 
 
 def _init_validating(init: Callable[..., None], row: Any, /, *arguments: Any, **keywords: Any) -> None:
@@ -308,7 +340,8 @@ def _init_validating(init: Callable[..., None], row: Any, /, *arguments: Any, **
 
 def _init_dataclass(init: Callable[..., None], row: Any, /, *arguments: Any, **keywords: Any) -> None:
     """Construct a plain dataclass, which runs no validator in its fields' annotations."""
-    _init(init, row, *arguments, **keywords)
+    untracked(init, row, *arguments, **keywords)
+    _tracked(row, Seen.UNVALIDATED)
     if id(row) not in (origins := TRACKED.get() or {}) or not (custom := _CUSTOM_FIELDS.get(type(row))):
         return
     positional = [each.name for each in dataclasses.fields(row) if each.init and not each.kw_only]
@@ -320,7 +353,9 @@ def _init_dataclass(init: Callable[..., None], row: Any, /, *arguments: Any, **k
         known = origins[id(_tracked(source))]
         kept = {name: each for name, each in known.values.items() if name in custom}
         validated = custom if known.is_valid else known.validated
-        origin = origin._replace(values=origin.values | kept, raw=known.raw, validated=validated)
+        origin = origin._replace(
+            values=origin.values | kept, raw=known.raw, validated=validated, constructed=origin.values
+        )
     origins[id(row)] = origin
 
 
@@ -339,13 +374,16 @@ def _construct_model(construct: Callable[..., Any], /, *arguments: Any, **keywor
 def _mark_raw(model: Any) -> None:
     if not (hasattr(model, "__mapper__") and model.model_config.get("validate_assignment")):
         mark(model, bypassed=dict.fromkeys(model.__pydantic_fields_set__), is_raw=True)
+        if model.__pydantic_post_init__:
+            with suppress(RecursionError):
+                mark(model, constructed=copied(_values(model)))
 
 
 def _validate_model(validate: Callable[..., Any], /, *arguments: Any, **keywords: Any) -> Any:
     model = untracked(validate, *arguments, **keywords)
     if hasattr(model, "__mapper__") and validate.__name__ == "model_validate":
         note_validated(model)
-    return _tracked(model)
+    return _tracked(model, Seen.CONSTRUCTED)
 
 
 def _copy_model(model_copy: Callable[..., Any], model: Any, /, **options: Any) -> Any:
@@ -365,12 +403,28 @@ def _duplicate_model(duplicate: Callable[..., Any], model: Any, /, *arguments: A
 def _assign_to_model(assign: Callable[..., None], model: Any, name: str, value: Any) -> None:
     before, origins = vars(model).get(name, value), TRACKED.get()
     is_stored = origins is not None and id(model) in origins and origins[id(model)].is_valid
-    assign(model, name, value)
-    if model.model_config.get("validate_assignment"):
+    validates = model.model_config.get("validate_assignment")
+    if validates and model.__pydantic_decorators__.model_validators and not _is_in_hook(type(model)):
+        _assign_with_hooks(assign, model, name, value)
+    else:
+        assign(model, name, value)
+    if validates:
         if name in vars(model) and name in (declared_fields(type(model)) or ()):
             mark(model, assigned={**marks_of(model).assigned, **copied({name: vars(model)[name]})})
     elif not is_stored and not same(before, value) and not _is_in_hook(type(model)):
         mark(model, bypassed={name: before, **marks_of(model).bypassed})
+
+
+def _assign_with_hooks(assign: Callable[..., None], model: Any, name: str, value: Any) -> None:
+    """Assign to a model whose validators run at once, and note what they assign to its other fields."""
+    before, effects = dict(vars(model)), dict(marks_of(model).side_effects)
+    assign(model, name, value)
+    for other in before.keys() & {*(declared_fields(type(model)) or ())}:
+        if not same(after := vars(model).get(other), before[other]):
+            first, last = effects.get(other, (None, ...))
+            effects[other] = first if same(last, before[other]) else before[other], copy_of(after)
+    if effects:
+        mark(model, side_effects={other: each for other, each in effects.items() if other != name})
 
 
 def _assign(assign: Callable[..., None], row: Any, name: str, value: Any) -> None:
@@ -382,7 +436,7 @@ def _assign(assign: Callable[..., None], row: Any, name: str, value: Any) -> Non
         # A struct's constructor can't be wrapped.
         assign(row, name, value)
         origins.pop(id(row), None)
-        _tracked(row)
+        _tracked(row, Seen.IN_HOOK)
     else:
         if id(row) not in origins:
             _tracked(row)

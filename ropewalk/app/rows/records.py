@@ -27,7 +27,8 @@ from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, Form, WrongType, tag_of,
 from ropewalk.app.rows.legacy import legacy_values
 from ropewalk.app.rows.mixed_rules import rules_of
 from ropewalk.app.rows.origins import copied, note_validated, watch
-from ropewalk.app.rows.rules import PydanticRules, located
+from ropewalk.app.rows.pydantic_forms import UnknownForm
+from ropewalk.app.rows.rules import PydanticRules, Rules, located
 
 IS_LEGACY: Final = ContextVar("ropewalk_reads_legacy_row", default=False)
 """True while JSON is read that release 0.3.0 stored, with the user's serializers."""
@@ -64,6 +65,8 @@ class Forms:
         self.records: dict[type, RecordForm] = {}
         self.encoding: list[RecordForm] = []
         """The classes that may encode a field. A subclass, or one in `Any`, is added when it is first met."""
+        self.construct: abc.Callable[[Rules, dict[str, Any]], Any] = lambda *_: None
+        """Returns an instance with these fields that its own `__init__` has made, or None if that is not to run."""
 
     def record(self, cls: type) -> "RecordForm":
         """Return the form of a class with fields."""
@@ -80,8 +83,8 @@ class Forms:
         if cls in (Annotated, Final, Required, NotRequired):
             try:
                 return of(arguments[0])
-            except TypeError:
-                if not in_pydantic:
+            except TypeError as error:
+                if not in_pydantic or isinstance(error, UnknownForm):
                     raise
                 return forms.AdaptedForm(object, hint)
         if cls is Literal:
@@ -410,7 +413,11 @@ class RecordForm(Form):
         with suppress(Exception):
             row_class.post_init(row)
             if isinstance(self.rules, PydanticRules):
-                self.rules.derive(row)
+                if self.rules.constructors and self.cls.__private_attributes__:
+                    with suppress(Exception):
+                        if (made := self._known.construct(self.rules, row_class.values(row))) is not None:
+                            row.__pydantic_private__.update(made.__pydantic_private__)
+                self.rules.run_after_hooks(row)
         after = row_class.values(row)
         # An attribute may refer to a field's list, which stays if the hook has not changed it.
         shared = [

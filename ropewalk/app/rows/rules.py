@@ -15,9 +15,9 @@ from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin, 
 import msgspec
 
 from ropewalk.app.rows.classes import RowClass, adapter_of, has_fields, is_pydantic, own_constructors, parts
-from ropewalk.app.rows.constructors import Constructor
 from ropewalk.app.rows.forms import same
-from ropewalk.app.rows.origins import copied, copy_of
+from ropewalk.app.rows.origins import Values, copied, copy_of
+from ropewalk.app.rows.pydantic_forms import check_form, reads_other_fields
 
 
 class Unchanged(msgspec.Struct):
@@ -33,13 +33,15 @@ class Unchanged(msgspec.Struct):
 Selection = Mapping[str, list[Any] | Unchanged]
 """The fields to validate, each with those items of its list, set or dict that are known to be valid."""
 
+Stage = Callable[[Values], Any]
+
+_STAGES: Final[ContextVar[tuple[Stage, Stage]]] = ContextVar("ropewalk_validation_stages")
 _SELECTED: Final[ContextVar[Selection]] = ContextVar("ropewalk_validated_fields")
 _NOT_SCHEMAS: Final = ("metadata", "default", "expected", "members", "json_schema_input_schema", "computed_fields")
+_NOT_VALIDATION: Final = ("serialization", "custom_error_context")
 _TRANSFORMS: Final = ("now_op", "strip_whitespace", "to_lower", "to_upper")
 _SCALAR_SCHEMAS: Final = ("str", "int", "bool", "float", "decimal", "date", "datetime", "uuid", "literal", "enum")
 _NOT_BOUNDS: Final = (*_NOT_SCHEMAS, "type", "ref", "cls", "sub_type", "serialization", "microseconds_precision")
-_OWN_VALUE_ONLY: Final = ("pydantic.types", "pydantic.networks", "pydantic.color", "pydantic_extra_types.")
-"""The modules whose validators read no other field, although they could."""
 _ITEMS: Final = ("items_schema", "keys_schema", "values_schema")
 
 
@@ -61,7 +63,9 @@ class Rules:
         """Whether a field's datetimes must be aware or naive, which Pydantic's JSON Schema doesn't say."""
         self.validators: dict[str, list[object]] = {}
         """The functions and the names of the text options of each `custom` field."""
-        self.constructor: Constructor | None = None
+        self.has_model_validators = False
+        self.constructors: list[object] = []
+        """The `__init__` methods that the user has written for a model."""
         self.row_functions: list[object] = []
         """The functions that `check_stored` runs."""
         if row_class.has_post_init:
@@ -72,6 +76,10 @@ class Rules:
     def run(self, values: dict[str, Any], selected: Selection) -> Any:
         """Return a new row, after validating the selected fields and running the hooks."""
         return self.row_class.initialized(self.run_fields(values, selected))
+
+    def run_stages(self, values: Values, fields: Stage, build: Stage) -> Any:
+        """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
+        return build(copied(fields(values)))
 
     def run_fields(self, values: dict[str, Any], selected: Selection) -> dict[str, Any]:
         """Return the fields after validating the selected ones, without the hooks."""
@@ -87,8 +95,6 @@ class Rules:
             # A parser fails on its own result.
             with suppress(TypeError, AttributeError):
                 self.run_fields(copied(values), {name: Unchanged(values[name])})
-        if self.constructor is not None:
-            self.constructor.check(values)
 
     def check(self, name: str, value: Any) -> Any:
         """Return a value after its field's bounds and validators. Raises ValueError."""
@@ -158,10 +164,9 @@ class PydanticRules(Rules):
         self._outer: list[Any] = []
         self._gates: dict[str, Any] = {}
         self.has_serializer = False
-        self._schema = self._rewritten(schema["schema"] if schema["type"] == "definitions" else schema)
-        if constructors := own_constructors(row_class.cls):
-            self.constructor, self.has_hooks = Constructor(row_class, self._run_outer), True
-            self.row_functions += constructors
+        self._schema, self._staged = self._rewritten(schema["schema"] if schema["type"] == "definitions" else schema)
+        self.constructors = own_constructors(row_class.cls)
+        self.has_hooks |= bool(self.constructors)
 
     def run(self, values: dict[str, Any], selected: Selection) -> Any:
         """Return a new row, after validating the selected fields and running the hooks."""
@@ -175,6 +180,16 @@ class PydanticRules(Rules):
             if name in selected or not same(getattr(row, name), values.get(name)):
                 self.check_foreign(name, getattr(row, name))
         return row
+
+    def run_stages(self, values: Values, fields: Stage, build: Stage) -> Any:
+        """Do as `run`, with `fields` in place of the field validators, and `build` in place of the post-init."""
+        selected, stages = _SELECTED.set({}), _STAGES.set((fields, build))
+        try:
+            is_root = getattr(self.row_class.cls, "__pydantic_root_model__", False)
+            return self._staged_validator.validate_python(values["root"] if is_root else values)
+        finally:
+            _SELECTED.reset(selected)
+            _STAGES.reset(stages)
 
     def run_fields(self, values: dict[str, Any], selected: Selection) -> dict[str, Any]:
         """Return the fields after validating the selected ones, without the hooks."""
@@ -210,17 +225,8 @@ class PydanticRules(Rules):
             return bounds | {"items_schema": self._bounds_in(schema["items_schema"])}
         return bounds if schema["type"] in (*_SCALAR_SCHEMAS, "time") else None
 
-    def derive(self, row: Any) -> None:
-        """Run the model's `after` validators and its `__init__`, which may set private attributes."""
-        made = None
-        if self.constructor is not None and self.row_class.cls.__private_attributes__:
-            with suppress(Exception):
-                made = self.constructor.check(self.row_class.values(row))
-        if made is not None:
-            row.__pydantic_private__.update(made.__pydantic_private__)
-        self._run_outer(row)
-
-    def _run_outer(self, row: Any) -> None:
+    def run_after_hooks(self, row: Any) -> None:
+        """Run the model's `after` validators, which may set private attributes."""
         for function in self._outer:
             self._compiled({**function, "schema": {"type": "any"}}).validate_python(row)
 
@@ -248,6 +254,10 @@ class PydanticRules(Rules):
         return self._compiled(self._schema)
 
     @cached_property
+    def _staged_validator(self) -> Any:
+        return self._compiled(self._staged)
+
+    @cached_property
     def _fields_validator(self) -> Any:
         return self._compiled({"type": "model-fields", "fields": self._gates, "extra_behavior": "ignore"})
 
@@ -255,7 +265,9 @@ class PydanticRules(Rules):
         whole = {"type": "definitions", "schema": schema, "definitions": list(self._definitions.values())}
         return sys.modules["pydantic_core"].SchemaValidator(whole, self._config | config)
 
-    def _rewritten(self, schema: Any) -> Any:
+    def _rewritten(self, schema: Any) -> tuple[Any, Any]:
+        """Return a class's schema for `run`, and for `run_stages`."""
+        check_form(schema, self.row_class.cls)
         kind = schema["type"]
         if kind == "definition-ref":
             return self._rewritten(self._definitions[schema["schema_ref"]])
@@ -264,27 +276,36 @@ class PydanticRules(Rules):
             self._config = schema.get("config", {})
             build = self.row_class.initialized
             if schema.get("root_model"):
-                return _function("after", lambda root: build({"root": root}), self._gated("root", schema["schema"]))
-            return _function(
-                "after", lambda made: build(made[0] | (made[1] or {})), self._rewritten(schema["schema"])
+                gate = self._gated("root", schema["schema"])
+                return _function("after", lambda root: build({"root": root}), gate), _function(
+                    "after", _root_stages, gate
+                )
+            inner, staged = self._rewritten(schema["schema"])
+            return (
+                _function("after", lambda made: build(made[0] | (made[1] or {})), inner),
+                _function("after", lambda made: _STAGES.get()[1](made[0] | (made[1] or {})), staged),
             )
         if kind in ("model-fields", "dataclass-args"):
             fields = schema["fields"] if kind == "model-fields" else {each["name"]: each for each in schema["fields"]}
+            for field in fields.values():
+                check_form(field, self.row_class.cls)
             gated = {
                 name: {"type": "model-field", "schema": self._gated(name, field["schema"])}
                 for name, field in fields.items()
                 if name in self.row_class.hints
             }
             extras = {key: value for key, value in schema.items() if key.startswith("extra")}
-            return {"type": "model-fields", "fields": gated, **extras}
+            inner = {"type": "model-fields", "fields": gated, **extras}
+            return inner, _function("wrap", _field_stage, inner)
         if "function" not in schema or "schema" not in schema:
             raise TypeError(f"{self.row_class.cls.__name__} replaces Pydantic's schema of its fields")
-        self.has_hooks = True
+        self.has_hooks = self.has_model_validators = True
         self.row_functions.append(schema["function"]["function"])
-        hook = {"type": kind, "function": schema["function"], "schema": self._rewritten(schema["schema"])}
+        inner, staged = self._rewritten(schema["schema"])
+        hook = {"type": kind, "function": schema["function"], "schema": inner}
         if kind == "function-after":
             self._outer.append(hook)
-        return hook
+        return hook, {**hook, "schema": staged}
 
     def _gated(self, name: str, schema: Any) -> Any:
         self._fields[name] = schema
@@ -293,6 +314,7 @@ class PydanticRules(Rules):
         has_text_rules = any(self._config.get(f"str_{each}") for each in _TRANSFORMS)
         has_formats = any(key.startswith("ser_json") for key in self._config)
         for node in self._nodes(schema, set()):
+            check_form(node, self.row_class.cls)
             if has_formats or "serialization" in node or node["type"] == "json":
                 self.serialized.add(name)
             if has_text_rules or node["type"].startswith(("function", "json")) or any(map(node.get, _TRANSFORMS)):
@@ -302,7 +324,7 @@ class PydanticRules(Rules):
                 own += [node["function"]["function"]] if node["type"].startswith("function") else []
             if "tz_constraint" in node:
                 self.zones.setdefault(name, set()).add(str(node["tz_constraint"]))
-            if _reads_other_fields(node):
+            if reads_other_fields(node):
                 self.dependent.add(name)
                 self.row_functions.append(node["function"])
         inner = _for_values(schema, name)
@@ -313,14 +335,14 @@ class PydanticRules(Rules):
 
     def _for_unchanged(self, schema: Any, name: str) -> Any:
         """Return a field's schema in which an `Unchanged` value skips the steps that read no other field."""
-        if not any(map(_reads_other_fields, self._nodes(schema, set()))):
+        if not any(map(reads_other_fields, self._nodes(schema, set()))):
             return _function(
                 "wrap", lambda value, check: value if _is_unchanged(name, value) else check(value), schema
             )
         if "schema" not in schema:
             return schema
         schema = {**schema, "schema": self._for_unchanged(schema["schema"], name)}
-        if "function" in schema and not _reads_other_fields(step := schema["function"]):
+        if "function" in schema and not reads_other_fields(step := schema["function"]):
             skipping = partial(_skip_unchanged, name, step["function"], schema["type"] == "function-wrap")
             schema["function"] = {**step, "function": skipping}
         return schema
@@ -336,7 +358,7 @@ class PydanticRules(Rules):
             yield schema
             if (reference := schema.get("schema_ref")) and reference not in seen:
                 yield from self._nodes(self._definitions[reference], seen | {reference})
-            inner = [value for key, value in schema.items() if key not in (*_NOT_SCHEMAS, "serialization")]
+            inner = [value for key, value in schema.items() if key not in (*_NOT_SCHEMAS, *_NOT_VALIDATION)]
             yield from self._nodes(inner, seen)
 
 
@@ -360,15 +382,18 @@ def _function(mode: str, function: Callable[..., Any], schema: Any) -> dict[str,
     return {"type": f"function-{mode}", "function": {"type": "no-info", "function": function}, "schema": schema}
 
 
-def _reads_other_fields(node: dict[str, Any]) -> bool:
-    """Return True for a validator that gets the other fields, unless it is known to ignore them."""
-    if node["type"] != "with-info":
-        return False
-    module = getattr(function := node["function"], "__module__", None) or ""
-    if module.startswith("pydantic._internal") and hasattr(function, "__code__"):
-        # Pydantic wraps each `@validator`, and passes `info.data` to those that take `values`.
-        return "data" in function.__code__.co_names
-    return not module.startswith(_OWN_VALUE_ONLY)
+def _field_stage(given: Any, validate: Callable[[Any], Any]) -> Any:
+    if not isinstance(given, dict):
+        return validate(given)
+    made = validate(copied(valid := _STAGES.get()[0](given)))
+    # The validators of extra fields belong to this stage too.
+    valid.update(copied(made[1] or {}))
+    return made
+
+
+def _root_stages(root: Any) -> Any:
+    fields, build = _STAGES.get()
+    return build(copied(fields({"root": root})))
 
 
 def _is_unchanged(name: str, value: Any) -> bool:

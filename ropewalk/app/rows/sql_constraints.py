@@ -11,17 +11,25 @@ from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.sql_checks import constraints_of, parse_check
 
 
-def add_implied_indexes(table: TableDefinition) -> None:
-    """Add a unique index for each unique constraint that the key doesn't enforce."""
-    for name, fields in _implied_indexes(table).items():
-        ascending = [(each, False) for each in fields]
-        table.indexes.append(IndexDefinition(name, ascending, None, None, True, 0, table.line))
+def update_implied_indexes(table: TableDefinition) -> None:
+    """Give a table a unique index for each of its `unique_constraints`, after those of its options."""
+    indexes = [each for each in table.indexes if not (each.is_implied and each.is_unique)]
+    at = sum(1 for each in indexes if (each.expires or each.target) and not each.is_implied)
+    indexes[at:at] = [
+        IndexDefinition(name, [(each, False) for each in fields], None, None, True, 0, table.line, is_implied=True)
+        for name, fields in ({} if table.has_rules_of_04 else unique_constraints(table)).items()
+    ]
+    table.indexes[:] = indexes
 
 
-def remove_implied_indexes(table: TableDefinition, unique: Collection[str]) -> None:
-    """Remove the indexes that the app's own unique index on these fields replaces."""
-    names = [name for name, fields in _implied_indexes(table).items() if unique and {*unique} <= {*fields}]
-    table.indexes[:] = [each for each in table.indexes if each.name not in names]
+def unique_constraints(table: TableDefinition) -> dict[str, list[str]]:
+    """Return the fields of each unique constraint that neither the key nor an index of the app enforces, by name."""
+    own = [each for each in table.indexes if each.is_unique and each.fields and not (each.where or each.is_implied)]
+    return {
+        name: fields
+        for name, fields in _implied_indexes(table).items()
+        if not any({*dict(each.fields)} <= {*fields} for each in own)
+    }
 
 
 def foreign_keys(

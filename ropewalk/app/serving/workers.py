@@ -188,8 +188,14 @@ def _code_of(code: Registry) -> list[object]:
             each.row_type,
             each.key,
             each.upgrade,
-            [(i.name, i.fields, i.key, i.where, i.is_unique, i.each, i.cascades, i.nulled) for i in each.indexes],
+            [
+                (i.name, i.fields, i.key, i.where, i.is_unique, i.each, i.cascades, i.nulled)
+                for i in each.indexes
+                if not i.is_implied
+            ],
+            each.unenforced,
+            each.codec.derived,
         )
         for name, each in code.tables.items()
     }
-    return [functions, tables, code.sources, list(code.handlers)]
+    return [functions, tables, code.sources, list(code.handlers), code.compat.declared]

@@ -2,6 +2,7 @@
 
     s                               the schema
     o                               when the partition's data began, which restores and splits keep
+    oc                              present if the data came straight from release 0.4.0: see `app.compatibility`
     q  due time, id                 an enqueued command
     k  function, key                the id of an enqueued command that has an idempotency key
     h                               the restored time, while timers are held: see `transactions.timer_hold`
@@ -39,6 +40,7 @@ import msgspec
 
 SCHEMA: Final = b"s"
 ORIGIN: Final = b"o"
+COMPAT: Final = b"oc"
 QUEUE: Final = b"q"
 QUEUE_END: Final = b"r"
 QUEUE_KEYS: Final = b"k"

@@ -3,7 +3,7 @@
 Checked by: tests/app/constraints/test_rules.py
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
 from typing import Any, Literal
@@ -80,8 +80,22 @@ def add_constraints(
 def update_implied_references(tables: Collection[TableDefinition]) -> None:
     """Make a reference of each SQL foreign key that can be one, unless the app declares it."""
     for table in tables:
-        table.indexes[:] = [each for each in table.indexes if not each.is_implied]
+        table.indexes[:] = [each for each in table.indexes if not (each.is_implied and each.target)]
         table.referrers[:] = [each for each in table.referrers if not each[1].is_implied]
+    for table, fields, target, action in implied_references(tables):
+        if not table.has_rules_of_04:
+            index = _add_index(table, "references", fields, target=target, is_implied=True)
+            _enforce(table, index, target)
+            index.cascades = action == "CASCADE"
+            # A field that can't be None refuses the deletion.
+            with suppress(AppUsageError):
+                index.nulled = _nullable(table, fields) if action == "SET NULL" else ()
+
+
+def implied_references(
+    tables: Collection[TableDefinition],
+) -> Iterator[tuple[TableDefinition, list[str], TableDefinition, str]]:
+    """Yield those `foreign_keys` that can be references, and are not yet."""
     # SQLAlchemy keeps constraints in sets, but all nodes need one order.
     ordered = sorted(foreign_keys(tables), key=lambda each: (each[0].name, each[1], each[2].name, each[3]))
     for table, fields, target, action in ordered:
@@ -89,11 +103,7 @@ def update_implied_references(tables: Collection[TableDefinition]) -> None:
         if not (is_declared or table.follows or target.expires_by):
             with suppress(AppUsageError):
                 _check_reference(table, fields, target)
-                index = _add_index(table, "references", fields, target=target, is_implied=True)
-                _enforce(table, index, target)
-                index.cascades = action == "CASCADE"
-                # Last, so that a field which can't be None still refuses the deletion.
-                index.nulled = _nullable(table, fields) if action == "SET NULL" else ()
+                yield table, fields, target, action
 
 
 def _enforce(table: TableDefinition, index: IndexDefinition, target: TableDefinition) -> None:

@@ -28,8 +28,9 @@ from ropewalk.app.rows.ranges import (
     is_list_field,
     key_range,
     lookup_prefix,
+    unconverted_prefix,
 )
-from ropewalk.app.rows.sql_constraints import remove_implied_indexes
+from ropewalk.app.rows.sql_constraints import update_implied_indexes
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, field_names
 from ropewalk.app.store.overlay import CommandOverlay, pages
 from ropewalk.app.transactions.expired_rows import expired_keys, is_expired
@@ -209,11 +210,10 @@ class Table(Generic[R]):
         if any(each.name == name for each in table.indexes):
             raise AppUsageError(f"{table.name} already has an index named {name}. Give this one its own `name=`.")
         ordered = [*((each, False) for each in fields), *((each.lstrip("-"), each[0] == "-") for each in sorting)]
-        if is_unique and where is None:
-            remove_implied_indexes(table, fields)
         table.indexes.append(
             IndexDefinition(name, ordered, key, where, is_unique, version, user_line(), each=list_field)
         )
+        update_implied_indexes(table)
         return table.indexes[-1]
 
     def _locate(self, key: Any) -> tuple[Transaction, StoredTable, bytes]:
@@ -429,6 +429,8 @@ class Rows(Generic[R]):
         return (self._start, self._stop, ()) if self._bounds is None else self._bounds(self._first_key)
 
     def _prefix(self, values: Sequence[object], fields: Sequence[RangeField]) -> bytes:
+        if self._table.has_rules_of_04:
+            return unconverted_prefix(values, fields)
         return lookup_prefix(values, fields, self._first_key, partial(self._first_key, is_local=True))
 
     def _first_key(self, start: bytes, stop: bytes, *, is_local: bool = False) -> bytes | None:

@@ -7,8 +7,9 @@ import re
 from collections.abc import Callable
 from decimal import Decimal
 from math import isclose
-from typing import Any, Final, NoReturn
+from typing import Any, Final
 
+from ropewalk.app.rows.field_validators import Unreadable
 from ropewalk.app.rows.forms import contents
 from ropewalk.app.rows.origins import Values
 
@@ -18,23 +19,6 @@ Attempt = Callable[[Values], Values]
 NUMBERS: Final = (int, float, Decimal)
 
 _COUNTER_NAME: Final = re.compile(r"version|revision|sequence|serial|(^|_)(count(er)?|rev|seq|ver)(_|$)", re.I)
-
-
-class Unreadable:
-    """A stand-in for a field's value, which fails any hook that uses it."""
-
-    def __init__(self, cls: type) -> None:
-        self._cls = cls
-
-    @property  # type: ignore[misc]
-    def __class__(self) -> type:
-        # A hook may check the type before it uses the value.
-        return self._cls
-
-    def _fail(self, *_: object) -> NoReturn:
-        raise TypeError("The field is being derived")
-
-    __bool__ = __eq__ = __hash__ = __repr__ = _fail
 
 
 def overwrites(attempt: Attempt, values: Values, name: str) -> bool:

@@ -15,8 +15,8 @@ from typing import Any, Final
 from ropewalk.app.rows.classes import RowClass, own_constructors
 from ropewalk.app.rows.forms import same
 from ropewalk.app.rows.ignored import warn_once
+from ropewalk.app.rows.inference.probes import overwrites
 from ropewalk.app.rows.origins import Values, copied, untracked
-from ropewalk.app.rows.probes import overwrites
 
 _WRONG_INPUT: Final = (TypeError, AttributeError, LookupError)
 """The errors of a constructor that expects other arguments than a row's fields."""
