@@ -5,7 +5,8 @@ tables             `store`, `rows`, `transactions`
 calls              `calls`, `execution`, and the `machine` that applies their results; `live` queries
 background work    `background`, `frameworks`
 serving            `serving`, `client`, `admin`
-data in and out    `deploys`, `imports`, `exports`, `sql`; `link` and `following` for a team's PostgreSQL
+deploys            `preflight` checks one, and `deploys` migrates
+data in and out    `imports`, `exports`, `sql`; `link` and `following` for a team's PostgreSQL
 partitions         `sharding`, `locking`, `partitions`, `cross_partition`; `resharding`, `split_control`
 """
 

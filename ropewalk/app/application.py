@@ -24,7 +24,6 @@ import msgspec
 from ropewalk.app.background.cancellation import cancel_key, cancel_runs
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
-from ropewalk.app.cross_partition.start_checks import check_in_transit, partitions_of_apps, partitions_of_senders
 from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.deploys.field_names import stored_renames
 from ropewalk.app.embedded import EmbeddedBackend
@@ -32,8 +31,9 @@ from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.following.ownership import follow
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX
-from ropewalk.app.link.start_checks import check_moves, reporting_missing_link
+from ropewalk.app.link.start_checks import reporting_missing_link
 from ropewalk.app.machine import AppMachine
+from ropewalk.app.preflight.start import check_start
 from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
@@ -896,30 +896,7 @@ class App:
     async def _check_start(
         self, partitions: Sequence[Partition], engine: Engine, running: Sequence[Partition], *, link: str = ""
     ) -> None:
-        partitions = [each for each in partitions if not cast(AppMachine, each.machine).topology.is_dormant]
-        if not partitions:
-            # The stored parameters are in the replicas, and the nodes that have them check.
-            return
-        machines = [cast(AppMachine, each.machine) for each in partitions]
-        senders = await partitions_of_senders(machines, self._other_apps, running, engine)
-        check_in_transit(machines, senders)
-        for machine, partition in zip(machines, partitions, strict=True):
-            machine.last_event_at_start = partition.feed.last
-        if any(each.sources for each in (self.code, *self.code.colocated.values())):
-            from ropewalk.app.background.event_deploys import apps_sharing_rows, check_event_rows, check_unread_events
-
-            check_unread_events(machines, [*partitions, *senders])
-            if names := apps_sharing_rows(machines):
-                apps = [each for each in self._other_apps if each.name in names]
-                others = senders or await partitions_of_apps(self.name, apps, running, engine)
-                check_event_rows(self.name, [*partitions, *others])
-        # Also for an app without jobs, which may have had some. Others don't import the queue.
-        if self.code.jobs or any(cast(AppMachine, each.machine).has_stored_jobs for each in partitions):
-            from ropewalk.app.background.job_deploys import check_start
-
-            await check_start(self.code, partitions, engine, senders)
-        # Last, since it freezes tables in PostgreSQL.
-        await check_moves(machines, link)
+        await check_start(self._other_apps, partitions, engine, running, link)
 
     def _check_together(self, others: "Sequence[App | Service]") -> None:
         if not isinstance(others, Sequence) or not all(isinstance(each, App | Service) for each in others):

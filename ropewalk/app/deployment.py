@@ -20,7 +20,7 @@ from ropewalk.app.store.schema import (
     Schema,
 )
 from ropewalk.core.machine import IncompatibleCode
-from ropewalk.errors import Rejected, invariant
+from ropewalk.errors import invariant
 
 LOG = logging.getLogger("ropewalk")
 
@@ -95,7 +95,7 @@ class Deployment:
             self.check_again()
         elif is_starting or self._accepted is None:
             if found := deploy_checks.problems(state.schema, self.code, state.store, state.place):
-                raise Rejected(f"{state.name} can't start on its stored data. Nothing was changed. {' '.join(found)}")
+                raise deploy_checks.refused_start(state.name, found)
             for warning in deploy_checks.upgrade_warnings(state.schema, self.code):
                 LOG.warning("%s: %s", state.place.log_name, warning)
         elif changed := self._changed_by_others(self._accepted):

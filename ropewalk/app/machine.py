@@ -95,9 +95,6 @@ class AppMachine(AppState, ReportingMachine):
     link_lease: LinkLease | None = None
     """Set on a node that was started with the app's link."""
 
-    last_event_at_start: int | None = None
-    """The number of the last event that earlier code may have published: see `background.event_deploys`."""
-
     def __init__(self, code: Registry, store: OrderedStore, place: PartitionId, *, now_ns: Callable[[], int]) -> None:
         super().__init__(store, place)
         self.code, self.deployment, self.meter = code, Deployment(code, self), LoadMeter(place)

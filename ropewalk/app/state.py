@@ -75,6 +75,9 @@ class AppState(StoreMachine):
     expires_versions = True
     """False in a simulation that compares whole histories."""
 
+    last_event_at_start: int | None = None
+    """The number of the last event that earlier code may have published: see `preflight.events`."""
+
     def __init__(self, store: OrderedStore, place: PartitionId) -> None:
         self.name, self.store, self.place = place.service, store, place
         self.schema = Schema()

@@ -25,7 +25,6 @@ import msgspec
 from ropewalk.app import messages
 from ropewalk.app.calls.functions import Backend, Command, Function, Options
 from ropewalk.app.calls.watchers import Subscriptions, Updates, Watcher
-from ropewalk.app.cross_partition.start_checks import check_in_transit
 from ropewalk.app.embedded import no_node, request_id_for
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.following.messages import (
@@ -43,6 +42,7 @@ from ropewalk.app.live.inline_feed import InlineFeed, refresh_feeds
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.messages import KEY_REUSED, Call
 from ropewalk.app.partitions.consistency import check_together
+from ropewalk.app.preflight.check import StoredApp, check_deploy
 from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.protocol import COORDINATOR
 from ropewalk.app.resharding.requests import begin_call
@@ -61,7 +61,7 @@ from ropewalk.core.ordered_store import OrderedStore
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, Partitioning
 from ropewalk.core.proposal import Waiter
-from ropewalk.errors import Failed, Rejected
+from ropewalk.errors import Failed
 from ropewalk.storage.memory import MemorySegmentStore
 
 if TYPE_CHECKING:
@@ -228,26 +228,16 @@ class AppTest:
         """Crash the app and start it again from its log. With another `app`, deploy that one on the same data."""
         with self._lock:
             code = self._code if app is None else app.code
-            if (count := getattr(app, "partitions", 1)) not in (1, self._places[0].partitions, len(self._places)):
-                raise Rejected(
-                    f"The data has {len(self._places)} partitions, but the code has {count}. Keep the number."
-                )
-            partitions = [self._recovered_app(code, number) for number in range(len(self._places))]
-            check_in_transit([cast(AppMachine, each.machine) for each in partitions])
-            if code.has_queue or self._worker is not None:
-                from ropewalk.app.background.job_deploys import check_jobs
-
-                queue = self._recovered_queue()
-                journal = self._recovered_journal(code).machine if len(self._logs) > self._journal_at else None
-                check_jobs(code, partitions, [cast("JobMachine", queue.machine)], journal)
-                partitions.append(queue)
-            if code.workflows or len(self._logs) > self._journal_at:
-                partitions.append(self._recovered_journal(code))
+            code.colocated = self._group.codes | {self._name: code}
+            try:
+                partitions = self._checked_partitions(code, getattr(app, "partitions", 1))
+            finally:
+                code.colocated = self._group.codes
             if app is not None and code not in self._codes:
                 self.deployed.enter_context(app.using_backend(self))
                 self._codes.append(code)
             self._code, self._partitions = code, partitions
-            self._group.codes[self._name], code.colocated = code, self._group.codes
+            self._group.codes[self._name] = code
             self._waiting.clear()
             for number, place in enumerate(self._places):
                 self._append(number, Kind.TERM, [], [Opening(place.partitions, rules=KERNEL_RULES), Retention()])
@@ -263,6 +253,24 @@ class AppTest:
                 self._worker.deploy(code)
             self._run_until(self._now_ns)
         self._run_jobs()
+
+    def _checked_partitions(self, code: Registry, declared: int) -> list[Partition]:
+        """Recover all of the app's logs for some code. Raises Rejected if it must not start on them."""
+        partitions = [self._recovered_app(code, number) for number in range(len(self._places))]
+        queue = self._recovered_queue() if code.has_queue or self._worker is not None else None
+        journal = self._recovered_journal(code) if len(self._logs) > self._journal_at else None
+        others = [test for test in self._group.tests if test is not self]
+        stored = StoredApp(
+            [cast(AppMachine, each.machine) for each in partitions],
+            partitions,
+            [cast("JobMachine", queue.machine)] if queue else None,
+            journal.machine if journal else None,
+            [each for test in others for each in test._partitions[: len(test._places)]],
+        )
+        check_deploy(code, stored, partitions=declared)
+        if journal is None and code.workflows:
+            journal = self._recovered_journal(code)
+        return [*partitions, *filter(None, (queue, journal))]
 
     def split(self, *, partitions: int = 0, key: object = None) -> None:
         """Grow to more partitions, or give the rows whose first key field is `key` a partition of their own."""
@@ -446,6 +454,8 @@ class AppTest:
         machine = AppMachine(code, OrderedStore(), self._places[number], now_ns=lambda: self._now_ns)
         machine.replica_of, machine.tick_ns = lambda other: self._partitions[other].machine, 0
         machine.run_numbers = self._run_numbers
+        # A test delivers each event at once, without a cursor.
+        machine.last_event_at_start = 0
         partition = self._recovered(machine, number)
         machine.check_code(is_starting=True)
         return partition

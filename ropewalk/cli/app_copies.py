@@ -117,20 +117,28 @@ def schema() -> None:
 
 @schema.command()
 @click.argument("code", metavar="MODULE:APP")
+@click.option(
+    "--together", metavar="MODULE:APP", multiple=True, help="The new code of another app on the same nodes."
+)
 @_source_options
-def check(*, code: str, backup: Path | None, url: str, as_json: bool) -> None:
+def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str, as_json: bool) -> None:
     """Tell whether new code would start, and what it would change.
 
-    It tries the code on a copy of all rows and waiting commands, in the system's temporary folder. The app is not
+    It tries the code on a copy of all rows and waiting work, in the system's temporary folder. The app is not
     changed. The exit code is 1 if the code would not start, could not read a row, or could not finish an index.
+    Runs of workflows that would get stuck are listed, but don't change the exit code.
     """
     app: App = found_app(code)
+    codes = {each.name: each.code for each in (*map(found_app, together), app)}
+    for each in codes.values():
+        each.colocated = codes
     tried = _on_copy(
         lambda copy, _: rehearse(copy, app.code, partitions=app.partitions),
         app.name,
         backup=backup,
         url=url,
         quiet=as_json,
+        with_others=True,
     )
     if not tried.would_start:
         lines = [f"{code} would not start:", *tried.problems]
@@ -138,15 +146,20 @@ def check(*, code: str, backup: Path | None, url: str, as_json: bool) -> None:
         lines = [f"{code} would start, but the data doesn't fit it:", *tried.problems]
     else:
         lines = [f"{code} would start.", *(tried.changes or ["No table changes."])]
-        if app.code.workflows:
-            lines.append("Unfinished runs were not replayed. Check them with `ropewalk workflow check`.")
+    lines += [*tried.workflows, *(f"Not checked: {each}" for each in tried.unchecked)]
     print_result(tried, "\n  ".join(lines), as_json=as_json)
     if tried.problems:
         raise click.exceptions.Exit(1)
 
 
 def _on_copy(
-    work: Callable[[AppCopy, Progress], T], name: str | None, *, backup: Path | None, url: str, quiet: bool
+    work: Callable[[AppCopy, Progress], T],
+    name: str | None,
+    *,
+    backup: Path | None,
+    url: str,
+    quiet: bool,
+    with_others: bool = False,
 ) -> T:
     """Run `work` on a copy of the app in a backup file, or else of the one at `url`."""
     if backup and click.get_current_context().get_parameter_source("url") is ParameterSource.COMMANDLINE:
@@ -166,6 +179,7 @@ def _on_copy(
                 pieces = iter(partial(stack.enter_context(backup.open("rb")).read, PIECE_BYTES), b"")
             progress = stack.enter_context(Progress(console=error_console(), transient=True, disable=quiet))
             bar = progress.add_task(f"Copying from {backup or url}", total=None)
-            return on_copy(read_frames(pieces, where=str(backup or f"The backup from {url}")), name, run)
+            frames = read_frames(pieces, where=str(backup or f"The backup from {url}"))
+            return on_copy(frames, name, run, with_others=with_others)
     except OSError as error:
         raise click.ClickException(f"{sentence(reason_of(error))} Nothing was written.") from error

@@ -13,10 +13,10 @@ from typing import cast
 
 import msgspec
 
-from ropewalk.app.background.job_deploys import recovered_queue
 from ropewalk.app.execution.mirror_reports import has_mirrors
 from ropewalk.app.exports.copies import apps_in, recovered_partition
 from ropewalk.app.following.messages import is_linked, stored_link
+from ropewalk.app.preflight.jobs import recovered_queue
 from ropewalk.app.state import AppState
 from ropewalk.app.store.schema import LINK_GATE, RESTORE_ID
 from ropewalk.app.transactions.link_gate import outdated_gate

@@ -34,7 +34,8 @@ from ropewalk.cli_toolkit.run_commands import Runs, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
 from ropewalk.coordination.workflows.messages import JournalPage, ListedIncident, View
-from ropewalk.coordination.workflows.replay import missing, replayed, workflow_of
+from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
+from ropewalk.coordination.workflows.replay import missing, workflow_of
 from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.coordination.workflows.state import Entry, State
 from ropewalk.runtime.service import Service
@@ -45,7 +46,7 @@ _JOURNAL_TITLES: Final = {
     "time": "time", "step": "step", "what": "what", "value": "value", "why": "why", "who": "who",
 }  # fmt: skip
 _INCIDENT_TITLES: Final = {name: name for name in ("id", "time", "kind", "step", "value", "why", "who")}
-_CHANGED_STEPS_MAX: Final = 20
+
 _MISFIT_TITLES: Final = {"id": "id", "workflow": "workflow", "misfit": "what doesn't fit"}
 _WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal")
 
@@ -151,18 +152,8 @@ def check(context: click.Context, *, service: str, url: str, named_url: str | No
         print_rows(_MISFIT_TITLES, rows, as_json=as_json)
     else:
         say("1 run fits." if count == 1 else f"{count} runs fit.")
-    for step, runs in changed.most_common(_CHANGED_STEPS_MAX):
-        say(
-            f"Warning: the recorded step {step} would get other arguments, also in its undo. Runs: {runs:,}. "
-            "Make sure that the migration of its rows is the only cause.",
-            err=True,
-        )
-    for field, runs in varying.most_common(_CHANGED_STEPS_MAX):
-        say(
-            f"Warning: {field} would have another value at each replay. Runs: {runs:,}. They may get stuck, and a "
-            "step that reads it may see several values. Give it a constant default, or a deterministic `upgrade`.",
-            err=True,
-        )
+    for warning in replay_warnings(changed, varying):
+        say(warning, err=True)
     context.exit(1 if rows else 0)
 
 
@@ -192,9 +183,6 @@ def _journal(client: CommandClient, id_: str) -> Iterator[Entry]:
             return reversed(entries)
 
 
-# Checks that the local code matches a live run, by replaying its journal without calling any step.
-
-
 def misfit(
     service: Service,
     id_: str,
@@ -203,22 +191,9 @@ def misfit(
     changed: Counter[str] | None = None,
     varying: Counter[str] | None = None,
 ) -> str:
-    """Return why a service's code doesn't match a journal (oldest entry first), or an empty string.
-
-    `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
-    `varying` counts the fields that have another value at each replay.
-    """
+    """Return why a service's code doesn't match a journal: see `misfit_of`."""
     function = next((each for each in WORKFLOWS.of(service) if each.__name__ == name), None)
-    if function is None:
-        return missing(name)
-    replay = replayed(id_, workflow_of(function), journal)
-    replay.check_new_steps()
-    replay.close()
-    if varying is not None:
-        varying.update(replay.varying_fields)
-    if changed is not None:
-        changed.update(f"{step} of {name}" for step in replay.changed_steps)
-    return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")
+    return missing(name) if function is None else misfit_of(workflow_of(function), id_, journal, changed, varying)
 
 
 add_app_option(*workflow.commands.values())

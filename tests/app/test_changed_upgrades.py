@@ -1,12 +1,11 @@
 """A start and `schema check` warn of an upgrade that was edited or renamed."""
 
-from types import SimpleNamespace
-
 import msgspec
 import pytest
 
 from ropewalk.app.deploys.deploy_checks import upgrade_warnings
 from ropewalk.app.deploys.migrations import reconciled
+from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.exports.rehearsal import rehearse
 from ropewalk.app.store.schema import decode_schema
 from tests.app.test_deploys import machine_of, times_100, version
@@ -50,7 +49,7 @@ def test_only_an_edited_or_renamed_upgrade_gets_a_warning(upgrade, warning, capl
         test.advance(seconds=1)
         machine = machine_of(test)
         test.restart(third.app)
-        checked = rehearse(SimpleNamespace(machines=[machine], partitions=[]), third.app.code, partitions=1)
+        checked = rehearse(AppCopy("shop", 0, [machine]), third.app.code, partitions=1)
     for lines in (caplog.messages, checked.changes):
         assert [warning in each for each in lines if f"upgrade {upgrade.__name__}" in each] == [True] * bool(warning)
 

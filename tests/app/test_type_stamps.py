@@ -15,9 +15,9 @@ import pytest
 from pydantic import PlainSerializer, create_model
 
 from ropewalk import App, Flow, Refuse
-from ropewalk.app.background import job_deploys
 from ropewalk.app.calls.type_stamps import check_answer, split_result, table_stamps
 from ropewalk.app.deploys import deploy_checks
+from ropewalk.app.preflight import jobs
 from ropewalk.errors import Failed, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.memory import MemoryEngine
@@ -47,7 +47,7 @@ CHANGES = pytest.mark.parametrize(
 def deploy_unchecked(test, app):
     """Deploy as a node does that has no replica of the waiting work."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(job_deploys, "job_problems", lambda *_, **__: [])
+        patch.setattr(jobs, "job_problems", lambda *_, **__: [])
         patch.setattr(deploy_checks, "queue_problems", lambda *_: [])
         test.restart(app)
 

@@ -1,11 +1,11 @@
 """The checks that refuse code which would lose or misread stored rows or enqueued commands.
 
-A start, `AppTest.restart` and `ropewalk schema check` all use `problems`, and so give the same verdict.
+They see one partition. `preflight.check` has the whole list.
 
 Checked by: tests/app/test_migrations.py, test_deploys.py, test_changed_upgrades.py
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from copy import deepcopy
 from typing import Any, Final
@@ -46,6 +46,7 @@ from ropewalk.app.transactions.expiry import EXPIRE
 from ropewalk.app.transactions.inbox import ENTRIES, INBOX
 from ropewalk.app.transactions.queue import ENQUEUED
 from ropewalk.core.partitioning import PartitionId
+from ropewalk.errors import Rejected
 
 _MAY_BE_OLDER: Final = "If this code is older than the data, start the newer code."
 
@@ -93,6 +94,11 @@ def problems(
     if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
         found += queue_problems(code, store, stored)
     return found or list(order_problems(stored, code)) or list(_skipped_upgrades(stored, code, place))
+
+
+def refused_start(app_name: str, reasons: Iterable[str]) -> Rejected:
+    """Return the error of a start that has problems."""
+    return Rejected(f"{app_name} can't start on its stored data. Nothing was changed. {' '.join(reasons)}")
 
 
 def upgrade_warnings(stored: Schema, code: Registry) -> Iterator[str]:

@@ -16,9 +16,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NamedTuple, TypeVar, cast
 
-from ropewalk.app.background.job_deploys import recovered_journal, recovered_queue
 from ropewalk.app.partitions.participant import write_commit
 from ropewalk.app.partitions.undelivered import MailInTransit, UndeliveredCommit
+from ropewalk.app.preflight.jobs import recovered_journal, recovered_queue
 from ropewalk.app.resharding.protocol import COORDINATOR
 from ropewalk.app.state import AppState
 from ropewalk.app.store.overlay import Overlay
@@ -55,6 +55,8 @@ class AppCopy(NamedTuple):
     journal: Machine | None = None
     undelivered: Sequence[UndeliveredCommit] = ()
     """The commits that were in transit. The machines have their writes."""
+    others: Sequence[Partition] = ()
+    """The partitions of the backup's other apps, if they were asked for."""
 
     def parts_of(self, table: str) -> list[tuple[AppState, TableSchema]]:
         """Return the partitions that together have each row of a table once, with their schemas of it."""
@@ -65,7 +67,9 @@ class AppCopy(NamedTuple):
 
 
 @asynccontextmanager
-async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIterator[AppCopy]:
+async def open_copy(
+    frames: Iterator[Frame], name: str | None = None, *, with_others: bool = False
+) -> AsyncIterator[AppCopy]:
     """Load an app from a backup. The name is optional if the backup holds one app.
 
     Raises Rejected if the app is not found, and Damaged if the backup is corrupt.
@@ -80,21 +84,26 @@ async def open_copy(frames: Iterator[Frame], name: str | None = None) -> AsyncIt
             head = await restore(each(), engine, on_part=lambda _: None)
         async with open_folder(Path(folder)) as engine:
             name = await _chosen(head, engine, name)
-            places = sorted((at.partition, at.partitions) for at in head.partitions.values() if at.service == name)
-            partitions = [await recovered_partition(engine, PartitionId(name, *place)) for place in places]
+            partitions = await _partitions_of(head, engine, name)
+            apps = [each for each in await apps_in(head, engine) if each != name] if with_others else []
+            others = [each for app in apps for each in await _partitions_of(head, engine, app)]
             queue = await recovered_queue(engine, name) if queue_log(name) in head.partitions else None
             journal = await recovered_journal(engine, name) if journal_log(name) in head.partitions else None
             machines = [cast(AppState, each.machine) for each in partitions]
             _complete_switch(machines, head.time_ns)
             del machines[machines[0].place.partitions :], partitions[len(machines) :]
-            yield AppCopy(name, head.time_ns, machines, partitions, queue, journal, _complete_commands(machines))
+            yield AppCopy(
+                name, head.time_ns, machines, partitions, queue, journal, _complete_commands(machines), others
+            )
 
 
-def on_copy(frames: Iterator[Frame], name: str | None, work: Callable[[AppCopy], T]) -> T:
+def on_copy(
+    frames: Iterator[Frame], name: str | None, work: Callable[[AppCopy], T], *, with_others: bool = False
+) -> T:
     """Run a function on `open_copy`, in a thread that has no event loop."""
 
     async def run() -> T:
-        async with open_copy(frames, name) as copy:
+        async with open_copy(frames, name, with_others=with_others) as copy:
             return work(copy)
 
     # Not `asyncio.run`, which would hold back Ctrl-C until the work awaits something.
@@ -106,6 +115,11 @@ def on_copy(frames: Iterator[Frame], name: str | None, work: Callable[[AppCopy],
             # After Ctrl-C, this removes the temporary folder.
             if task.cancel():
                 loop.run_until_complete(asyncio.wait([task]))
+
+
+async def _partitions_of(head: Head, engine: Engine, name: str) -> list[Partition]:
+    places = sorted((at.partition, at.partitions) for at in head.partitions.values() if at.service == name)
+    return [await recovered_partition(engine, PartitionId(name, *place)) for place in places]
 
 
 def _complete_switch(machines: Sequence[AppState], time_ns: int) -> None:

@@ -11,11 +11,12 @@ from itertools import islice, pairwise
 
 import msgspec
 
-from ropewalk.app.background.job_deploys import job_problems
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.earlier_rows import unconverted_fields
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
+from ropewalk.app.preflight.check import StoredApp, refusals, unchecked
+from ropewalk.app.preflight.replays import replay_findings
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.sharding.placement import owner_of
@@ -32,26 +33,18 @@ class Rehearsal(msgspec.Struct, frozen=True):
     would_start: bool
     problems: list[str]
     changes: list[str]
+    workflows: list[str] = []
+    """The findings of `ropewalk workflow check`."""
+    unchecked: list[str] = []
 
 
 def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     """Try code on a copy, which it changes."""
     code.compat.note_data(0, is_from_04=copy.machines[0].is_from_04)
-    refusals = [
-        each
-        for machine in copy.machines
-        for each in deploy_checks.problems(machine.schema, code, machine.store, machine.place)
-    ]
-    if copy.partitions:
-        refusals += job_problems(code, copy.partitions, copy.queue, copy.journal)
-    created = copy.partitions[0].partitions if copy.partitions else len(copy.machines)
-    if partitions != 1 and not created <= partitions <= copy.machines[0].topology.logs:
-        refusals.append(
-            f"The data has {len(copy.machines)} partitions, but the code has {partitions}. Keep the number, or "
-            "divide the data with `ropewalk split` first."
-        )
-    if refusals:
-        return Rehearsal(would_start=False, problems=list(dict.fromkeys(refusals)), changes=[])
+    stored = StoredApp(copy.machines, copy.partitions, copy.queue, copy.journal, copy.others)
+    omitted = list(unchecked(code, stored))
+    if reasons := refusals(code, stored, partitions=partitions):
+        return Rehearsal(would_start=False, problems=reasons, changes=[], unchecked=omitted)
     changes: list[str] = []
     problems: list[str] = []
     schemas = [migrations.reconciled(each.schema, code, each.store) for each in copy.machines]
@@ -72,7 +65,13 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
         if table.codec.has_user_code or table.codec.sql_checks
         for each in _rows(copy, table, schemas)
     )
-    return Rehearsal(would_start=True, problems=list(dict.fromkeys(problems)), changes=list(dict.fromkeys(changes)))
+    return Rehearsal(
+        would_start=True,
+        problems=list(dict.fromkeys(problems)),
+        changes=list(dict.fromkeys(changes)),
+        workflows=[] if copy.journal is None else list(replay_findings(code, copy.journal)),
+        unchecked=omitted,
+    )
 
 
 class _WithReferencedRows:

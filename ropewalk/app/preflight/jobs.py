@@ -45,12 +45,12 @@ from ropewalk.coordination.workflows.messages import (
     View,
 )
 from ropewalk.coordination.workflows.service import journal_service
-from ropewalk.coordination.workflows.state import State, What, plain
+from ropewalk.coordination.workflows.state import Entry, State, What, plain
 from ropewalk.core.codec import encode_message
 from ropewalk.core.machine import Batch, Machine, Message, Received
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId, log_name
-from ropewalk.errors import Rejected, RopewalkError
+from ropewalk.errors import RopewalkError
 from ropewalk.runtime.partition.recovery import recover
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.segment_store import open_store
@@ -67,10 +67,10 @@ _JOBS_PER_RUN: Final = 10
 """How many jobs take as long to validate as one workflow's run."""
 
 
-async def check_start(
-    code: Registry, partitions: Sequence[Partition], engine: Engine, senders: Sequence[Partition] = ()
-) -> None:
-    """Raise Rejected if the code can't run a waiting job or run of an app with these recovered partitions."""
+async def affected_logs(
+    code: Registry, partitions: Sequence[Partition], engine: Engine
+) -> tuple[list[JobMachine] | None, Machine | None]:
+    """Return private copies of an app's queue and journal, each only if `job_problems` may find something in it."""
     name = partitions[0].machine.name
     try:
         queue = await recovered_queue(engine, name) if _suspects(code, partitions, "job") else None
@@ -82,8 +82,8 @@ async def check_start(
     except RopewalkError as error:
         # If this lasts, the log's own recovery reports it.
         LOG.warning("%s can't check its waiting jobs against this code: %s", name, error)
-    else:
-        check_jobs(code, partitions, queue, journal, senders)
+        return None, None
+    return queue, journal
 
 
 async def recovered_queue(engine: Engine, app_name: str) -> list[JobMachine]:
@@ -116,19 +116,6 @@ async def recovered_journal(engine: Engine, app_name: str) -> Machine:
     machine = service.machine(storage.shelf, service.places[0])
     await recover(Partition(machine), storage, service.places[0])
     return machine
-
-
-def check_jobs(
-    code: Registry,
-    partitions: Sequence[Partition],
-    queue: Sequence[JobMachine] | None,
-    journal: Machine | None,
-    senders: Sequence[Partition] = (),
-) -> None:
-    """Raise Rejected with the `job_problems`, if there are any."""
-    if found := job_problems(code, partitions, queue, journal, senders=senders):
-        name = partitions[0].machine.name
-        raise Rejected(f"{name} can't start on its stored data. Nothing was changed. {' '.join(found)}")
 
 
 def job_problems(
@@ -174,7 +161,7 @@ def job_problems(
             )
             if isinstance(each, Start)
         ]
-        runs = list(islice(_unended_runs(journal, _changed_tables(code, partitions), code), checked_max + 1))
+        runs = list(islice(_blocking_runs(journal, _changed_tables(code, partitions), code), checked_max + 1))
         for name in suspects:
             inputs = [each.input for each in starts if each.workflow == name]
             ids = [each.id for each in runs if each.workflow == name]
@@ -203,19 +190,14 @@ def _changed_tables(code: Registry, partitions: Sequence[Partition]) -> dict[str
 
 
 def _journal_problems(code: Registry, changed: Mapping[str, TableSchema], journal: Machine) -> Iterator[str]:
-    for run in _unended_runs(journal, changed, code):
-        values, answers, query = [], [], GetJournal(run.id)
-        while run.workflow not in code.dropped:
-            page = _ask(journal, query, JournalPage)
-            values += [plain(each.value) for each in page.entries if each.what is What.DONE]
-            answers += [
-                ({name: stamp for name, stamp in table_stamps(each.digest).items() if not stamp.is_guess}, each.value)
-                for each in page.entries
-                if each.what is What.ANSWERED
-            ]
-            if not page.next:
-                break
-            query = msgspec.structs.replace(query, before=page.next)
+    for run in _blocking_runs(journal, changed, code):
+        entries = [] if run.workflow in code.dropped else entries_of(journal, run.id)
+        values = [plain(each.value) for each in entries if each.what is What.DONE]
+        answers = [
+            ({name: stamp for name, stamp in table_stamps(each.digest).items() if not stamp.is_guess}, each.value)
+            for each in entries
+            if each.what is What.ANSWERED
+        ]
         for name, table in changed.items():
             own, holds = code.tables[name], f"The run {run.id} has recorded a row of {name}"
             for row in rows_in(values, table, name):
@@ -297,14 +279,26 @@ def _in_transit(partitions: Sequence[Partition], receiver: str, kinds: Any) -> I
                     yield msgspec.msgpack.decode(message.command, type=kinds)
 
 
-def _unended_runs(journal: Machine, changed_tables: Iterable[str], code: Registry) -> Iterator[Listed]:
+def _blocking_runs(journal: Machine, changed_tables: Iterable[str], code: Registry) -> Iterator[Listed]:
     # A stuck run blocks no deploy, unless its rows could miss an upgrade and be misread when it is retried.
-    stuck = [State.STUCK] if any(code.tables[name].upgrade_name for name in changed_tables) else []
-    for state in State.RUNNING, State.PAUSED, State.COMPENSATING, *stuck:
+    return unended_runs(journal, with_stuck=any(code.tables[name].upgrade_name for name in changed_tables))
+
+
+def unended_runs(journal: Machine, *, with_stuck: bool) -> Iterator[Listed]:
+    """Yield the runs of a journal that have not ended."""
+    for state in State.RUNNING, State.PAUSED, State.COMPENSATING, *[State.STUCK] * with_stuck:
         after = ""
         while page := _ask(journal, ListRuns(state, after, RUNS_PAGE_MAX), list[Listed]):
             yield from page
             after = page[-1].id
+
+
+def entries_of(journal: Machine, id_: str) -> list[Entry]:
+    """Return the entries of a run, oldest first."""
+    pages = [_ask(journal, GetJournal(id_), JournalPage)]
+    while pages[-1].next:
+        pages.append(_ask(journal, GetJournal(id_, before=pages[-1].next), JournalPage))
+    return [each for page in pages for each in page.entries][::-1]
 
 
 def _ask(journal: Machine, query: msgspec.Struct, kind: Any) -> Any:

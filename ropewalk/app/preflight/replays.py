@@ -1,0 +1,30 @@
+"""The check of `ropewalk workflow check` on a copy of an app's journal. Its findings refuse no start.
+
+Checked by: tests/app/test_preflight.py
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+
+from ropewalk.app.background.steps import definitions_of
+from ropewalk.app.limits import CONFLICTS_MAX
+from ropewalk.app.preflight.jobs import entries_of, unended_runs
+from ropewalk.app.registry import Registry
+from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
+from ropewalk.core.machine import Machine
+
+
+def replay_findings(code: Registry, journal: Machine) -> Iterator[str]:
+    """Name the unfinished runs that would get stuck, grouped by their reason, and then yield the warnings."""
+    workflows, changed, varying = definitions_of(code), Counter[str](), Counter[str]()
+    stuck: dict[str, list[str]] = {}
+    for run in unended_runs(journal, with_stuck=True):
+        if (workflow := workflows.get(run.workflow)) and (
+            reason := misfit_of(workflow, run.id, entries_of(journal, run.id), changed, varying)
+        ):
+            stuck.setdefault(reason, []).append(run.id)
+    for reason, (first, *others) in list(stuck.items())[:CONFLICTS_MAX]:
+        yield f"The run {first}{f' and {len(others):,} more' if others else ''} would get stuck. {reason}"
+    if len(stuck) > CONFLICTS_MAX:
+        yield "More runs would get stuck. `ropewalk workflow check` lists all."
+    yield from replay_warnings(changed, varying)

@@ -1,0 +1,45 @@
+"""The check that code matches a run, by replaying its journal without calling any step.
+
+Checked by: tests/coordination/workflows/test_cli.py
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from typing import Final
+
+from ropewalk.coordination.workflows.replay import Workflow, replayed
+from ropewalk.coordination.workflows.state import Entry
+
+_WARNINGS_MAX: Final = 20
+
+
+def misfit_of(
+    workflow: Workflow, id_: str, journal: Iterable[Entry], changed: Counter[str] | None, varying: Counter[str] | None
+) -> str:
+    """Return why a workflow doesn't match a journal (oldest entry first), or an empty string.
+
+    `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
+    `varying` counts the fields that have another value at each replay.
+    """
+    replay = replayed(id_, workflow, journal)
+    replay.check_new_steps()
+    replay.close()
+    if varying is not None:
+        varying.update(replay.varying_fields)
+    if changed is not None:
+        changed.update(f"{step} of {workflow.name}" for step in replay.changed_steps)
+    return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")
+
+
+def replay_warnings(changed: Counter[str], varying: Counter[str]) -> Iterator[str]:
+    """Yield a warning for the most frequent steps and fields that `misfit_of` has counted."""
+    for step, runs in changed.most_common(_WARNINGS_MAX):
+        yield (
+            f"Warning: the recorded step {step} would get other arguments, also in its undo. Runs: {runs:,}. "
+            "Make sure that the migration of its rows is the only cause."
+        )
+    for field, runs in varying.most_common(_WARNINGS_MAX):
+        yield (
+            f"Warning: {field} would have another value at each replay. Runs: {runs:,}. They may get stuck, and a "
+            "step that reads it may see several values. Give it a constant default, or a deterministic `upgrade`."
+        )
