@@ -28,6 +28,7 @@ from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.deploys.field_names import stored_renames
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
+from ropewalk.app.findings import unknown_job_findings
 from ropewalk.app.following.ownership import follow
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX
@@ -75,6 +76,7 @@ from ropewalk.runtime.extensions import (
 from ropewalk.runtime.online_split import SPLITTER
 from ropewalk.runtime.partition_count import ADOPTS_PARTITIONS, with_partitions
 from ropewalk.runtime.service import Companion, Service
+from ropewalk.runtime.stored_companions import STORED_COMPANIONS
 from ropewalk.storage.cache_budget import process_cache, set_cache_budget
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.event_history import EventsKept
@@ -663,7 +665,8 @@ class App:
 
         self._check_types()
         APP_CONTENTION[self.name] = self.code.contention
-        private = {field for table in self.code.tables.values() for field in table.private_names}
+        private = self.code.private_names
+        private |= {field for table in self.code.tables.values() for field in table.private_names}
         operations = operations_of(self.code)
         operations += [*batch_operations(self.code), *call_batch_operations(self.code, operations), MIRROR_OPERATION]
         operations += [import_operation(self.code), RESUME_OPERATION]
@@ -675,6 +678,9 @@ class App:
             APP_LETTERS,
             QUERIES_WAIT.to(any(each.expires_by for each in self.code.tables.values())),
             APP_CODE.to(self.code),
+            STORED_COMPANIONS.to(
+                {f"{self.name}-jobs": self._idle_queue, f"{self.name}-workflows": self._idle_journal}
+            ),
             CONSOLE_EXTENSION.to(_console_extension),
             SPLITTER.to(partial(AppSplitter, self.code)),
             BEFORE_PURGE.to((wait_for_deliveries,)),
@@ -688,6 +694,16 @@ class App:
 
             service = with_app_jobs(service, self.code, work=work)
         return self._with_features(service)
+
+    def _idle_queue(self) -> Companion:
+        from ropewalk.coordination.jobs.service import idle_queue
+
+        return idle_queue(self.name, self.code.dropped)
+
+    def _idle_journal(self) -> Companion:
+        from ropewalk.coordination.workflows.service import journal_service
+
+        return Companion(journal_service(self.name, {}, defers_timeouts=True))
 
     def _with_features(self, service: Service) -> Service:
         if self._has_webhooks:
@@ -915,6 +931,7 @@ class App:
             with (
                 nullcontext() if has_link_option else reporting_missing_link(node),
                 node.cluster.attention.watching(partial(self.code.refused_jobs.findings, self.name)),
+                node.cluster.attention.watching(lambda: unknown_job_findings(self.code, node)),
             ):
                 yield
         finally:

@@ -8,16 +8,19 @@ from collections.abc import Sequence
 from typing import Final
 
 from ropewalk.app.deploys import deploy_checks, migrations
-from ropewalk.app.deploys.schema_history import earlier_version, order_problems, way_back
+from ropewalk.app.deploys.rollbacks import order_problems, rollback_warnings
+from ropewalk.app.deploys.schema_history import earlier_version, way_back
 from ropewalk.app.deploys.type_changes import renames_in_effect
 from ropewalk.app.execution.evaluation import Tables, tables_under
 from ropewalk.app.partitions.agreement import needed_schema
 from ropewalk.app.registry import Registry
+from ropewalk.app.rows.unknown_fields import UnknownMember
 from ropewalk.app.sharding.placement import Placement, begins_with_key
 from ropewalk.app.state import AppState
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import (
     Schema,
+    TableSchema,
 )
 from ropewalk.core.machine import IncompatibleCode
 from ropewalk.errors import invariant
@@ -48,6 +51,13 @@ class Deployment:
     def _share_schema(self) -> None:
         log, schema = self._state.place.log_name, self._state.schema
         self.code.stored_schemas[log] = schema
+        for name, table in schema.tables.items():
+            own, newest = self.code.tables.get(name), table.newest
+            private = {newest.stored_names[each] for each in newest.private or ()}
+            unknown = [path for path in newest.fields if own is None or path not in own.fields] if private else []
+            self.code.private_names.update(
+                path.rpartition(".")[2] for path in unknown if path.partition(".")[0] in private
+            )
         if renames := renames_in_effect(schema, self.code):
             self.code.renames[log] = renames
         else:
@@ -115,7 +125,7 @@ class Deployment:
             )
             if now and own and now.follows not in (own.follows, before and before.follows):
                 return name
-            if now is not None and before is not None and now.generation == before.generation:
+            if now is not None and before is not None and _has_same_rows(before, now):
                 added = {
                     index: each
                     for index, each in now.indexes.items()
@@ -132,7 +142,7 @@ class Deployment:
                     return name
                 continue
             started = now.upgrades[len(before.upgrades) :] if before else []
-            if not own.has_fields_of(now) or started not in ([], migrations.upgrade_of(own)):
+            if not own.has_fields_of(now.newest) or started not in ([], migrations.upgrade_of(own)):
                 return name
         return ""
 
@@ -142,6 +152,7 @@ class Deployment:
         state = self._state
         name = state.place.log_name
         warnings = migrations.progress_warnings(state.schema, name, state.store)
+        warnings += rollback_warnings(state.schema, name)
         warnings += migrations.refused_row_warnings(self.code, name, state.store)
         if self._needed is not None and not self.only_shows:
             warnings += migrations.history_warnings(self._needed[0], self.code, name)
@@ -168,10 +179,14 @@ class Deployment:
             expected: dict[bytes, dict[bytes, bytes]] = {
                 index.prefix: {} for index in table.indexes if index.is_ready
             }
-            count, name = 0, table.definition.name
+            count, name, unread = 0, table.definition.name, set()
             for stored_key, stored in state.store.items(table.prefix, table.prefix + END):
-                key, row = stored_key[len(table.prefix) :], table.definition.codec.load(table.json_of(stored))
-                count += 1
+                key, count = stored_key[len(table.prefix) :], count + 1
+                try:
+                    row = table.definition.codec.load(table.json_of(stored))
+                except UnknownMember:
+                    unread.add(key)
+                    continue
                 for index in table.indexes:
                     for entry in index.entries_of(row, key) if index.is_ready else ():
                         invariant(entry not in expected[index.prefix], "a unique value is in one row", table=name)
@@ -183,7 +198,17 @@ class Deployment:
                 if index.is_ready and (state.place.partitions == 1 or not is_scattered):
                     entries = dict(state.store.items(index.prefix, index.prefix + END))
                     invariant(
-                        entries == expected[index.prefix],
+                        {entry: key for entry, key in entries.items() if key not in unread} == expected[index.prefix],
                         "an index agrees with its rows",
                         index=index.definition.name,
                     )
+
+
+def _has_same_rows(before: TableSchema, now: TableSchema) -> bool:
+    """Return True unless a table's newest fields have changed. A rollback and its reversal change none."""
+    if before.generation == now.generation:
+        return True
+    old, new = (
+        (each.fields, each.types, each.enums, each.positions, each.upgrades) for each in (before.newest, now.newest)
+    )
+    return old == new

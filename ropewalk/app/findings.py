@@ -1,25 +1,32 @@
-"""The findings of an app's partition: stalled enqueued commands and splits.
+"""The findings of an app's partition: stalled and parked work, and splits.
 
 Checked by: tests/app/test_attention.py
 """
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 
 from ropewalk.app.execution.scheduler import QueueScheduler
+from ropewalk.app.registry import Registry
 from ropewalk.app.resharding.protocol import SplitStage
 from ropewalk.app.state import AppState
-from ropewalk.app.store.schema import QUEUE_END
-from ropewalk.app.transactions.queue import ENQUEUED, due_ns_of
+from ropewalk.app.store.schema import QUEUE, QUEUE_END
+from ropewalk.app.transactions.queue import ENQUEUED, due_ns_of, parked_commands
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.partitioning import log_name
 from ropewalk.errors import sentence
+
+if TYPE_CHECKING:
+    from ropewalk.coordination.jobs.machine import JobMachine
+    from ropewalk.runtime.node import Node
 
 _BEHIND_S: Final = 300
 """How late a queue's first command may be without a known obstacle."""
 
 _OTHERS_WORK_S: Final = 600
 """How long a split's coordinator waits for others to copy or clean up. It can't see their progress."""
+
+_DEPLOY: Final = "They run when the later release is deployed again."
 
 _REMOVE_CAUSE: Final = "It goes on by itself once the cause is gone: see the other entries of `ropewalk status`."
 
@@ -41,6 +48,30 @@ def timer_findings(state: AppState, scheduler: QueueScheduler, now_ns: int) -> I
                 due_ns_of(key),
                 _BEHIND_S,
             )
+
+
+def parked_findings(state: AppState) -> Iterator[Finding]:
+    """Yield a finding for each command whose due runs the leader's code can't run."""
+    parked, log = parked_commands(state.store), state.place.log_name
+    # They may all have been cancelled.
+    if parked and (first := state.store.page(QUEUE, state.queue_head or QUEUE_END, limit=1)):
+        for name, reason in parked.reasons.items():
+            problem = f"Enqueued runs of {name} wait in {log}."
+            yield Finding("timers", f"{log} {name}", problem, reason, _DEPLOY, due_ns_of(first[0][0]))
+
+
+def unknown_job_findings(code: Registry, node: "Node") -> Iterator[Finding]:
+    """Yield a finding for each job of a later release that has runs, also before they are due."""
+    keys = {key for schema in code.stored_schemas.values() for key in schema.commands if key not in code.signatures}
+    queue = node.companions.get(f"{node.name}-jobs")
+    for replica in queue.local_replicas if keys and queue else ():
+        for name, count in cast("JobMachine", replica.partition.machine).unended_counts().items():
+            if count and f"job:{name}" in keys:
+                problem, reason = (
+                    f"Runs of the job {name} of {node.name} wait.",
+                    "This node's code doesn't define it.",
+                )
+                yield Finding("jobs", f"{node.name}/{name}", problem, reason, _DEPLOY)
 
 
 def hold_finding(state: AppState) -> Finding:

@@ -29,7 +29,7 @@ from ropewalk.app.execution.local_runner import LocalRunner
 from ropewalk.app.execution.mirror_reports import mirror_findings
 from ropewalk.app.execution.repairs import REPAIR, built_in
 from ropewalk.app.execution.scheduler import QueueScheduler
-from ropewalk.app.findings import hold_finding, split_findings, timer_findings
+from ropewalk.app.findings import hold_finding, parked_findings, split_findings, timer_findings
 from ropewalk.app.following.messages import LINK_LETTER
 from ropewalk.app.following.rows import follow_findings
 from ropewalk.app.limits import COMMAND_TIMEOUT_S
@@ -305,6 +305,7 @@ class AppMachine(AppState, ReportingMachine):
             yield hold_finding(self)
         elif self.leader is not None:
             yield from timer_findings(self, self.leader.scheduler, now_ns)
+        yield from parked_findings(self)
         yield from split_findings(self)
 
     @property
@@ -333,7 +334,12 @@ class AppMachine(AppState, ReportingMachine):
             return
         is_local = self.has_local_invariants
         machines = [self] if is_local else map(self._current_machine, range(self.place.partitions))
-        is_migrating = any(table.backfill for each in machines if each for table in each.schema.tables.values())
+        is_migrating = any(
+            table.backfill and not table.is_unknown
+            for each in machines
+            if each
+            for table in each.schema.tables.values()
+        )
         for check in () if is_migrating else self.code.invariants:
             if (
                 self.queries.reading(

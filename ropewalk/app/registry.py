@@ -13,7 +13,7 @@ from ropewalk.app.compatibility import Compatibility
 from ropewalk.app.frameworks.job_hooks import JobHooks
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
 from ropewalk.app.refused_jobs import RefusedJobs
-from ropewalk.app.rows.behaviors import behavior_of
+from ropewalk.app.rows.behaviors import behavior_of, source_of
 from ropewalk.app.rows.definitions import TableDefinition, fields_of
 from ropewalk.app.rows.fingerprints import parameter_types
 from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion
@@ -42,6 +42,7 @@ class Registry:
     def __init__(self, dropped: Collection[str] = (), version_number: int = 1, compat: str | None = None) -> None:
         self._version_number = version_number
         self._versions: dict[int, SchemaVersion] = {}
+        self._source_checksums: dict[tuple[str, int], str] = {}
         self.tables: dict[str, TableDefinition] = {}
         self.compat = Compatibility(self.tables, compat)
         self.commands: dict[str, Command[Any, Any]] = {}
@@ -66,6 +67,8 @@ class Registry:
         """The current schema of each replica in this process, by its log."""
         self.renames: dict[str, dict[str, Renames]] = {}
         """The renamed fields that stored calls may have, by log and function. Only logs with some are listed."""
+        self.private_names: set[str] = set()
+        """The fields that the console masks. Replicas add those that only a later release declares."""
         self.contention = defaultdict[int, Counter[tuple[str, str, str]]](Counter)
         """This process's `Contention` by partition. It outlives replicas."""
 
@@ -147,6 +150,15 @@ class Registry:
             id_ = _checksum([structure, changes, sorted(self.dropped), self._version_number, *compat])
             self._versions[size] = SchemaVersion(id_, _checksum(structure), self._version_number, [rules])
         return self._versions[size]
+
+    @property
+    def source_checksum(self) -> str:
+        """A checksum of the tables and the functions' source. It has no constants, which may be a node's settings."""
+        functions = self.functions
+        if (key := (self.schema_version.id, len(functions))) not in self._source_checksums:
+            sources = {name: source_of(each.function) for name, each in functions.items()}
+            self._source_checksums[key] = _checksum([key[0], sources])
+        return self._source_checksums[key]
 
     @property
     def signatures(self) -> dict[str, str]:

@@ -17,7 +17,6 @@ from ropewalk.app.resharding.resharder import Resharder
 from ropewalk.app.store.read_snapshots import ReadSnapshots
 from ropewalk.app.store.schema import (
     COMPAT,
-    QUEUE,
     QUEUE_END,
     SCHEMA,
     SPLIT_PLAN,
@@ -70,6 +69,7 @@ class AppState(StoreMachine):
     Version 4 keeps the seeds of inbox entries, and can hold timers.
 
     Version 5 marks data that comes straight from release 0.4.0.
+    It keeps unknown fields and parked commands after a rollback. An older leader would lose them.
     """
 
     expires_versions = True
@@ -224,7 +224,7 @@ class AppState(StoreMachine):
         self.held_ns = held_since_ns(self.store)
         self._work_due_ns, self.resharder.schema = self.schema.work_due_ns, self.schema
         tables = self.schema.tables.values() if self.expires_versions else ()
-        self.histories = [VersionStore(each.history) for each in tables if each.history]
+        self.histories = [VersionStore(each.history) for each in tables if each.history and not each.is_unknown]
 
     def results_holding_timers(self, time_ns: int) -> bytes:
         """Return the results of a record that only holds the timers. An earlier hold keeps its time."""
@@ -254,13 +254,15 @@ class AppState(StoreMachine):
         """A lower bound for the keys of enqueued commands, also of those that wait for locks. Empty if none waits."""
         if self.store.get(WAITING) is None:
             return self._queue_start
+        if parked := queue.parked_commands(self.store):
+            return min(filter(None, (parked.locking_start, self._queue_start)), default=b"")
         return queue.first_key(self.store)
 
     def next_work_ns(self, wakes_at_ns: int) -> int | None:
         """Return when work is due, given the next wake-up, which may be for a cancelled command or a tombstone."""
         if self._has_waiters or self.resharder.is_active or wakes_at_ns != queue.due_ns_of(self._queue_start):
             return wakes_at_ns
-        rows = self.store.items(QUEUE, QUEUE_END)
+        rows = self.store.items(self._queue_start, QUEUE_END)
         due = (queue.due_ns_of(key) for key, row in rows if not is_tombstone(queue.ENQUEUED.decode(row).call))
         times_ns = next(due, None), self._work_due_ns, *(each.expiry_ns(self.store) for each in self.histories)
         return min((each for each in times_ns if each is not None), default=None)

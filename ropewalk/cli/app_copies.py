@@ -122,7 +122,7 @@ def schema() -> None:
 )
 @_source_options
 def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str, as_json: bool) -> None:
-    """Tell whether new code would start, and what it would change.
+    """Tell whether new code would start, what it would change, and whether it can be rolled back.
 
     It tries the code on a copy of all rows and waiting work, in the system's temporary folder. The app is not
     changed. The exit code is 1 if the code would not start, could not read a row, or could not finish an index.
@@ -146,6 +146,10 @@ def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str
         lines = [f"{code} would start, but the data doesn't fit it:", *tried.problems]
     else:
         lines = [f"{code} would start.", *(tried.changes or ["No table changes."])]
+    if tried.can_roll_back:
+        lines.append("It can be rolled back: the running release would start again unchanged.")
+    elif tried.would_start:
+        lines.append(f"It can't be rolled back without a migration. {' '.join(tried.rollback_obstacles)}")
     lines += [*tried.workflows, *(f"Not checked: {each}" for each in tried.unchecked)]
     print_result(tried, "\n  ".join(lines), as_json=as_json)
     if tried.problems:

@@ -36,8 +36,9 @@ from ropewalk.runtime.partition_count import is_app
 from ropewalk.runtime.repartition import Part, count_partitions, draining, release_locks, split_together
 from ropewalk.runtime.service import Service
 from ropewalk.runtime.shared_node import sockets_in
+from ropewalk.runtime.stored_companions import with_stored_companions
 from ropewalk.storage.files import exchange
-from ropewalk.storage.sqlite import SqliteEngine, open_folder
+from ropewalk.storage.sqlite import SqliteEngine, open_folder, partitions_in
 
 _SETTLE_S = 60.0
 _LOOK_S = 0.02
@@ -143,7 +144,8 @@ async def _split(name: str, folder: Path, partitions: int, *, on_part: Callable[
         before = await count_partitions(service, source) if service.name in held else 0
     if not before:
         raise click.ClickException(f"{folder} has no data of {service.name}.")
-    service = msgspec.structs.replace(service, partitions=before)
+    stored = [name for name, _ in partitions_in(folder)]
+    [service] = with_stored_companions([msgspec.structs.replace(service, partitions=before)], stored)
     await _deliver_all(service, folder, settle)
     with ExitStack() as undo:
         undo.callback(shutil.rmtree, copy, ignore_errors=True)

@@ -42,6 +42,7 @@ from ropewalk.runtime.node import is_on_every_node
 from ropewalk.runtime.partition_count import adopting
 from ropewalk.runtime.service import Service
 from ropewalk.runtime.shared_node import sockets_in
+from ropewalk.runtime.stored_companions import with_stored_companions
 from ropewalk.runtime.worker import Stage, Worker
 from ropewalk.storage.files import FolderLock, usable
 from ropewalk.storage.urls import folder_of, is_shared
@@ -148,7 +149,8 @@ class Supervisor:
             gc.freeze()
             sizes = self._sizes = self._checked(check)
             self.services = [
-                adopting(each, sizes[each.name].partitions, sizes[each.name].logs) for each in self.services
+                adopting(each, sizes[each.name].partitions, sizes[each.name].logs)
+                for each in with_stored_companions(self.services, sizes)
             ]
             if not self._supervise(work):
                 raise click.exceptions.Exit(1)

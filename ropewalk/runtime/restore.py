@@ -34,6 +34,7 @@ from ropewalk.runtime.node import open_nodes
 from ropewalk.runtime.partition_count import adopting
 from ropewalk.runtime.repartition import check_divides, draining, release_locks, split_together, was_split_online
 from ropewalk.runtime.service import Service
+from ropewalk.runtime.stored_companions import with_stored_companions
 from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records, read_frames
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.engine import Engine, InspectableEngine, Storage
@@ -193,7 +194,7 @@ def _as_backed_up(service: Service, head: Head) -> list[Service]:
         if at.reached.logs and at.service == service.name:
             raise was_split_online(at.service)
     held = {at.service: at.partitions for at in head.partitions.values()}
-    service = adopting(service, held.get(service.name, 0))
+    [service] = with_stored_companions([adopting(service, held.get(service.name, 0))], held)
     together = {each.name: each for each in service.together()}
     added = {name: each.partitions for name, each in together.items() if MAY_BEGIN_EMPTY.of(each)}
     if set(added | held) != set(together):

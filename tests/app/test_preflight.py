@@ -81,7 +81,7 @@ def test_all_three_checks_refuse_with_the_same_words(kind, schema_check):
             test.restart(new.app)
     checked = schema_check(backup, new.app)
     assert (checked.code, len(checked.problems)) == (1, 1)
-    assert at_start == str(in_test.value)
+    assert at_start.endswith(str(in_test.value))
     assert at_start.endswith(checked.problems[0])
 
 

@@ -272,7 +272,7 @@ def _as_json(table: StoredTable, key: bytes, version: StoredVersion) -> StoredVe
     if not (version.is_unreadable or table.has_failed_migration(key, version.row)):
         with suppress(Exception):
             return msgspec.structs.replace(version, row=bytes(table.json_of(version.row)))
-    json = msgspec.json.encode(table.renamed_fields(version.row))
+    json = table.known_fields(msgspec.json.encode(table.renamed_fields(version.row)))
     return msgspec.structs.replace(version, row=json, is_unreadable=True)
 
 

@@ -26,7 +26,8 @@ from ropewalk.app.deploys.migrations import (
     upgrade_of,
     why_unreadable,
 )
-from ropewalk.app.deploys.schema_history import order_problems
+from ropewalk.app.deploys.rollbacks import order_problems, table_obstacle
+from ropewalk.app.deploys.schema_history import earlier_version, has_run
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import LINK_LETTER, stored_link
@@ -62,13 +63,16 @@ def problems(
     With `reads_rows`, it reads all rows of a table whose fields have changed so that a row may not fit, and all
     waiting commands if the parameters of a command have changed.
     """
+    is_rollback = earlier_version(stored, code) is not None and has_run(stored, code)
+    if is_rollback and (found := list(order_problems(stored, code))):
+        return found
     found = [each for definition in code.tables.values() for each in _exposed_fields(definition)]
     found += _incomplete_moves(stored, code, store) if reads_rows else ()
     needed = reconciled(stored, code, store)
     locks = [each for each in stored_locks(store) if each.is_granted and each.ask.mode is Mode.EXCLUSIVE]
     may_get_rows = {each.start[:PREFIX_BYTES] for each in locks}
     for name, table in stored.tables.items():
-        definition = code.tables.get(name)
+        table, definition = table.newest, code.tables.get(name)
         if definition is not None and place.partitions > 1 and _moves_and_migrates(table, needed.tables[name]):
             found.append(
                 f"{definition.line}: The rows of {name} can't be migrated while `replicated` changes. Use two "
@@ -85,6 +89,12 @@ def problems(
                 _undecodable(after, store) or _unnormalized(table, after, store) if reads_rows else ""
             )
             found += [f"{definition.line}: {reason}"] if reason else []
+        elif is_rollback and name not in code.dropped:
+            if change := table_obstacle(name, stored, code.tables):
+                found.append(
+                    f"Newer code has {change}. Deploy that code here too. To roll back, and delete the rows of "
+                    f"{name}, use App(…, dropped=[{name!r}])."
+                )
         elif name not in code.dropped:
             found.append(
                 f"The stored table {name} has rows, but the app doesn't define it. {_MAY_BE_OLDER} "
@@ -188,6 +198,11 @@ def _skipped_upgrades(stored: Schema, code: Registry, place: PartitionId) -> Ite
 def _table_problem(before: TableSchema, table: StoredTable, store: Readable | None) -> str:
     definition = table.definition
     name, is_changed = definition.name, before.generation != table.schema.generation
+    # Between a rollback and its newest release, a migration only adds defaults.
+    if table.schema.later or (
+        before.later and definition.has_fields_of(before) and before.upgrades == table.schema.upgrades
+    ):
+        is_changed = False
     if not keeps_key(before, definition):
         return (
             f"The key of {name} is stored as ({', '.join(before.key)}), and can't be changed. Define a table with "
@@ -372,17 +387,22 @@ def _moved(by_path: Mapping[str, Any], definition: TableDefinition) -> dict[str,
 
 
 def changed_functions(stored: Schema, code: Registry) -> list[str]:
-    """Return the keys in `Schema.commands` of the functions that are gone, or whose parameters have changed."""
+    """Return the keys in `Schema.commands` of the functions that are gone, or whose parameters have changed.
+
+    A release that has run before leaves the work of the functions that it lacks waiting.
+    """
+    is_known = has_run(stored, code)
     return [
         name
         for name, text in stored.commands.items()
+        if name in code.signatures or not is_known
         if code.signatures.get(name) != text or TypeChanges(name, stored, code)
     ]
 
 
 def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]:
     """Return why the code can't run commands that are enqueued, once for each name."""
-    found: dict[str, str] = {}
+    found, is_known = dict[str, str](), has_run(stored, code)
     changes = {name: TypeChanges(name, stored, code) for name in code.commands}
     for _, value in scan(store, QUEUE, QUEUE_END):
         call: Call = ENQUEUED.decode(value).call
@@ -393,6 +413,8 @@ def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]
         if call.name in found or call.name in code.dropped or call.name in (EXPIRE, LINK_LETTER):
             continue
         discard = f"To discard them, use App(…, dropped=[{call.name!r}])."
+        if call.name not in code.commands and is_known:
+            continue
         if call.name not in code.commands:
             found[call.name] = f"Enqueued runs of {call.name} wait, but the app has no such command. {discard}"
             continue

@@ -20,9 +20,10 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from ropewalk.app.deploys.additions import additions, other_changes
 from ropewalk.app.deploys.earlier_rows import undecided_fields
 from ropewalk.app.deploys.index_build import IndexBatch, note_if_refused
-from ropewalk.app.deploys.schema_history import earlier_version, history_with, way_back
+from ropewalk.app.deploys.schema_history import deployed_with, earlier_version, has_run, history_with, way_back
 from ropewalk.app.deploys.type_changes import remembered_renames
 from ropewalk.app.limits import (
     BACKFILL_RETRY_S,
@@ -35,10 +36,11 @@ from ropewalk.app.limits import (
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import reason_of, varying_defaults
-from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
+from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.rows.fingerprints import class_names, positions_of
 from ropewalk.app.rows.legacy import collected_differences
 from ropewalk.app.rows.replaced_values import keep_replaced, replaced_values
+from ropewalk.app.rows.unknown_fields import UnknownMember
 from ropewalk.app.store.keys import END, field_names
 from ropewalk.app.store.overlay import Overlay, Readable, scan
 from ropewalk.app.store.schema import (
@@ -75,8 +77,13 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
     """Return the schema that the code needs, with the work that leads there from the stored one."""
     numbers = iter(range(stored.last_number + 1, 2**24))
     is_earlier = earlier_version(stored, code) is not None
-    # Earlier code can't finish the backfill of a table that it lacks. It starts only if that table is empty.
-    tables = {name: each for name, each in stored.tables.items() if each.backfill is None} if is_earlier else {}
+    is_known = has_run(stored, code)
+    # Earlier code that has never run starts only if the tables that it lacks are empty.
+    tables = {
+        name: replace(each, is_unknown=True)
+        for name, each in stored.tables.items()
+        if is_earlier and (is_known or each.backfill is None)
+    }
     is_locked = bool(store.page(LOCKS, LOCKS_END, limit=1))
     for name, definition in code.tables.items():
         before = stored.tables.get(name)
@@ -86,7 +93,10 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
                 next(numbers), list(definition.key), definition.fields, upgrades=upgrade_of(definition)
             )
         has_rows = row_count(before, store) > 0 or has_versions(before, store) or may_get_rows
-        tables[name] = _reconciled_table(before, definition, numbers, has_rows=has_rows, inherits=is_earlier)
+        if is_earlier and is_known and (later := _later_fields(before, definition)):
+            tables[name] = _rolled_back_table(before, definition, later, numbers, has_rows=has_rows)
+        else:
+            tables[name] = _reconciled_table(before, definition, numbers, has_rows=has_rows, inherits=is_earlier)
         # Release 0.3.0 stored no types, and can't run code that sets `schema_version`.
         if before.omits_stamps or (name in stored.tables and not before.types):
             omits = code.schema_version.number == 1 and tables[name].upgrades == before.upgrades
@@ -108,16 +118,68 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
     if any(prefix_of(each.number) in dropped for each in expiring):
         garbage.append((QUEUE, QUEUE_END))
     history = stored.history if is_earlier else history_with(stored, code, tables)
+    # The next new release is checked against the work that waits for these.
+    kept = [key for key in stored.commands if is_known and key.rpartition(":")[2] not in code.dropped]
     return Schema(
         tables,
-        code.signatures,
+        {key: stored.commands[key] for key in kept} | code.signatures,
         [*stored.garbage, *garbage],
         next(numbers) - 1,
         history,
-        code.parameter_types,
+        {key: stored.parameters[key] for key in kept if key in stored.parameters} | code.parameter_types,
         reports=stored.reports,
+        deployed=deployed_with(stored, code),
         renames=remembered_renames(stored, code),
     )
+
+
+def _later_fields(stored: TableSchema, definition: TableDefinition) -> TableSchema | None:
+    """Return `TableSchema.later` for earlier code, or None unless the stored fields have only been added to."""
+    if definition.has_fields_of(newest := stored.newest):
+        return None
+    own = replace(stored, **_description_of(definition))
+    if any(other_changes(own, newest, definition.codec)):
+        return None
+    return replace(TableSchema(0, [], {}, later=newest).newest, later=None, unknown=additions(own, newest))
+
+
+def _rolled_back_table(
+    before: TableSchema, definition: TableDefinition, later: TableSchema, numbers: Iterator[int], *, has_rows: bool
+) -> TableSchema:
+    """Return a table for earlier code. Its rows need a pass only if code that is earlier still has written some."""
+    shown = replace(before, later=None, removed=[])
+    if definition.fields.keys() <= before.fields.keys():
+        shown = replace(shown, **_description_of(definition))
+        # An index may be on a whole object, which now has fewer fields.
+        shrunk = retyped_fields(replace(before, enums={}), definition)
+        outdated = [each.name for each in definition.indexes if shrunk & _used_by(definition, each)]
+        indexes = {name: replace(each, definition="") for name, each in before.indexes.items() if name in outdated}
+        shown = replace(shown, indexes=before.indexes | indexes)
+    table = _reconciled_table(shown, definition, numbers, has_rows=has_rows, inherits=True)
+    if table.backfill is not None and table.generation != before.generation:
+        # This code's migration has run, and a later field may have one of its old names.
+        table = replace(table, backfill=replace(table.backfill, renamed={}, dropped=[]))
+    return replace(
+        table, later=later, unknown=later.unknown, removed=before.removed, former_names=before.former_names
+    )
+
+
+def _used_by(definition: TableDefinition, index: IndexDefinition) -> set[str]:
+    return {*definition.behavior_of(index).words, *dict(index.fields)}
+
+
+def _description_of(definition: TableDefinition) -> dict[str, Any]:
+    """Return the members of a `TableSchema` that describe its fields."""
+    return {
+        "key": list(definition.key),
+        "fields": definition.fields,
+        "classes": class_names(definition.codec),
+        "positions": positions_of(definition.codec),
+        "stored_names": stored_names(definition.row_type),
+        "derived": list(definition.codec.derived or ()),
+        "private": _private_fields(definition),
+        **definition.field_types._asdict(),
+    }
 
 
 def _reconciled_table(
@@ -125,14 +187,17 @@ def _reconciled_table(
 ) -> TableSchema:
     upgrade = [name for name in upgrade_of(definition) if name not in before.upgrades]
     erases = bool({*before.removed} & {*definition.dropped})
-    migrates = bool(upgrade) or erases or not definition.has_fields_of(before)
-    in_history = [*before.removed, *(before.fields if upgrade and (before.history or definition.history_ns) else ())]
+    migrates = bool(upgrade) or erases or before.later is not None or not definition.has_fields_of(before)
+    in_history = [
+        *before.removed,
+        *(before.newest.fields if upgrade and (before.history or definition.history_ns) else ()),
+    ]
     removed = {renamed_path(path, definition.renamed) for path in in_history} if migrates else {*before.removed}
     retyped = retyped_fields(before, definition)
     indexes = {name: each for name, each in before.indexes.items() if inherits and definition.can_inherit(name, each)}
     for index in definition.indexes:
         there = before.indexes.get(index.name)
-        used = definition.behavior_of(index).words | dict(index.fields).keys()
+        used = _used_by(definition, index)
         # An upgrade may change any field.
         if there is None or not definition.has_index(index.name, there) or upgrade or retyped & used:
             there = IndexSchema(next(numbers), index.fingerprint, is_ready=False)
@@ -164,7 +229,7 @@ def _reconciled_table(
         added = definition.fields.keys() - before.fields.keys() - {*definition.renamed.values()}
         backfill = Backfill(b"", True, dict(definition.renamed), list(definition.dropped), "".join(upgrade))
         backfill = replace(backfill, varies=not upgrade and bool(added & varying_defaults(definition.row_type)))
-        classes = {renamed_path(path, definition.renamed): each for path, each in before.classes.items()}
+        classes = {renamed_path(path, definition.renamed): each for path, each in before.newest.classes.items()}
         backfill = replace(backfill, classes=classes)
         if (last := before.backfill) is not None and last.migrates:
             backfill = replace(backfill, earlier=[*last.earlier, replace(last, obstacles=[], earlier=[])])
@@ -178,8 +243,6 @@ def _reconciled_table(
     is_unseen = bool(upgrade) or (not before.upgrade_checksum and definition.upgrade_name in before.upgrades[-1:])
     return replace(
         before,
-        key=list(definition.key),
-        fields=definition.fields,
         generation=(before.generation + migrates) % 2**16,
         upgrades=[*before.upgrades, *upgrade],
         upgrade_checksum=definition.upgrade_checksum if is_unseen else before.upgrade_checksum,
@@ -191,17 +254,16 @@ def _reconciled_table(
         backfill=backfill,
         former_names=sorted({*before.former_names, *definition.renamed} - definition.fields.keys()),
         removed=sorted(removed - {*definition.fields, *definition.dropped}),
-        classes=class_names(definition.codec),
-        positions=positions_of(definition.codec),
         validators=definition.unique_validators,
-        stored_names=stored_names(definition.row_type),
         row_rules=before.row_rules if inherits else definition.row_rules,
-        private=_private_fields(definition),
         is_replicated=definition.is_replicated,
         follows=definition.follows,
         undecided=before.undecided if has_rows and not upgrade else {},
         referrers=definition.referrer_names,
-        **definition.field_types._asdict(),
+        is_unknown=False,
+        unknown=None,
+        later=None,
+        **_description_of(definition),
     )
 
 
@@ -370,7 +432,7 @@ def _step(
         return replace(table.schema, backfill=replace(backfill, obstacles=left, retry_ns=retry_ns(), has_passed=True))
     obstacles, size = list(backfill.obstacles), 0
     # Unless an earlier pass has met obstacles, the ready indexes have all rows.
-    if not (backfill.migrates or backfill.has_passed):
+    if not (backfill.migrates or backfill.has_passed or table.schema.unknown):
         batch = IndexBatch(table, backfill.start, copies=copies, ends_s=began_s + RECORD_RUN_S)
         is_cheap = batch.is_plain and not (takes_locks or table.codec.has_user_code)
         rows_max = INDEX_BUILD_ROWS if is_cheap else max(1, BACKFILL_ROWS // copies)
@@ -476,9 +538,11 @@ def _migrate_versions(
                 _, json = Watch(name, timeout_s).run(migrated, table, history.row_key_of(key), version.row)
         except STOPPING:
             raise
+        except UnknownMember:
+            json = table.only_renamed(version.row).removeprefix(table.generation)
         except BaseException:  # noqa: BLE001 - whatever the app's functions and validators raise
             json = None
-        row = table.only_renamed(version.row) if json is None else table.generation + json
+        row = table.only_renamed(version.row) if json is None else table.rewritten(version.row, json)
         replaced = replaced_values(table, version, json)
         size += sum(map(len, replaced.values())) * copies
         store.writes |= history.writes_of(
@@ -509,15 +573,21 @@ def _fill(
             outdated.update(table.uncertain_entries(key, stored))
         if not json.endswith(MARK) and (not reasons or any(each.encodings.declared for each in table.codec.encoding)):
             json = table.codec.dump_stored(row)
-        note_if_refused(table, key, table.generation + json, row)
-        return table.generation + json, [
-            (index, each) for index in table.indexes for each in index.entries_of(row, key)
-        ]
+        note_if_refused(table, key, current := table.rewritten(stored, json), row)
+        return current, [(index, each) for index in table.indexes for each in index.entries_of(row, key)]
 
     try:
         current, entries = Watch(f"The migration of {table.definition.name}", timeout_s).run(converted)
     except STOPPING:
         raise
+    except UnknownMember as error:
+        # A later release has written it, with all fields of this one.
+        if not stored.startswith(table.generation):
+            store.writes[table.prefix + key] = table.only_renamed(stored)
+        is_indexed = (
+            all(each.is_ready for each in table.indexes) and not cast(Backfill, table.schema.backfill).has_passed
+        )
+        return None if is_indexed else _unreadable(table, key, stored, error)
     except BaseException as error:  # noqa: BLE001 - whatever the app's functions and validators raise
         return _unreadable(table, key, stored, error)
     if current != stored:
@@ -610,7 +680,7 @@ def progress_warnings(schema: Schema, log_name: str, store: Readable) -> list[st
                 f"At each read in that release, {'; '.join(table.undecided.values())}. Decide with "
                 "app.table(…, upgrade=function): correct the values, or return the row as it is."
             )
-        if (backfill := table.backfill) is None:
+        if (backfill := table.backfill) is None or table.is_unknown:
             continue
         work = [f"the index {index}" for index, stored in table.indexes.items() if not stored.is_ready]
         what = " and ".join(["a migration"] * backfill.migrates + work) or "a migration"

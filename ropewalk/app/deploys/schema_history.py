@@ -1,13 +1,13 @@
 """The order of an app's schemas, so that code which starts later doesn't count as newer.
 
-The schema lists the versions that have led the partition. Code of an earlier one may run if it has the stored fields
-and has missed no upgrade. It then keeps the newer tables and unique indexes. To go back on purpose, code must differ
-from what was recorded: by `renamed`, `dropped`, an `upgrade`, or a higher `schema_version`.
+The schema lists the versions that have led the partition. `deploys.rollbacks` says when code of an earlier one may
+run. It undoes nothing. To go back for good, code must differ from what was recorded: by `renamed`, `dropped`, an
+`upgrade`, or a higher `schema_version`.
 
 Checked by: tests/app/test_deploys.py
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -80,40 +80,22 @@ def way_back(stored: Schema) -> str:
     return f"App(…, schema_version={stored.history[-1].number + 1})"
 
 
-def order_problems(stored: Schema, code: Registry) -> Iterator[str]:
-    """Yield why code of an earlier version can't keep the newer fields and constraints."""
-    if (earlier := earlier_version(stored, code)) is None:
-        return
-    is_recorded = any(each.id == earlier.id for each in stored.history)
-    for name, definition in code.tables.items():
-        table, advice = stored.tables.get(name), f"deploy this code with {way_back(stored)}"
-        if table is None:
-            if not is_recorded and earlier.number == stored.history[-1].number:
-                continue
-            change = f"dropped the table {name}"
-        elif len(table.upgrades) > earlier.upgrades.get(name, 0):
-            change = f"upgraded the rows of {name} with {table.upgrades[-1]}"
-            advice = (
-                "write the inverse upgrade under a new name. If this code does read the upgraded rows, keep its "
-                f"`upgrade=`, or use {way_back(stored)}"
-            )
-        elif not definition.has_fields_of(table):
-            change = f"changed the fields of {name}"
-            advice += ", and with `dropped=` or `renamed=` for the newer fields"
-        elif table.move_epoch and table.is_replicated != definition.is_replicated:
-            change = f"changed `replicated` of {name}"
-        elif table.follows != definition.follows:
-            change = f"changed `follows` of {name}"
-        elif unknown := sorted({*table.referrers} - {*definition.referrer_names}):
-            change = f"added the reference from {unknown[0]} to {name}"
-        elif any(each.expires and each.name not in table.indexes for each in definition.indexes):
-            change = f"removed `expires` from {name}"
-        elif lost := [
-            index
-            for index, each in table.indexes.items()
-            if each.is_unique and not definition.has_index(index, each) and not definition.can_inherit(index, each)
-        ]:
-            change = f"added or changed the unique index {lost[0]} of {name}"
-        else:
-            continue
-        yield f"{definition.line}: Newer code has {change}. Deploy that code here too. To roll back, {advice}."
+def has_run(stored: Schema, code: Registry) -> bool:
+    """Return True if this release has led the partition before, and no rename or upgrade has come since."""
+    own = code.schema_version
+    return not {code.source_checksum, own.id + own.rules[0]}.isdisjoint(_deployed(stored))
+
+
+def deployed_with(stored: Schema, code: Registry) -> list[str]:
+    """Return `Schema.deployed` after this code has led."""
+    for name, own in code.tables.items():
+        table = None if has_run(stored, code) else stored.tables.get(name)
+        # A later field may take a former name, with another meaning.
+        if table and (own.renamed.keys() & table.newest.fields or own.upgrade_name not in ("", *table.upgrades)):
+            return [code.source_checksum]
+    return list(dict.fromkeys([*_deployed(stored), code.source_checksum]))[-_VERSIONS_KEPT:]
+
+
+def _deployed(stored: Schema) -> list[str]:
+    # Up to release 0.5.0, only the history told which code had led.
+    return stored.deployed or [each.id + rules for each in stored.history[-1:] for rules in each.rules]

@@ -39,16 +39,19 @@ from ropewalk.app.messages import Call, Results, SeededCall
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
+from ropewalk.app.rows.unknown_fields import UnknownMember
 from ropewalk.app.state import AppState, OwnResults
 from ropewalk.app.store.overlay import Overlay
-from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema
+from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
+from ropewalk.app.store.version_store import VersionStore
 from ropewalk.app.transactions import queue
+from ropewalk.app.transactions.expiry import EXPIRE, table_of_timer
 from ropewalk.app.transactions.history import record_versions
 from ropewalk.app.transactions.inbox import ORDERED
 from ropewalk.app.transactions.link_gate import LinkLease
 from ropewalk.app.transactions.queue import due_ns_of
 from ropewalk.app.transactions.seeds import with_time
-from ropewalk.app.transactions.transaction import CURRENT, Deferred, Transaction
+from ropewalk.app.transactions.transaction import CURRENT, Deferred, Parked, Transaction
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
@@ -237,6 +240,13 @@ class AppEvaluation:
         self.time_ns = max(self.time_ns, time_ns)
         return True
 
+    @property
+    def histories(self) -> dict[bytes, VersionStore]:
+        """The histories by their table's prefix. A later release's commit may arrive for a table that is unknown."""
+        unknown = (each for name, each in self._leader.applied.schema.tables.items() if name not in self.code.tables)
+        histories = {prefix_of(each.number): VersionStore(each.history) for each in unknown if each.history}
+        return histories | {prefix: each.history for prefix, each in self.with_history.items() if each.history}
+
     def running(self) -> WatchSeries:
         """Return the context for consecutive calls of `run`."""
         return WatchSeries()
@@ -287,7 +297,13 @@ class AppEvaluation:
         except MustWait as waiting:
             scheduler.wait_for_locks(task, waiting.waiter)
         except Deferred as reason:
-            scheduler.defer(task, str(reason), self.time_ns)
+            # Later events must not pass one whose handler exists.
+            if isinstance(reason, Parked) and not (
+                task.key.endswith(ORDERED) and task.call.name in self.code.commands
+            ):
+                scheduler.park(task, str(reason))
+            else:
+                scheduler.defer(task, str(reason), self.time_ns)
         except STOPPING:
             raise
         except BaseException as error:  # noqa: BLE001 - nobody waits for it, so a refusal is a dead letter too
@@ -299,9 +315,15 @@ class AppEvaluation:
         self.is_full |= self.size >= RECORD_RESULT_BYTES
 
     def may_run(self, task: QueueTask) -> bool:
-        """Return False for an enqueued command whose function is dropped. Raises AppUsageError if it `is_fatal`."""
-        if (name := task.call.name) not in self.code.commands and name in self.code.dropped:
-            return False
+        """Return False for a dropped command. Raises Parked if it is unknown, and AppUsageError if it is fatal."""
+        if (name := task.call.name) not in self.code.commands:
+            if name in self.code.dropped:
+                return False
+            if built_in(name, self.code) is None:
+                raise Parked("The deployed code doesn't define it.")
+            unknown = self._leader.applied.schema.tables.keys() - self.code.tables if name == EXPIRE else ()
+            if unknown and (table := table_of_timer(task.call)) in unknown:
+                raise Parked(f"The deployed code doesn't define the table {table}.")
         if task.is_fatal:
             mistake = f"{name} has ended or hung its process {CRASHES_MAX} times. Check its memory and its loops."
             raise AppUsageError(mistake, where=self._line_of(name))
@@ -446,6 +468,10 @@ class AppEvaluation:
             run = partial(run_handler, self.code.commands[call.name], source, self._arrived_ns)
         try:
             result = run_in(transaction, call.name, timeout_s, run, transaction, call.arguments, is_enqueued)
+        except UnknownMember as error:
+            if is_enqueued:
+                raise Parked("It reads a row with a value that only a later release knows.") from error
+            raise
         finally:
             self._ran_s += monotonic() - began_s
             if self._ran_s >= RECORD_RUN_S:

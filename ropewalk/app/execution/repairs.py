@@ -32,6 +32,7 @@ from ropewalk.app.rows.origins import remember
 from ropewalk.app.rows.replaced_values import all_replaced, fields_before
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import SCHEMA, decode_schema
+from ropewalk.app.store.version_store import VersionStore
 from ropewalk.app.transactions.expiry import EXPIRE, OF_JOURNAL, expire
 from ropewalk.app.transactions.history import row_in
 from ropewalk.app.transactions.inbox import INBOX, dispatch
@@ -121,6 +122,8 @@ def _repair(transaction: Transaction, json: bytes, _: bool) -> bytes:
     transaction.put(table, tracked, row)
     if row is None:
         cascade(transaction, table, key)
+    elif repair.row is not None:
+        tracked.restore_unknown(table.unknown_fields(stored))
     transaction.commit()
     if (store.get(table.prefix + key) or b"") == stored:
         raise Refuse("unchanged", "The row already has these values, or its validators restore them.", 422)
@@ -159,6 +162,7 @@ def _replacement(transaction: Transaction, table: StoredTable, repair: Repair, s
         if version is None or version.number != repair.version or not version.row:
             raise Refuse("not_found", "This version is no longer kept.", 404)
         row = row_in(table, version)
+        transaction.track(table, repair.key).restore_unknown(table.unknown_fields(version.row))
         if repair.before_upgrade:
             json = table.json_of(version.row)
             if not (fields := fields_before(repair.before_upgrade, all_replaced(table, version, shadows, json))):
@@ -177,12 +181,13 @@ def _erase_deleted(transaction: Transaction, json: bytes, _: bool) -> bytes:
     """Do one step for the rows deleted up to a time, by default now. Return that time, or 0 when all is done."""
     until_ns, store = int(json) or transaction.time_ns, transaction.store
     journal.purge(store, until_ns)
-    for table in transaction.tables.values():
-        if table.history is not None and not store.writes:
-            store.update(table.history.erase_deleted(store, until_ns=until_ns, bytes_max=HISTORY_REMOVAL_BYTES))
-            store.update(table.history.erase_replaced(store, bytes_max=HISTORY_REMOVAL_BYTES))
+    schema = decode_schema(store.get(SCHEMA))
+    for history in [VersionStore(each.history) for each in schema.tables.values() if each.history]:
+        if not store.writes:
+            store.update(history.erase_deleted(store, until_ns=until_ns, bytes_max=HISTORY_REMOVAL_BYTES))
+            store.update(history.erase_replaced(store, bytes_max=HISTORY_REMOVAL_BYTES))
     # Each record also removes a part of the tables and histories that were dropped.
-    return b"%d" % (until_ns if store.writes or decode_schema(store.get(SCHEMA)).garbage else 0)
+    return b"%d" % (until_ns if store.writes or schema.garbage else 0)
 
 
 def _expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:

@@ -5,15 +5,17 @@
     RUNNING     it commits or fails                    it leaves the queue
     RUNNING     it lacks locks                         LOCKING
     RUNNING     it needs something that isn't ready    DEFERRED
+    RUNNING     it needs other code                    PARKED
     LOCKING     its locks are granted or denied        RUNNING
     DEFERRED    its retry is due                       RUNNING
 
 The queue is a range of the store, ordered by due time, and a command stays in it until it ends. One cursor sweeps the
 pending commands, and another the deferred ones, so neither kind holds up the other. The first command that was
 deferred for each reason is a probe: every record tries it, and when it gets on, those behind it follow in order.
-An entry of the inbox never passes a deferred one with its partition key.
+An entry of the inbox never passes a deferred one with its partition key. Both cursors leave parked commands behind,
+so these cost nothing.
 
-A new leader starts with all commands pending. Only the two crash detectors store their state.
+A new leader starts with all commands pending. The two crash detectors store their state.
 
 Pure:       no I/O, clock or randomness.
 Promise:    a due command that can run does, however many wait before it; a queue in which all wait sleeps.
@@ -34,9 +36,9 @@ from ropewalk.app.limits import ENQUEUED_AT_ONCE, WAITING_COMMANDS_MAX
 from ropewalk.app.locking.leases import WaitingCommand
 from ropewalk.app.messages import Call
 from ropewalk.app.store.overlay import Overlay, Readable
-from ropewalk.app.store.schema import ISOLATION, LOCKING_END, QUEUE, QUEUE_END, WAITING
+from ropewalk.app.store.schema import ISOLATION, LOCKING_END, PARKED, QUEUE, QUEUE_END, WAITING
 from ropewalk.app.transactions.inbox import ORDERED
-from ropewalk.app.transactions.queue import ENQUEUED, RETRY_NS, due_ns_of, first_key
+from ropewalk.app.transactions.queue import ENQUEUED, RETRY_NS, ParkedCommands, due_ns_of, first_key
 
 _PAGES_MAX: Final = 16
 """The pages of keys that the scheduler reads or remembers in order to pass waiting commands."""
@@ -52,6 +54,7 @@ class TaskState(Enum):
     RUNNING = auto()
     LOCKING = auto()
     DEFERRED = auto()
+    PARKED = auto()
     ENDED = auto()
 
 
@@ -93,7 +96,8 @@ class ScheduledRecord(Protocol):
 class QueueScheduler:
     """One leader's schedule. It is valid only while each record that it has seen counts.
 
-    The caller runs each task that it is given, and reports the outcome with `end`, `wait_for_locks` or `defer`.
+    The caller runs each task that it is given, and reports the outcome with `end`, `wait_for_locks`, `defer` or
+    `park`.
     """
 
     page_size = ENQUEUED_AT_ONCE
@@ -127,6 +131,9 @@ class QueueScheduler:
             suspects_end = min(max(self._cursor, self._locking_end), QUEUE + time_ns.to_bytes(8))
             suspects_end = suspects_end if is_new_term else b""
             self._reruns = TimerReruns(applied, suspects_end, is_new_term=is_new_term, time_ns=time_ns)
+        self._parked: dict[str, str] = {}
+        self._stored_parked = applied.get(PARKED) or b""
+        if self._reruns is not None or self._stored_parked:
             self._cursor = first_key(applied) or QUEUE_END
 
     @property
@@ -311,6 +318,14 @@ class QueueScheduler:
         self._stop_locking(task)
         self._note_deferred(task, time_ns)
 
+    def park(self, task: QueueTask, reason: str) -> None:
+        """Take note that this leader's code can't run a command."""
+        task.state = TaskState.PARKED
+        self._parked.setdefault(task.call.name, reason)
+        if self._first_deferred is not None and self._first_deferred[0] == task.key:
+            self._first_deferred = None
+        self._stop_locking(task)
+
     def _stop_locking(self, task: QueueTask) -> None:
         if task.waiter is not None:
             del self._locking[task.key], self._by_waiter[task.waiter]
@@ -353,6 +368,8 @@ class QueueScheduler:
                 record.owes_record |= reruns.announced is not None
         if self._locking or self._locking_end:
             self._store_locking_end(store)
+        if self._parked or self._stored_parked:
+            self._store_parked(store)
         if self.held_ns and not self._is_due(self._start, time_ns):
             return b"" if self._start == QUEUE_END else self._start, True
         if not self._waiting_end:
@@ -373,6 +390,12 @@ class QueueScheduler:
         end = last + b"\0" if last >= start else b""
         if end != self._locking_end:
             self._locking_end = store.writes[LOCKING_END] = end
+
+    def _store_parked(self, store: Overlay) -> None:
+        """Tell the next leader that commands are before the queue's start."""
+        note = ParkedCommands(self._parked, min(self._locking, default=b""))
+        if (encoded := msgspec.msgpack.encode(note) if self._parked else b"") != self._stored_parked:
+            self._stored_parked = store.writes[PARKED] = encoded
 
     @property
     def _start(self) -> bytes:

@@ -101,7 +101,8 @@ class ExportedTable:
             return stored[GENERATION_BYTES:]
         if own and own.fields == table.fields and backfill.upgrade in ("", getattr(own.upgrade, "__name__", "")):
             try:
-                return StoredTable(msgspec.structs.replace(own, indexes=[]), table).json_of(stored)
+                reader = StoredTable(msgspec.structs.replace(own, indexes=[]), table)
+                return reader.rewritten(stored, reader.json_of(stored))[GENERATION_BYTES:]
             except Exception as error:
                 raise Rejected(f"A row of {self.name} can't be migrated: {described(error)}") from error
         before = msgspec.json.decode(stored[GENERATION_BYTES:], type=dict[str, msgspec.Raw])

@@ -13,6 +13,7 @@ import msgspec
 
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.earlier_rows import unconverted_fields
+from ropewalk.app.deploys.rollbacks import rollback_obstacles, rollback_warnings
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.preflight.check import StoredApp, refusals, unchecked
@@ -36,6 +37,9 @@ class Rehearsal(msgspec.Struct, frozen=True):
     workflows: list[str] = []
     """The findings of `ropewalk workflow check`."""
     unchecked: list[str] = []
+    can_roll_back: bool | None = None
+    """Whether the release that runs now could start again unchanged. None if the code would not start."""
+    rollback_obstacles: list[str] = []
 
 
 def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
@@ -48,10 +52,13 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     changes: list[str] = []
     problems: list[str] = []
     schemas = [migrations.reconciled(each.schema, code, each.store) for each in copy.machines]
+    obstacles: list[str] = []
     overwritten = [each for table in code.tables.values() for each in _overwritten_fields(copy, table, schemas)]
     for machine, needed in zip(copy.machines, schemas, strict=True):
         changes += (f"Warning: {each}" for each in deploy_checks.upgrade_warnings(machine.schema, code))
         changes += _changes(machine, needed)
+        changes += rollback_warnings(needed, copy.name)
+        obstacles += rollback_obstacles(machine.schema, needed, code, partitions=len(schemas))
         problems += _problems(machine, needed, code, _WithReferencedRows(machine, copy, needed))
         changes += _unreadable_versions(machine, needed)
     for definition in code.tables.values() if len(schemas) > 1 else ():
@@ -71,6 +78,8 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
         changes=list(dict.fromkeys(changes)),
         workflows=[] if copy.journal is None else list(replay_findings(code, copy.journal)),
         unchecked=omitted,
+        can_roll_back=not obstacles,
+        rollback_obstacles=list(dict.fromkeys(obstacles)),
     )
 
 
@@ -114,6 +123,8 @@ def _duplicates_between(copy: AppCopy, tables: Sequence[StoredTable]) -> Iterato
 def _changes(machine: AppState, needed: Schema) -> Iterator[str]:
     stored = machine.schema.tables
     for name, table in needed.tables.items():
+        if table.is_unknown:
+            continue
         if name not in stored:
             yield f"The table {name} is created."
             continue

@@ -9,6 +9,7 @@ From its second schema on, a partition sends the others a `SchemaReport` wheneve
     another has dropped a unique index                  stops lookups, which would miss that partition's new rows
     another has a later `epoch` of an index or a move   has missed a deploy, and does that work again
     another with this code lacks an inherited index     drops it: its deploy never reached all partitions
+    another with this code keeps unknown fields         keeps them too, when it writes that partition's rows
 
 Tables that are defined as in release 0.3.0 are not reported, since its nodes can't read reports.
 
@@ -16,7 +17,7 @@ Promise:    a unique index is ready only when it has the rows of all partitions.
 Checked by: tests/app/partitions/test_deploys.py
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -28,6 +29,7 @@ from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import (
     MOVE,
+    Additions,
     Backfill,
     BuildStage,
     IndexSchema,
@@ -52,6 +54,7 @@ def needed_schema(stored: Schema, code: Registry, store: Readable, place: Partit
     for name, definition in code.tables.items():
         if definition.is_replicated != (name in stored.tables and stored.tables[name].is_replicated):
             schema = _with_move(schema, name, schema.last_number + 1)
+        schema = _with_table(schema, name, _with_unknown(schema.tables[name], name, code, others.values()))
         if not _is_reported(definition, schema.tables[name]):
             continue
         schema = _with_table(schema, name, _with_builds_begun(stored, name, schema.tables[name]))
@@ -74,6 +77,7 @@ def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaRepor
             "".join(table.upgrades[-1:]),
             has_backfill=table.backfill is not None and not table.backfill.is_elsewhere,
             is_in_pass=table.backfill is not None and table.backfill.retry_ns is None,
+            unknown=table.later.unknown if table.later else None,
         )
         for name, table in schema.tables.items()
         if name in code.tables and _is_reported(code.tables[name], table)
@@ -85,7 +89,8 @@ def report_of(schema: Schema, code: Registry, place: PartitionId) -> SchemaRepor
 
 
 def _is_reported(definition: TableDefinition, table: TableSchema) -> bool:
-    return not definition.is_partition_local or any(table.epochs.values()) or _spans(definition, table)
+    is_shared = table.unknown is not None or any(table.epochs.values())
+    return not definition.is_partition_local or is_shared or _spans(definition, table)
 
 
 def _spans(definition: TableDefinition, table: TableSchema) -> bool:
@@ -96,6 +101,17 @@ def _spans(definition: TableDefinition, table: TableSchema) -> bool:
 
 def _with_table(schema: Schema, name: str, table: TableSchema) -> Schema:
     return replace(schema, tables=schema.tables | {name: table})
+
+
+def _with_unknown(
+    table: TableSchema, name: str, code: Registry, reports: Iterable[SchemaReport | None]
+) -> TableSchema:
+    """Add the fields of a deploy that was rolled back before it had reached this partition."""
+    others = [each.tables.get(name) for each in reports if each and each.version == code.schema_version.id]
+    if not (kept := [each.unknown for each in (table, *others) if each and each.unknown]):
+        return table
+    fields = dict(sorted(pair for each in kept for pair in each.fields.items()))
+    return replace(table, unknown=Additions(fields, sorted({field for each in kept for field in each.members})))
 
 
 def _with_builds_begun(stored: Schema, name: str, table: TableSchema) -> TableSchema:

@@ -23,6 +23,9 @@ def check_together(moment: Moment, partitions: int) -> None:
         parts = [(placement.by_id[id_], store) for placement, store in opened if id_ in placement.by_id]
         if len(parts) < partitions or any(each.table is None or each.table.schema.backfill for each, _ in parts):
             continue
+        if space.table and (unknown := space.table.schema.unknown) and unknown.members:
+            # The code can't read all rows.
+            continue
         if space.is_replicated and space.content is Content.ROWS:
             first, *others = [list(_rows(*each)) for each in parts]
             invariant(all(each == first for each in others), "a table's copies are equal", table=space.name)

@@ -188,7 +188,7 @@ class LockingRunner:
         """Take the lock messages that this record delivers: see `core.proposal.WaitingEvaluation`."""
         record = self._record
         senders, deferred = set[int](), dict[str, int]()
-        histories = {prefix: each.history for prefix, each in record.with_history.items() if each.history is not None}
+        histories = record.histories
         for received in messages:
             if (sender := sender_of_mail(received, record.place)) is None:
                 # Its effect is not among these results, so no record can be built on them.

@@ -32,6 +32,7 @@ from ropewalk.app.locking.lock_table import KeyLock, LockTable, stored_locks
 from ropewalk.app.partitions.retries import RuleHistory, request_id_in
 from ropewalk.app.rows.definitions import UNREADABLE, StoredTable
 from ropewalk.app.rows.replaced_values import keep_replaced
+from ropewalk.app.rows.unknown_fields import UnknownMember
 from ropewalk.app.sharding.placement import Content, Keyspace, Placement
 from ropewalk.app.sharding.view import Pairs, Scan
 from ropewalk.app.store.overlay import Overlay, Readable
@@ -236,11 +237,13 @@ class LockParticipant:
             _, json = watch.run(migrations.migrated, table, key[PREFIX_BYTES:], stored)
         except migrations.STOPPING:
             raise
+        except UnknownMember:
+            json = table.only_renamed(stored).removeprefix(table.generation)
         except BaseException:  # noqa: BLE001 - whatever the app's functions and validators raise
             return _unreadable(table, stored)
-        self.store.writes[key] = table.generation + json
+        current = self.store.writes[key] = table.rewritten(stored, json)
         self._room -= keep_replaced(table, self.store, key[PREFIX_BYTES:], stored, json, self.time_ns)
-        return table.generation + json
+        return current
 
 
 def _unreadable(table: StoredTable, stored: bytes) -> bytes:

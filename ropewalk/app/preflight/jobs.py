@@ -18,6 +18,7 @@ from typing import Any, Final, cast
 import msgspec
 
 from ropewalk.app.calls.type_stamps import table_stamps
+from ropewalk.app.deploys.schema_history import has_run
 from ropewalk.app.deploys.type_changes import TypeChanges
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
@@ -258,6 +259,8 @@ def _suspects(
         # Earlier releases stored no parameters. A command with a schedule has a queue too.
         names = [*code.jobs, *(name for name in queues if name.isidentifier() and name not in code.commands)]
         suspects = dict.fromkeys(names, False)
+    if all(has_run(cast(AppState, each.machine).schema, code) for each in partitions):
+        suspects = {name: is_known for name, is_known in suspects.items() if name in code.queued}
     return {name: is_known for name, is_known in suspects.items() if name not in code.dropped}
 
 

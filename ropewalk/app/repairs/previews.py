@@ -95,7 +95,8 @@ def _sample(position: int, table: StoredTable, before: bytes, after: bytes) -> S
     if not after:
         return SampleChange(position, title_of(table, before), shown_fields(table, before), None)
     old, new = (
-        msgspec.json.decode(table.codec.clear_json(each), type=dict[str, msgspec.Raw]) for each in (before, after)
+        msgspec.json.decode(table.codec.clear_json(table.known_fields(each)), type=dict[str, msgspec.Raw])
+        for each in (before, after)
     )
 
     def changed(json: bytes) -> dict[str, Any]:

@@ -200,7 +200,8 @@ def _restore_groups(
         # A dry run lacks the parents that later steps would have restored, so it can't check constraints.
         for row, json in () if is_dry_run else states:
             tracked = inner.track(table := tables[row.table], row.key)
-            tracked.row, tracked.is_expired = table.codec.load(cast(bytes, json)), False
+            tracked.row, tracked.is_expired = table.codec.load(table.known_fields(cast(bytes, json))), False
+            tracked.restore_unknown(table.unknown_fields(table.generation + cast(bytes, json)))
             remember(tracked.row, inner.origins, is_valid=True)
         return None
 

@@ -9,6 +9,7 @@ from ropewalk.app.following.ownership import check_owned
 from ropewalk.app.limits import REPAIR_STEP_BYTES
 from ropewalk.app.repairs.messages import SkippedRow
 from ropewalk.app.rows.definitions import StoredTable, shown
+from ropewalk.app.rows.unknown_fields import UnknownMember
 from ropewalk.app.store.overlay import Overlay, pages
 from ropewalk.app.store.schema import GENERATION_BYTES
 from ropewalk.app.transactions.transaction import Deferred, Transaction, UnreadableRow
@@ -50,10 +51,10 @@ def read_row(transaction: Transaction, table: StoredTable, key: bytes) -> tuple[
             and table.has_failed_migration(key, stored)
         ):
             json = transaction.track(table, key).json
-            if json and table.codec.encoding:
+            if json and (table.codec.encoding or table.schema.unknown):
                 json = _encoded_json(transaction, table, key)
             return (json, checksum(json)) if json else (b"", b"")
-    except UnreadableRow:
+    except (UnreadableRow, UnknownMember):
         pass
     fields = table.renamed_fields(cast(bytes, transaction.store.get(table.prefix + key)))
     return b"", checksum(msgspec.json.encode(fields))
@@ -69,7 +70,7 @@ def _encoded_json(transaction: Transaction, table: StoredTable, key: bytes) -> b
 
 def shown_fields(table: StoredTable, json: bytes) -> dict[str, Any]:
     """Return a row's fields, with secrets masked."""
-    fields = msgspec.json.decode(table.codec.plain(json) or b"{}")
+    fields = msgspec.json.decode(table.codec.plain(table.known_fields(json)) or b"{}")
     return cast("dict[str, Any]", masked(fields, table.definition.private_names))
 
 

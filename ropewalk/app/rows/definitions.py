@@ -23,6 +23,7 @@ from ropewalk.app.rows.index_code import entries_encoder, key_encoder
 from ropewalk.app.rows.index_inputs import fields_read
 from ropewalk.app.rows.legacy import CONVERTS, collected_differences
 from ropewalk.app.rows.plan import TablePlan
+from ropewalk.app.rows.unknown_fields import UnknownMember, has_unknown_member, split_fields, with_fields
 from ropewalk.app.store.keys import ENCODERS, InvalidKey, bounded, descending, encode_key, field_names
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, Backfill, IndexSchema, TableSchema, prefix_of
 from ropewalk.app.store.version_store import VersionStore
@@ -325,7 +326,7 @@ class StoredTable:
             definition.indexed_fields(),
             prefix=self.prefix,
             generation=self.generation,
-            is_migrating=schema.backfill is not None,
+            is_migrating=schema.backfill is not None or schema.unknown is not None,
         )
         self.key_of, self.codec, self.open_fields = definition.key_of, definition.codec, definition.open_fields
 
@@ -392,8 +393,38 @@ class StoredTable:
         is_beyond = backfill is not None and (backfill.has_passed or key < backfill.start)
         return is_beyond and bool(self.missed_migrations(stored))
 
+    def known_fields(self, json: bytes) -> bytes:
+        """Return a row's JSON without the fields that only a later release knows."""
+        return json if (unknown := self.schema.unknown) is None else split_fields(json, unknown.fields)[0]
+
+    def unknown_fields(self, stored: bytes) -> dict[str, msgspec.Raw]:
+        """Return the values of a stored row that only a later release knows, by their paths."""
+        if (unknown := self.schema.unknown) is None:
+            return {}
+        if any(each.renamed or each.dropped for each in self.missed_migrations(stored)):
+            stored = self.only_renamed(stored)
+        return split_fields(stored[GENERATION_BYTES:], unknown.fields)[1]
+
+    def rewritten(self, stored: bytes, json: bytes) -> bytes:
+        """Return the value to store for a row whose `json_of` is given."""
+        return self.generation + with_fields(json, self.unknown_fields(stored))
+
     def json_of(self, stored: bytes) -> bytes:
-        """Return a stored row's JSON, migrated if it is of an earlier generation. Raises what `upgrade` raises."""
+        """Return the JSON of a stored row's known fields, migrated if it is of an earlier generation.
+
+        Raises what `upgrade` raises, or UnknownMember.
+        """
+        if (unknown := self.schema.unknown) is not None:
+            stored = stored[:GENERATION_BYTES] + self.known_fields(stored[GENERATION_BYTES:])
+            may_be_later = stored.endswith(MARK) and not any(each.upgrade for each in self.missed_migrations(stored))
+            for field in unknown.members if may_be_later else ():
+                if has_unknown_member(self.codec, self.renamed_fields(stored), field):
+                    raise UnknownMember(
+                        f"A row of {self.definition.name} has a value in `{field}` that only a later release knows. "
+                        "Deploy code that has it.",
+                        where=self.definition.line,
+                        details=f"Its key is {self.key_in(stored)}.",
+                    )
         if self.schema.backfill is None or stored.startswith(self.generation):
             return stored[GENERATION_BYTES:]
         fields, before = msgspec.json.decode(stored[GENERATION_BYTES:]), None

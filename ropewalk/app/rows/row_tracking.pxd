@@ -3,7 +3,7 @@ cimport cython
 
 @cython.final
 cdef class TrackedRow:
-    cdef public object row, is_expired
+    cdef public object row, is_expired, unknown
     cdef public bytes key, json, legacy
     cdef public tuple snapshot
     cdef public list entries

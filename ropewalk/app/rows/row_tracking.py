@@ -60,6 +60,13 @@ class TrackedRow:
         """None until `transactions.expired_rows` has judged the row."""
         self.legacy = b""
         """The stored value until the row is written, if release 0.3.0 wrote it."""
+        self.unknown: dict[str, msgspec.Raw] | None = None
+        """The fields that only a later release knows. They end when the row is deleted."""
+
+    def restore_unknown(self, fields: dict[str, msgspec.Raw]) -> None:
+        """Write these unknown fields at the commit, even if no other has changed."""
+        if fields and fields != self.unknown:
+            self.unknown, self.is_valid = fields, False
 
 
 def held_rows(rows: list[TrackedRow]) -> list[TrackedRow]:

@@ -158,7 +158,14 @@ def definition_checksum(name: str, schema: TableSchema) -> bytes:
     """Return a checksum of all that partitions must agree on to use each other's rows of a table."""
     indexes = {index: (each.definition, each.behavior) for index, each in schema.indexes.items()}
     rows = schema.key, schema.fields, schema.types, schema.enums, schema.positions, schema.upgrades[-1:]
-    described = name, rows, indexes, schema.is_replicated, *schema.referrers, *filter(None, [schema.follows])
+    described = (
+        name,
+        rows,
+        indexes,
+        schema.is_replicated,
+        *schema.referrers,
+        *filter(None, [schema.follows, schema.unknown]),
+    )
     return checksum(msgspec.json.encode(described, order="sorted"))
 
 

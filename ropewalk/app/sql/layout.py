@@ -142,6 +142,8 @@ def layout_of(
     """
     names = table.stored_names
     private = {names[field] for field in table.private or ()}
+    unknown = table.unknown.fields if table.unknown else {}
+    private |= {path.partition(".")[0] for path, is_private in unknown.items() if is_private}
     columns, enum_names = {}, {}
     for field, name in names.items():
         if with_private or name not in private:
@@ -154,7 +156,9 @@ def layout_of(
             while f"{name}: {kind}" in widenings:
                 kind = WIDE_TYPES.get(kind, ColumnType.LONG_DECIMAL if kind in _NUMBERS else ColumnType.TEXT)
             columns[name] = kind
-    omitted = sorted({*names.values(), *(path for path in table.fields if "." not in path)} - columns.keys())
+    omitted = sorted(
+        {*names.values(), *(path for path in (*table.fields, *unknown) if "." not in path)} - columns.keys()
+    )
     key = [names[field] for field in table.key]
     declared = {name: each.fields or each.partial_fields for name, each in table.indexes.items()}
     if EXTRA in widenings:

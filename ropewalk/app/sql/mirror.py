@@ -408,6 +408,9 @@ class SqlMirror:
         if not all(map(_is_described, schemas)):
             raise self._old_release()
         backfills = [(name, at.backfill) for each in schemas for name, at in each.tables.items() if at.backfill]
+        # A rollback has paused these index builds.
+        paused = {name for each in schemas for name, table in each.tables.items() if table.is_unknown}
+        backfills = [(name, each) for name, each in backfills if each.migrates or name not in paused]
         moving = {name for each in schemas for name, table in each.tables.items() if table.is_moving}
         for name, backfill in backfills:
             if backfill.retry_ns is None or name in moving:

@@ -9,6 +9,7 @@
     hl                              the time of the queue, if the leader has a link: see `transactions.link_gate`
     i                               the state of `execution.crash_loops`, while commands are isolated
     il                              the end of the locking enqueued commands, if it is after the queue's start
+    ip                              the `ParkedCommands`, which are before the queue's start
     ir                              the state of `app.execution.timer_reruns`
     j                               the records of repairs and imports, in partition 0: see `app.repairs.journal`
     jc                              a random id of the last restore, if that was paused or the app has mirrors
@@ -52,6 +53,7 @@ RESTORE_ID: Final = JOURNAL + b"c"
 LOCKS: Final = b"l"
 LOCKS_END: Final = b"m"
 LOCKING_END: Final = b"il"
+PARKED: Final = b"ip"
 RERUNS: Final = b"ir"
 WAITING: Final = b"w"
 ROUTES: Final = b"u"
@@ -175,6 +177,16 @@ class UpgradeStart(msgspec.Struct, frozen=True):
     time_ns: int = 0
 
 
+class Additions(msgspec.Struct, frozen=True):
+    """The paths of a later release's new `fields`, each with whether it is private, and those with new `members`."""
+
+    fields: dict[str, bool] = {}
+    members: list[str] = []
+
+
+_DESCRIPTION: Final = ("fields", "types", "enums", "classes", "positions", "stored_names", "private", "derived")
+
+
 class TableSchema(msgspec.Struct, frozen=True):
     """A stored table. `fields` has a JSON Schema for each field by its dotted path, and `key` the key's fields.
 
@@ -227,6 +239,21 @@ class TableSchema(msgspec.Struct, frozen=True):
     """By name, except for the upgrades that came with the table or before release 0.5.0."""
     upgrade_checksum: str = ""
     """Of the last upgrade's body as first seen, if known. It may differ for equivalent code, so it only warns."""
+    derived: list[str] = []
+    """The fields that hooks are declared to keep up to date."""
+    is_unknown: bool = False
+    """True while the leader's code lacks this table: see `deploys.rollbacks`."""
+    unknown: Additions | None = None
+    """After a rollback: what the rows of any partition may have besides `fields`."""
+    later: "TableSchema | None" = None
+    """After a rollback: the fields of this partition's newest release, and what is `unknown` of them."""
+
+    @property
+    def newest(self) -> "TableSchema":
+        """This table with the fields of its newest release. Rows from during a rollback lack some."""
+        if self.later is None:
+            return self
+        return msgspec.structs.replace(self, **{name: getattr(self.later, name) for name in _DESCRIPTION})
 
     @property
     def epochs(self) -> dict[str, int]:
@@ -243,6 +270,7 @@ class TableReport(msgspec.Struct, frozen=True):
     upgrade: str
     has_backfill: bool
     is_in_pass: bool = False
+    unknown: Additions | None = None
 
 
 class SchemaReport(msgspec.Struct, frozen=True, array_like=True, tag=16):
@@ -296,6 +324,8 @@ class Schema(msgspec.Struct, frozen=True):
     has_new_reports: bool = False
     renames: dict[str, list[tuple[str, str]]] = {}
     """By function: the fields that deploys may have renamed in its parameters, as old and new name, oldest first."""
+    deployed: list[str] = []
+    """The `Registry.source_checksum` of the code that has led, since the last rename or upgrade."""
 
     @property
     def next_upgrade(self) -> UpgradeStart:
@@ -318,7 +348,7 @@ class Schema(msgspec.Struct, frozen=True):
         return next((name for name, due_ns in self._backfills_due_ns().items() if due_ns <= time_ns), None)
 
     def _backfills_due_ns(self) -> dict[str, int]:
-        backfills = {name: table.backfill for name, table in self.tables.items()}
+        backfills = {name: table.backfill for name, table in self.tables.items() if not table.is_unknown}
         return {name: each.retry_ns or 0 for name, each in backfills.items() if each and not each.awaited}
 
     @property

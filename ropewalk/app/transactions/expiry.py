@@ -89,6 +89,11 @@ def expire(transaction: Transaction, json: bytes, is_enqueued: bool) -> bytes:
     return b"null"
 
 
+def table_of_timer(call: Call) -> str:
+    """Return the name of the table whose row a timer deletes."""
+    return msgspec.json.decode(call.arguments, type=_Arguments).table
+
+
 def is_obsolete(enqueued: bytes, schema: Schema, store: Readable) -> bool:
     """Return True if a row of the queue is a timer without an index entry."""
     if (call := queue.ENQUEUED.decode(enqueued).call).name != EXPIRE or call.arguments == OF_JOURNAL:

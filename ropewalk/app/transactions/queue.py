@@ -22,7 +22,7 @@ import msgspec
 from ropewalk.app.errors import Refuse
 from ropewalk.app.messages import Call, SeededCall
 from ropewalk.app.store.overlay import Readable
-from ropewalk.app.store.schema import QUEUE, QUEUE_END, QUEUE_KEYS
+from ropewalk.app.store.schema import PARKED, QUEUE, QUEUE_END, QUEUE_KEYS
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
 from ropewalk.core.machine import Message
@@ -211,6 +211,22 @@ def derived_key(due_ns: int, identity: bytes) -> bytes:
 def write_derived(transaction: Transaction, partition_key: str, key: bytes, value: bytes) -> None:
     """Write or delete the row with a `derived_key`. In another partition, that always takes a lock."""
     _write(transaction, partition_key, key, value, is_keyed=True)
+
+
+class ParkedCommands(msgspec.Struct, frozen=True):
+    """The due commands that the leader's code can't run, with one reason for each name.
+
+    They are before the queue's start, as are the commands that wait for locks, from `locking_start` on.
+    """
+
+    reasons: dict[str, str]
+    locking_start: bytes
+
+
+def parked_commands(store: Readable) -> ParkedCommands | None:
+    """Return the note about a queue's parked commands, if it has any."""
+    stored = store.get(PARKED)
+    return None if stored is None else msgspec.msgpack.decode(stored, type=ParkedCommands)
 
 
 def first_key(store: Readable) -> bytes:

@@ -23,6 +23,7 @@ from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTa
 from ropewalk.app.rows.origins import Origins, note_replacement
 from ropewalk.app.rows.plan import CHANGED, SAME_ENTRIES, UNCHANGED, Snapshot
 from ropewalk.app.rows.row_tracking import FEW_ROWS, ChangeDetector, TrackedRow, held_rows
+from ropewalk.app.rows.unknown_fields import UnknownMember, with_fields
 from ropewalk.app.sharding.view import View
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey
 from ropewalk.app.store.overlay import CommandOverlay, scan
@@ -65,6 +66,10 @@ class Deferred(BaseException):
 
 
 IndexNotReady = Deferred
+
+
+class Parked(Deferred):
+    """An enqueued command needs other code. It stays in the queue, and only the next leader tries it again."""
 
 
 class UnreadableRow(AppUsageError):
@@ -444,7 +449,7 @@ class Transaction:
     def _read_by_form(self, table: StoredTable, key: bytes, stored: bytes) -> TrackedRow:
         """Read a row that has tags or encoded fields, needs a migration, or is of release 0.3.0."""
         codec = table.codec
-        json = stored[_JSON_AT:] if table.schema.backfill is None else self._migrated(table, key, stored)
+        json = table.json_of(stored) if table.schema.backfill is None else self._migrated(table, key, stored)
         row = codec.load(json)
         if codec.encoding or not json.endswith(MARK):
             json = codec.dump(row)
@@ -453,6 +458,8 @@ class Transaction:
         if self.id is not None:
             codec.remember(row, json, self.origins, is_valid=True)
             tracked.legacy = b"" if stored.endswith(MARK) else stored
+            if table.schema.unknown is not None:
+                tracked.unknown = table.unknown_fields(stored)
         return tracked
 
     def _migrated(self, table: StoredTable, key: bytes, stored: bytes) -> bytes:
@@ -463,19 +470,21 @@ class Transaction:
             varies, row = table.varies(stored, json), definition.codec.load(json)
             for index in () if self.id is None else table.indexes:
                 index.entries_of(row, key)
+        except UnknownMember:
+            raise
         except Exception as error:
             mistake = f"A row of {definition.name} can't be migrated or indexed. Replace or delete it: see /health."
             raise UnreadableRow(mistake, details=f"Its key is {table.key_in(stored)}.") from error
         if table.history is not None and self.id is not None:
             self.migrated = self.migrated or {}
-            self.migrated[table.prefix + key] = table.generation + json
+            self.migrated[table.prefix + key] = table.rewritten(stored, json)
         if varies:
             # A random default may be seen only if it is stored.
             adds_versions = self.view is not None and table.schema.is_replicated and table.history is not None
             needs_pass = adds_versions or table.uncertain_entries(key, stored)
             if self.id is None or needs_pass or self._read_bytes > RESULT_BYTES_MAX // 4:
                 raise Deferred(f"This row of {definition.name} is still being migrated.")
-            self.store.update({table.prefix + key: table.generation + json})
+            self.store.update({table.prefix + key: table.rewritten(stored, json)})
         return json
 
     def _write(self, table: StoredTable, rows: Iterable[TrackedRow], stage: int) -> None:
@@ -507,7 +516,7 @@ class Transaction:
                 is_valid = True
                 # Validators assign their results to the function's row.
                 keeps_entries = keeps_entries and plan.compare(tracked.row, tracked.snapshot) != CHANGED
-            if keeps_entries and is_valid:
+            if keeps_entries and is_valid and not tracked.unknown:
                 # No index depends on this write, so it may stay if another row is refused.
                 stored = plan.generation + (self._encoded(table, row) if plan.encoding else json)
                 self.store.writes[plan.prefix + tracked.key] = stored
@@ -528,6 +537,9 @@ class Transaction:
                 with suppress(*() if is_final else (Refuse,)):
                     row = table.codec.load(json) if is_final else tracked.row
                     writes[plan.prefix + tracked.key] = plan.generation + self._encoded(table, row)
+            if tracked.unknown and json is not None:
+                known = writes[plan.prefix + tracked.key][_JSON_AT:]
+                writes[plan.prefix + tracked.key] = plan.generation + with_fields(known, tracked.unknown)
             added += (json is not None) - (tracked.json is not None)
             if entries and tracked.json is not None:
                 if tracked.entries is None:
@@ -545,6 +557,8 @@ class Transaction:
                 self.view.note_change(table, tracked.key, entries + (tracked.entries or []), added)
             tracked.json, tracked.entries, tracked.snapshot = json, entries, snapshot
             tracked.is_valid, tracked.legacy = is_valid, b""
+            if json is None:
+                tracked.unknown = None
         self.store.update(writes)
 
     def _delete_entries(

@@ -116,6 +116,16 @@ def queue_service(owner: str) -> Service:
     return extend(queue, MAY_BEGIN_EMPTY.to(True), INVENTORY.to(retained_jobs), SPLITS_ONLINE.to(True))
 
 
+def idle_queue(owner: str, dropped: Collection[str]) -> Companion:
+    """Return the queue of a service that no longer has jobs. Its jobs wait, except those of the `dropped` queues."""
+
+    async def lead(node: Node, _: Node) -> None:
+        await submit(node, definitions_of(node.service))
+        await _cancel_dropped(node, dropped)
+
+    return Companion(queue_service(owner), lead)
+
+
 def _expecting_data(queue: Companion) -> Companion:
     return replace(queue, service=extend(queue.service, MAY_BEGIN_EMPTY.to(False)))
 
@@ -195,13 +205,12 @@ async def _lead(node: Node, own: Node) -> None:
     async with open_tasks() as tasks:
         for feed in QUEUE_FEEDERS.of(node.service):
             tasks.create_task(feed(node))
-        tasks.create_task(_cancel_dropped(node))
+        tasks.create_task(_cancel_dropped(node, DROPPED_QUEUES.of(node.service)))
         if SCHEDULES.of(node.service):
             await _fire_schedules(node, own)
 
 
-async def _cancel_dropped(node: Node) -> None:
-    dropped = DROPPED_QUEUES.of(node.service)
+async def _cancel_dropped(node: Node, dropped: Collection[str]) -> None:
     for queue in await read(node, messages.ListQueues(), list[messages.QueueView]) if dropped else ():
         query = messages.ListJobs(queue.name, messages.JobState.WAITING, limit=JOBS_AT_ONCE_MAX // 5)
         while queue.name in dropped and queue.waiting + queue.delayed:

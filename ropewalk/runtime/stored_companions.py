@@ -1,0 +1,43 @@
+"""Companions that a service's code lacks, but its data has, such as the job queue of a release that was rolled back.
+
+They run all the same, so that they receive their messages, and are in backups and splits.
+
+Checked by: tests/app/test_rollbacks.py
+"""
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from ropewalk.runtime.extensions import ExtensionKey
+from ropewalk.runtime.partition_count import has_records
+from ropewalk.runtime.service import Companion, Service
+from ropewalk.storage.engine import Engine
+
+STORED_COMPANIONS: Final = ExtensionKey[Mapping[str, Callable[[], Companion]]](
+    "ropewalk.stored_companions", default={}
+)
+"""By name: the factories of the companions that run only if they have data."""
+
+
+async def stored_companions(services: Sequence[Service], engine: Engine) -> list[str]:
+    """Return the names of the companions that only an engine's data has."""
+    return [name for name in _absent(services) if await has_records(engine, name, 0)]
+
+
+def with_stored_companions(services: Sequence[Service], stored: Collection[str]) -> list[Service]:
+    """Return a node's services, with each of their absent companions whose name is among the `stored`."""
+    names = {name for name in _absent(services) if name in stored}
+
+    def completed(service: Service) -> Service:
+        own = [replace(each, service=completed(each.service)) for each in service.followers]
+        added = [make() for name, make in STORED_COMPANIONS.of(service).items() if name in names]
+        return replace(service, followers=own + added) if names.intersection(_absent([service])) else service
+
+    return list(map(completed, services) if names else services)
+
+
+def _absent(services: Sequence[Service]) -> list[str]:
+    present = {each.name: each for service in services for each in service.together()}
+    return [name for each in present.values() for name in STORED_COMPANIONS.of(each) if name not in present]
