@@ -45,7 +45,7 @@ _DIGITS_MAX: Final = 16_383
 
 _SYSTEM_COLUMNS: Final = ("tableoid", "xmin", "cmin", "xmax", "cmax", "ctid")
 _ESCAPED_NUL: Final = re.compile(r"(\\\\)|\\u0000")
-_DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 30}
+_DEFAULTS: Final = {"connect_timeout": 10, "keepalives_idle": 30, "target_session_attrs": "read-write"}
 
 _SETTINGS: Final = (
     "timezone = 'UTC'",
@@ -386,13 +386,23 @@ def connection_options(url: str) -> dict[str, Any]:
             raise ValueError("a part of the password was read as the server")
     except (psycopg.Error, ValueError):
         # libpq's messages would quote the password.
-        raise Rejected(f"{place} is invalid. Check its options, and percent-encode its password.") from None
+        advice = " ".join(_option_problems(place)) or "Check its options, and percent-encode its password."
+        raise Rejected(f"{place} is invalid. {advice}") from None
     return options
+
+
+def _option_problems(place: str) -> Iterator[str]:
+    for option in place.partition("?")[2].split("&"):
+        try:
+            conninfo_to_dict(f"postgresql://?{option}")
+        except (psycopg.Error, ValueError):
+            remedy = "Use `sslmode=` instead." if option.startswith("ssl=") else "Correct or remove it."
+            yield f"libpq doesn't accept its option `{option}`. {remedy}"
 
 
 @contextmanager
 def open_postgresql(url: str) -> Iterator[PostgresTarget]:
-    """Connect. Without a pooler, hold the advisory lock of the current schema."""
+    """Connect to the primary. Without a pooler, hold the advisory lock of the current schema."""
     place, options = without_password(url), connection_options(url)
     # PgBouncer refuses or ignores this option, so each transaction sets it.
     if search_path := _SEARCH_PATH.fullmatch(options.get("options", "")):

@@ -1,6 +1,7 @@
 """A mirror shares its database with users' own tables, triggers, views and connections."""
 
 import os
+import re
 import socket
 import sqlite3
 import subprocess
@@ -9,12 +10,18 @@ from contextlib import closing
 from random import Random
 
 import pytest
+import sqlalchemy
 
 from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.app.sql.addresses import checked_address
 from ropewalk.app.sql.layout import ColumnType, SqlLayout
+from ropewalk.app.sql.postgresql import open_postgresql
 from ropewalk.app.sql.target import OtherMirror
+from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
 from tests.app.sql.conftest import Target
+from tests.cli.running import ROOT
+from tests.storage.postgresql.conftest import running_server
 from tests.waiting import Wait
 
 
@@ -189,3 +196,30 @@ def test_no_remnant_of_a_deleted_row_stays_in_a_rebuilt_table(file):
     with file.open() as target, target.transaction():
         target.erase_remnants("t", layout)
     assert (b"gone" in file.place.read_bytes(), file("SELECT rowid, * FROM t ORDER BY 1")) == (False, kept)
+
+
+def test_a_mirror_passes_over_a_read_only_host(database):
+    with running_server() as standby:
+        standby.run(f"ALTER ROLE {USER} SET default_transaction_read_only = on")
+        hosts = f"127.0.0.1:{standby.port},127.0.0.1:{database.port}"
+        with open_postgresql(f"postgresql://{USER}@{hosts}/postgres") as target:
+            assert target.execute("SELECT inet_server_port()") == [(database.port,)]
+
+
+def test_the_options_of_other_drivers_are_named_without_the_password():
+    with pytest.raises(Rejected, match="Use `sslmode=`") as raised:
+        checked_address("postgresql://ada:secret@db/shop?ssl=require&connect_timeout=3&pgbouncer=true")
+    assert re.findall("option `(.*?)`", str(raised.value)) == ["ssl=require", "pgbouncer=true"]
+    assert "secret" not in str(raised.value)
+
+
+def test_the_documented_filter_for_alembic_hides_exactly_the_mirrors_tables(billing, postgresql):
+    exec(re.search("def include_object.*\n.*", (ROOT / "docs/reference/sql.md").read_text())[0], names := {})
+    postgresql("CREATE TABLE ours (id int)")
+    billing.mirror(postgresql)
+    url, schema = postgresql.url.replace("postgresql", "postgresql+psycopg", 1), sqlalchemy.MetaData()
+    schema.reflect(sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool))
+    kept = [
+        name for name, table in schema.tables.items() if names["include_object"](table, name, "table", True, None)
+    ]
+    assert (kept, "_ropewalk_mirror" in schema.tables) == (["ours"], True)
