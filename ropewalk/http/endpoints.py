@@ -31,6 +31,7 @@ from ropewalk.core.machine import NO_ID
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http.authorization import VERIFIED, check_owner, count_batch, is_built_in
 from ropewalk.http.json_bodies import body_decoder
+from ropewalk.http.long_polls import while_caller_waits
 from ropewalk.http.problems import not_found
 from ropewalk.http.request_coalescing import CoalescingRule
 from ropewalk.http.requests import (
@@ -203,7 +204,8 @@ def operation_of(offer: Endpoint[Any, Any], *, body: object = None) -> Operation
             seen_in(http) if has_seen else None,
             caller,
         )
-        given = await offer.give(service, body, terms)
+        giving = offer.give(service, body, terms)
+        given = await (while_caller_waits(giving) if offer.waits and not changes else giving)
         if isinstance(given, Reply):
             return json_response(given.value, status=offer.status, token=given.token)
         return json_response(given, status=offer.status)

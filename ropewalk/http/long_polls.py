@@ -1,18 +1,24 @@
-"""Tracking of long polls, so that a stopping server can abort them and tell their callers.
+"""Tracking of long polls, so that they end when their server stops or their caller leaves.
 
     waiting = LongPolls()
     with waiting.one(changes=False):
         await something()                 ends when `waiting.close()` is called
 
-Checked by: tests/http/test_server.py, test_reverse_proxy.py
+Checked by: tests/http/test_server.py, test_reverse_proxy.py, test_disconnect.py
 """
 
 import asyncio
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager
-from typing import Final, cast
+from typing import Final, TypeVar, cast
 
 from ropewalk.errors import NotAccepted, OutcomeUnknown
+from ropewalk.net.disconnects import CALLER
+
+T = TypeVar("T")
+
+_GRACE_S: Final = 1.0
+"""A caller that has only stopped sending looks like one that has left. It still gets an answer that is ready."""
 
 LONG_POLLS: Final = "ropewalk.long_polls"
 """The ASGI scope key for the server's `LongPolls`, which a streaming response of an operation that `waits` joins."""
@@ -54,6 +60,23 @@ class LongPolls:
             raise OutcomeUnknown("This node is shutting down. The request may have taken effect.") from None
         finally:
             self._tasks.discard(task)
+
+
+async def while_caller_waits(poll: Awaitable[T]) -> T:
+    """Await a long poll that changes nothing. Raises NotAccepted soon after its caller has disconnected."""
+    if (caller := CALLER.get()) is None:
+        return await poll
+    try:
+        async with asyncio.timeout(None) as limit:
+            caller.waits[limit] = lambda _: limit.reschedule(asyncio.get_running_loop().time() + _GRACE_S)
+            try:
+                return await poll
+            finally:
+                caller.waits.pop(limit, None)
+    except TimeoutError:
+        if not limit.expired():
+            raise
+    raise NotAccepted("The client has closed its side of the connection. Keep it open during a long poll.")
 
 
 def _stopping() -> NotAccepted:

@@ -88,3 +88,18 @@ def test_callers_who_have_left_take_no_place_of_those_who_come() -> None:
 
 def test_where_there_is_room_a_request_takes_effect_though_its_caller_has_left() -> None:
     assert asyncio.run(totals(callers=1, left=5)) == [6]
+
+
+def test_a_long_poll_ends_when_its_caller_leaves() -> None:
+    async def poll() -> Answer:
+        async with (
+            asyncio.timeout(120),
+            open_node(counters(), open_engine("memory:"), check=False) as node,
+            serving(node, port=0) as url,
+            connected(int(url.rpartition(":")[2])) as client,
+        ):
+            client.writer.write(b"GET /events/0?after=0&wait_s=300 HTTP/1.1\r\nHost: here\r\n\r\n")
+            client.writer.write_eof()
+            return await client.answer()
+
+    assert "closed its side" in asyncio.run(poll()).detail
