@@ -35,7 +35,7 @@ from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import issued_by, owner_of_run, random_run_id, send_in_order
-from ropewalk.app.transactions.seeds import next_seed
+from ropewalk.app.transactions.seeds import next_nonce, next_seed
 from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, JOB_DATA_BYTES_MAX, JOB_ID_CHARS_MAX, TRIES_MAX
 from ropewalk.coordination.jobs.messages import (
@@ -324,10 +324,12 @@ class Job(QueuedFunction[P, R]):
         now_ns = 0 if self._options.after is None else transaction.now_ns()
         command = self.enqueue_command(call, self._options, now_ns=now_ns, id_=id_)
         if self._options.key is None:
-            transaction.sent.append(_message(self.app_name, replace(command, issued=Issued())))
+            # No other job has this id, so any nonce will do.
+            transaction.sent.append(_message(self.app_name, replace(command, issued=Issued(), nonce=1)))
         else:
             self._warn_if_key_is_an_id()
-            command = replace(command, replaces_cancelled=True, issued=issued_by(transaction))
+            nonce = next_nonce(transaction, self.app_name, command.id)
+            command = replace(command, replaces_cancelled=True, issued=issued_by(transaction), nonce=nonce)
             send_in_order(transaction, command.id, _message(self.app_name, command))
         return command.id
 

@@ -70,8 +70,17 @@ def next_seed(transaction: Transaction, app: str, call: Call, arguments: Argumen
     json = arguments.repeatable(call.arguments)
     if not arguments.is_canonical(json):
         json = json_layouts.canonical(json, arguments.layout)
+    return _derived(transaction, app, call.name, json)
+
+
+def next_nonce(transaction: Transaction, app: str, id_: str) -> int:
+    """Return the nonce for a job that a command enqueues with a key, or 0 if the command has no seed."""
+    return int.from_bytes(_derived(transaction, app, id_, b"")[:7]) if transaction.seed else 0
+
+
+def _derived(transaction: Transaction, app: str, name: str, json: bytes) -> bytes:
     seed = transaction.seed[_TIME_END:] if transaction.seed.startswith(_TIMED) else transaction.seed
-    identity = checksum(msgspec.msgpack.encode((seed, transaction.place.service, app, call.name, json)))
+    identity = checksum(msgspec.msgpack.encode((seed, transaction.place.service, app, name, json)))
     counts = transaction.seeded_calls = transaction.seeded_calls or {}
     counts[identity] = counts.get(identity, 0) + 1
     return checksum(identity, counts[identity].to_bytes(4))

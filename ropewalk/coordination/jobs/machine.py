@@ -40,10 +40,11 @@ _REPLIES_A_SNAPSHOT: Final = 1_000
 class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
-    version: Final = 4
+    version: Final = 5
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
+    Version 5 stores a job's `nonce`, and tells workers its incarnation.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -68,7 +69,7 @@ class JobMachine(StoreMachine, ReportingMachine):
         if self.topology.logs == 1:
             change = Transitions(*state, time_ns=batch.time_ns, version=batch.version)
         else:
-            change = SplitTransitions(*state, self._split, self._place, batch.time_ns)
+            change = SplitTransitions(*state, self._split, self._place, batch.time_ns, batch.version)
         change.fire_timers()
         replies, failures = [b""] * len(batch.messages), []
         for index, message in enumerate(batch.messages):
@@ -81,6 +82,8 @@ class JobMachine(StoreMachine, ReportingMachine):
             except _UNREADABLE:
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue
+            if batch.version < 5 and isinstance(command, Enqueue):
+                command = msgspec.structs.replace(command, nonce=0)
             if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):
                 # Partition 0 decides the order, so it relays messages without their origin.
                 command = msgspec.structs.replace(command, issued=None)

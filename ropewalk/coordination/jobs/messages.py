@@ -124,7 +124,8 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
 
     It waits until `due_ns`. `settings` define its queue if nothing else has. When the job ends, the partition with
     the log `reply_to` gets a `JobEnded`. `layout` says which arguments are equal to those of a known job. With
-    `replaces_cancelled`, the id of a cancelled job counts as free.
+    `replaces_cancelled`, the id of a cancelled job counts as free. A message has a `nonce` if its sender can repeat
+    it after a restore: see `Job.incarnation`.
     """
 
     id: _Id
@@ -138,6 +139,7 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     layout: tuple[LayoutNode, ...] = ()
     replaces_cancelled: bool = False
     issued: Issued | None = None
+    nonce: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -270,6 +272,7 @@ class LeasedJob(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     attempt: int
     number: int
     trace: dict[str, str] = {}
+    incarnation: int | None = None
 
 
 class Polled(msgspec.Struct, frozen=True, tag=True):
@@ -405,6 +408,7 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     attempts: Sequence[Attempt]
     note: str
     reply_to: str
+    incarnation: int | None = None
 
 
 class JobPage(msgspec.Struct, frozen=True):

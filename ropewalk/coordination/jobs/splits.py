@@ -93,12 +93,19 @@ class SplitTransitions(Transitions):
     """The changes of one record in any partition of a service whose queues are split, or are being split."""
 
     def __init__(
-        self, store: OrderedStore, catalog: Catalog, held: Held, split: SplitState, place: PartitionId, time_ns: int
+        self,
+        store: OrderedStore,
+        catalog: Catalog,
+        held: Held,
+        split: SplitState,
+        place: PartitionId,
+        time_ns: int,
+        version: int,
     ) -> None:
         self._all_rows, self._split, self._place = store, split, place
         self._moving = _MovingStore(store, split.sweeping)
         visible = cast(OrderedStore, self._moving) if split.copying or split.sweeping else store
-        super().__init__(visible, catalog, held, time_ns=time_ns, version=3)
+        super().__init__(visible, catalog, held, time_ns=time_ns, version=max(version, 3))
         self._sees_all_leases = not (split.moved or place.partition)
         # A copy sends each changed key, also of turns that have passed, and a replay must send the same.
         self._leases_in_bulk = not split.copying

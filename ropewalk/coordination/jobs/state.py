@@ -64,6 +64,15 @@ class Job(msgspec.Struct, array_like=True, gc=False):
     attempts: tuple[Attempt, ...] = ()
     result: bytes = b""
     note: str = ""
+    nonce: int = 0
+
+    @property
+    def incarnation(self) -> int:
+        """A number that differs between the jobs that have had this id. Other databases store it.
+
+        A restore repeats the `number`, and a test's clock stands still, so neither term would do alone.
+        """
+        return self.nonce or self.enqueued_ns + self.number
 
 
 class Lease(msgspec.Struct, array_like=True, gc=False):

@@ -72,6 +72,7 @@ from ropewalk.core.refusals import Refused
 
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _CANCELLATION_ROWS: Final = msgspec.msgpack.Decoder(tuple[Issued, int])
+_FIELDS_BEFORE_5: Final = Job.__struct_fields__.index("nonce")
 
 # The kinds of timers.
 _CANCELLATION: Final = b"c"
@@ -128,7 +129,7 @@ class Transitions:
     """
 
     def __init__(self, store: OrderedStore, catalog: Catalog, held: Held, *, time_ns: int, version: int = 1) -> None:
-        self._is_version_2 = version >= 2
+        self._is_version_2, self._is_version_5 = version >= 2, version >= 5
         self._sees_all_leases = True
         self._leases_in_bulk = True
         self._suspects: dict[str, Job | None] = {}
@@ -247,7 +248,7 @@ class Transitions:
         number = self._catalog.jobs_added = self._catalog.jobs_added + 1
         job = Job(
             number, command.id, command.queue, command.arguments, command.per, command.priority, command.reply_to,
-            self._now_ns,
+            self._now_ns, nonce=command.nonce,
         )  # fmt: skip
         self._store.put(IDS + job.id.encode(), number.to_bytes(8))
         self.added.append((number, max(command.due_ns, self._log_ns), self.cause))
@@ -326,7 +327,7 @@ class Transitions:
                 if poll.is_leaving or (lease.cancelled_by and not is_repeat):
                     self._end_attempt(job, AttemptOutcome.RELEASED)
                 else:
-                    jobs.append(LeasedJob(id_, job.queue, job.arguments, lease.attempt, job.number))
+                    jobs.append(self._leased(job, lease.attempt))
         stop = [
             (id_, attempt)
             for id_, attempt in poll.holding
@@ -401,7 +402,7 @@ class Transitions:
             queue.arrivals.remove(store, job.arrival)
             lease = leases[job.id] = Lease(job.number, 1, worker, now_ns, until_ns)
             ids[job.id] = None
-            jobs.append(LeasedJob(job.id, job.queue, job.arguments, 1, job.number))
+            jobs.append(self._leased(job, 1))
             size += len(job.arguments)
         if count := len(ids):
             self._held.setdefault(worker, {}).update(ids)
@@ -481,7 +482,11 @@ class Transitions:
         lease = self._catalog.leases[job.id] = Lease(job.number, attempt, worker, self._now_ns, until_ns)
         self._held.setdefault(worker, {})[job.id] = None
         self._renew(lease, until_ns)
-        return LeasedJob(job.id, job.queue, job.arguments, lease.attempt, job.number)
+        return self._leased(job, lease.attempt)
+
+    def _leased(self, job: Job, attempt: int) -> LeasedJob:
+        incarnation = job.incarnation if self._is_version_5 else None
+        return LeasedJob(job.id, job.queue, job.arguments, attempt, job.number, incarnation=incarnation)
 
     def _renew(self, lease: Lease, until_ns: int) -> None:
         lease.until_ns = until_ns
@@ -732,7 +737,8 @@ class Transitions:
         return JOB_ROWS.decode(self._store.get(JOBS + number.to_bytes(8)) or b"")
 
     def _save(self, job: Job) -> None:
-        self._store.put(JOBS + job.number.to_bytes(8), _ENCODE(job))
+        row = job if self._is_version_5 else msgspec.structs.astuple(job)[:_FIELDS_BEFORE_5]
+        self._store.put(JOBS + job.number.to_bytes(8), _ENCODE(row))
 
     def _queue(self, name: str) -> Queue:
         """Return a queue that is about to change, and create it if it is new."""

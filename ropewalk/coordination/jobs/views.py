@@ -154,6 +154,7 @@ def _view(catalog: Catalog, job: Job) -> JobView:
         ],
         note=note,
         reply_to=job.reply_to,
+        incarnation=job.incarnation,
     )
 
 

@@ -205,7 +205,8 @@ def test_a_poll_whose_reply_was_lost_can_be_repeated() -> None:
     queue.add("a", "b", "c")
     queue.take(limit=1)
     poll = m.Poll("w", ["mail"], 1, 15_000, results=[m.AttemptResult("a", 1, Outcome.DONE)])
-    assert queue.do(poll) == queue.do(poll) == m.Polled([m.LeasedJob("b", "mail", b"{}", 1, 2)], [], [])
+    leased = m.LeasedJob("b", "mail", b"{}", 1, 2, incarnation=queue.job("b").incarnation)
+    assert queue.do(poll) == queue.do(poll) == m.Polled([leased], [], [])
     assert queue.depth().done == 1
 
 

@@ -68,7 +68,9 @@ class Partitions:
         for number in range(len(self.machines)):
             if number == 0 or self.read(m.GetSplit(), m.SplitState, number).is_serving:
                 ids = [each.id for each in self.read(m.ListJobs(limit=1_000), m.JobPage, number).items]
-                jobs += [replace(self.read(m.GetJob(each), m.JobView, number), number=0) for each in ids]
+                jobs += [
+                    replace(self.read(m.GetJob(each), m.JobView, number), number=0, incarnation=0) for each in ids
+                ]
                 queues += [replace(q, partition=0) for q in self.read(m.ListQueues(), list[m.QueueView], number)]
         queues = [replace(each, workers=0) for each in queues]
         return sorted(jobs, key=lambda each: each.id), sorted(queues, key=lambda each: each.name), self.ended
