@@ -38,7 +38,11 @@ HTTPX_SENDERS = {
 SUPERVISORS = {
     "ropewalk/runtime/archive/archiver.py::Archiving._prune",
     "ropewalk/app/cli/mirror_command.py::open_run",
-    "ropewalk/app/calls/outbox_writers.py::_explained",
+    "ropewalk/app/calls/outbox_writers.py::insert_call",
+    "ropewalk/app/calls/outbox_writers.py::insert_call.insert",
+    "ropewalk/app/commits/attempt.py::_call_once",
+    "ropewalk/app/commits/attempt.py::_CommitRow._explained",
+    "ropewalk/app/calls/drivers.py::Driver.savepoint",
     "ropewalk/app/calls/stored_results.py::_migrated",
     "ropewalk/http/request_cycle.py::RequestCycle.run",
     "ropewalk/core/trace_context.py::_contained",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import click
 
 from ropewalk.app.calls.outbox_writers import link_schema
+from ropewalk.app.commits.table import grants_sql
 from ropewalk.app.following.messages import followed_tables
 from ropewalk.app.link.ddl import installation_sql, removal_sql
 from ropewalk.app.sql.addresses import checked_link
@@ -85,7 +86,10 @@ def link(
                 action = administration.resume if resume else administration.install
                 asyncio.run(action(url, app.name, app.code, force=force))
         result = asyncio.run(administration.read_status(url, app.name, app.code, expects_node=status))
-    print_result(result, _described(result, name, lists_parts=status), as_json=as_json)
+    text = _described(result, name, lists_parts=status)
+    if app.code.queued and not status:
+        text += "\n  ".join(["\nFor jobs that use `once_in` as another role:", *grants_sql(link_schema(app.name))])
+    print_result(result, text, as_json=as_json)
     if result.problems:
         raise SystemExit(1)
 

@@ -22,6 +22,14 @@ class Order(models.Model):
     status = models.TextField(default="pending")
 
     def settle(self, is_in_stock: bool) -> None:
-        """Record the outcome. A real shop would also send an email here."""
+        """Record the outcome, and bill a confirmed order."""
         self.status = "confirmed" if is_in_stock else "sold_out"
         self.save(update_fields=["status"])
+        if is_in_stock:
+            Invoice.objects.create(order=self)
+
+
+class Invoice(models.Model):
+    """A bill for an order."""
+
+    order = models.ForeignKey(Order, models.CASCADE)

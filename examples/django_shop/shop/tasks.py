@@ -1,6 +1,8 @@
 """The app and its job, which uses Django's models."""
 
-from ropewalk import App
+from django.db import connection, transaction
+
+from ropewalk import App, this_step
 from shop.models import Order
 
 app = App("shop")
@@ -8,4 +10,5 @@ app = App("shop")
 
 @app.job(tries=8, at_once=4)
 def settle(order: int, is_in_stock: bool) -> None:
-    Order.objects.get(id=order).settle(is_in_stock)
+    with transaction.atomic():
+        this_step().once_in(connection, Order.objects.get(id=order).settle, is_in_stock)

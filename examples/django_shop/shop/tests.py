@@ -2,7 +2,7 @@
 
 from django.test import TestCase, override_settings
 
-from shop.models import Order, Stock
+from shop.models import Invoice, Stock
 from shop.tasks import app
 
 
@@ -12,4 +12,4 @@ class Orders(TestCase):
         Stock.objects.create(sku="rope", units=1)
         with app.test():
             self.client.post("/buy/rope")
-        assert Order.objects.get().status == "confirmed"
+        assert Invoice.objects.get().order.status == "confirmed"

@@ -31,6 +31,8 @@ from ropewalk.app.calls.functions import Command, Options
 from ropewalk.app.calls.step_results import recorded, with_stamp_request, with_types
 from ropewalk.app.calls.stored_results import stamped_result
 from ropewalk.app.calls.type_stamps import stamp_of_plain_answer
+from ropewalk.app.commits.attempt import StepAttempt
+from ropewalk.app.commits.identities import identity_of
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import (
@@ -60,7 +62,7 @@ from ropewalk.coordination.jobs.client import SUFFIX
 from ropewalk.coordination.jobs.messages import LeasedJob, QueueSettings
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, RUNS_JOBS, with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext
-from ropewalk.coordination.workflows.flow import STEP, Step
+from ropewalk.coordination.workflows.flow import STEP
 from ropewalk.core.callers import ROLES_WITH
 from ropewalk.core.partition import Partition
 from ropewalk.http.authorization import count_batch, verified_caller
@@ -196,9 +198,10 @@ async def run_job(
     job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | None = None, threads: list[str] | None = None
 ) -> bytes:
     """Run one attempt in the current task, and return its result as JSON. `threads` has its id while in a thread."""
-    STEP.set(Step(leased.id, cast(ServiceHandle, node), leased.id))
+    code = cast(Registry, job.code)
+    STEP.set(StepAttempt(leased.id, cast(ServiceHandle, node), leased.id, None, identity_of(leased), _code=code))
     work = partial(job.function, **job.arguments_of_run(leased.arguments))
-    hooks = (code := cast(Registry, job.code)).job_hooks
+    hooks = code.job_hooks
     with checking_refusals(job.name, code.refused_jobs if is_job_id(leased.id) else None):
         if job.is_async:
             result = await hooks.run_in_task(partial(_awaited, work))

@@ -29,6 +29,7 @@ from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded,
 from ropewalk.app.calls.stored_results import stamped_result
 from ropewalk.app.calls.type_stamps import check_answer, migrated_answer, renames_since
 from ropewalk.app.calls.varying_fields import differences, varying_in_result
+from ropewalk.app.commits.attempt import StepAttempt
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
 from ropewalk.app.messages import KEY_REUSED, RESULT_OUTDATED, value_in
@@ -47,7 +48,7 @@ from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue
 from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
-from ropewalk.coordination.workflows.flow import Call, Child, Flow, GaveUp, this_step
+from ropewalk.coordination.workflows.flow import STEP, Call, Child, Flow, GaveUp, this_step
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
 from ropewalk.core.json_layouts import Layout, decode_exactly, spellings
 from ropewalk.core.signatures import signature_of
@@ -248,6 +249,8 @@ class _PlainStep:
         self, code: Registry, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]
     ) -> bytes:
         args, kwargs = copy_of(arguments)
+        step = this_step()
+        STEP.set(StepAttempt(step.key, step.node, step.call, step.undoes, step._identity, _code=code))
         try:
             with checking_refusals(self._function.__name__):
                 result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))

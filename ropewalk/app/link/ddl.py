@@ -10,6 +10,7 @@ import json
 from collections.abc import Collection, Iterable
 from typing import Final
 
+from ropewalk.app.commits.table import TABLE_SQL
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.following.messages import FollowedTable
 from ropewalk.core.codec import checksum
@@ -237,7 +238,7 @@ END $ropewalk$;
 """
 
 _DROP_TABLES: Final = """
-DROP TABLE IF EXISTS {schema}.outbox, {schema}.state;
+DROP TABLE IF EXISTS {schema}.outbox, {schema}.state, {schema}.commits;
 DROP FUNCTION IF EXISTS {schema}.resend, {schema}.keep_calls;
 DROP SCHEMA IF EXISTS {schema};
 """
@@ -258,7 +259,7 @@ def installation_sql(
         owned = _array(sorted({*app_tables} - {table.name for table in tables}))
         condition += _IS_UNUSED.format(schema=schema, owned=owned, is_frozen=IS_FROZEN.format(relation="own.tgrelid"))
     removal = _DROP_TRIGGERS.format(schema=schema, condition=condition)
-    return (LOCK + _TABLES).format(schema=schema) + triggers + removal
+    return (LOCK + _TABLES + TABLE_SQL).format(schema=schema) + triggers + removal
 
 
 def removal_sql(schema: str, *, discards_calls: bool) -> str:

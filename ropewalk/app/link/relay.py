@@ -23,6 +23,7 @@ from ropewalk.app.background.link_progress import begin_progress
 from ropewalk.app.calls.outbox_writers import link_schema
 from ropewalk.app.following.messages import FollowedTable, LinkedCall
 from ropewalk.app.link.catch_up import LinkCatchUp
+from ropewalk.app.link.commit_pruning import prune_commits
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.ddl import capture_function
 from ropewalk.app.link.freeze import writable_tables
@@ -54,7 +55,8 @@ async def run_link(url: str, tables: Mapping[str, FollowedTable], node: Node) ->
     """Relay an app's outbox until this is cancelled."""
     relay = _OutboxRelay(node, tables)
     with node.cluster.attention.watching(relay.findings):
-        async with background_tasks(relay.catch_up.renew_leases(), relay.catch_up.confirm_calls()):
+        pruning = prune_commits(url, node, relay._progress)
+        async with background_tasks(relay.catch_up.renew_leases(), relay.catch_up.confirm_calls(), pruning):
             while True:
                 try:
                     await relay.catch_up.renew_all()

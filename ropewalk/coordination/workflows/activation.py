@@ -27,7 +27,16 @@ from typing import Any, Final, Protocol, cast
 import msgspec
 
 from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
-from ropewalk.coordination.workflows.flow import STEP, Call, Child, Do, Function, Step, WorkflowUsageError
+from ropewalk.coordination.workflows.flow import (
+    STEP,
+    Call,
+    Child,
+    Do,
+    Function,
+    Step,
+    StepIdentity,
+    WorkflowUsageError,
+)
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, FAILURES_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Activation,
@@ -164,6 +173,7 @@ class _Run:
         self._replay = Replay(self._id, workflow)
         self._keys_mark = UNDO_KEYS if workflow.undo_keys else b""
         self._entries: dict[int, Entry] = {}
+        self._incarnation: int | None = None
         self._next = 1
         self._received = 0
         """The number up to which all entries have arrived."""
@@ -227,6 +237,7 @@ class _Run:
                 return self._stop()
             if page.state not in _UNDER_WAY and not self._is_ending:
                 return self._stop()
+            self._incarnation = page.incarnation
             entries += page.entries
             if not page.next:
                 break
@@ -451,7 +462,8 @@ class _Run:
         key = f"{run}/{ask.name}"
         call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
         own_key = f"{run}/undo:{ask.name}" if undoes and self._replay.has_undo_keys else key
-        STEP.set(Step(own_key, cast(ServiceHandle, self._node), call, key if undoes else None))
+        identity = StepIdentity(self._id, self._incarnation, ask.name, undoes)
+        STEP.set(Step(own_key, cast(ServiceHandle, self._node), call, key if undoes else None, identity))
         before = self._replay.failures.get((ask.name, undoes), _NO_FAILURES)
         failure = f"Failed {before.attempts} times: {before.why}" if before.attempts else ""
         # The log's time may have been set back, or this activation was enqueued before the failure.

@@ -143,10 +143,10 @@ def delegated(id_: str, run: QueuedRun, note: Note, settings: WorkflowSettings) 
     effects: list[Effect]
     if note.job is not None:
         role = f"undo{note.serial}" if note.what is What.UNDO_ENQUEUED else "step"
-        other = job_id(id_, run.nonce or run.began_ns, f"{role}/{note.step}")
+        other = job_id(id_, run.incarnation, f"{role}/{note.step}")
         effects = [Send("", replace(note.job, id=other, reply_to=settings.own.log_of(id_)), at=settings.queue)]
     else:
-        other = f"{id_[:96]}~{checksum(job_id(id_, run.nonce or run.began_ns, note.step).encode())[:12].hex()}"
+        other = f"{id_[:96]}~{checksum(job_id(id_, run.incarnation, note.step).encode())[:12].hex()}"
         effects = [Send(other, StartChild(other, note.child, note.value, id_, run.began_ns, note.step))]
     # The activation had not heard of the cancellation yet.
     if note.what is not What.UNDO_ENQUEUED and any(_phase(run)):

@@ -19,6 +19,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextvars import ContextVar
 from datetime import timedelta
 from typing import Any, Final, Generic, Protocol, TypeVar, overload
+from uuid import UUID
 
 import msgspec
 
@@ -168,6 +169,15 @@ class Flow:
         return read
 
 
+class StepIdentity(msgspec.Struct, frozen=True, gc=False):
+    """A step of one run, or without a `step` a job of its own. Nodes of release 0.5.0 report no `incarnation`."""
+
+    run: str
+    incarnation: int | None
+    step: str = ""
+    is_undo: bool = False
+
+
 class Step(msgspec.Struct, frozen=True):
     """The context of the running step.
 
@@ -180,11 +190,23 @@ class Step(msgspec.Struct, frozen=True):
     node: ServiceHandle
     call: str
     undoes: str | None = None
+    _identity: StepIdentity | None = None
 
     @property
     def request_id(self) -> bytes:
         """Return a request id that deduplicates one call to `node` across retries of the step."""
         return checksum(self.call.encode())
+
+    def once_in(
+        self, connection: object, function: Callable[..., R], /, *args: Any, key: str | int | UUID = "", **kwargs: Any
+    ) -> R:
+        """Call a function, and record its result in the connection's PostgreSQL transaction.
+
+        If an earlier attempt has committed, return its result instead. `connection` is as for `enqueue_in`: if it is
+        async, await the result. Each use in one job or step needs its own `key`. See `ropewalk link`.
+        """
+        del connection, function, args, key, kwargs
+        raise WorkflowUsageError("`once_in` works only in the jobs and workflows of an App.")
 
 
 STEP: Final[ContextVar[Step]] = ContextVar("workflow_step")

@@ -1081,7 +1081,7 @@ def _page(state: Mapping[str, Value], asked: GetJournal) -> JournalPage | None:
         if len(entries) == JOURNAL_PAGE_MAX or size >= JOURNAL_PAGE_BYTES:
             following = entry.before
             break
-    return JournalPage(run.workflow, run.state, run.began_ns, entries, following)
+    return JournalPage(run.workflow, run.state, run.began_ns, entries, following, dispatch.queued(run).incarnation)
 
 
 def _pages(state: Mapping[str, Value], asked: Iterable[GetJournal]) -> list[JournalPage | None]:

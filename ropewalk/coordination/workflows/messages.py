@@ -391,6 +391,7 @@ class JournalPage(msgspec.Struct, frozen=True, gc=False):
     began_ns: int
     entries: Sequence[Entry]
     next: str
+    incarnation: int | None = None
 
 
 Reason = Literal[

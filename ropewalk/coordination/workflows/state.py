@@ -153,6 +153,11 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     nonce: int = 0
 
     @property
+    def incarnation(self) -> int:
+        """A number that differs between the runs that have had this id. Other databases store it."""
+        return self.nonce or self.began_ns
+
+    @property
     def can_progress(self) -> bool:
         """True if new entries activate the run."""
         return self.state in (State.RUNNING, State.COMPENSATING) and (self.is_cancelled or not self.is_delayed)

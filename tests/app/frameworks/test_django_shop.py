@@ -76,6 +76,7 @@ def test_a_shop_adopts_ropewalk_and_leaves_without_losing_an_order_or_a_unit(pro
     assert sql("SELECT array_agg(id ORDER BY id) FROM shop_order") == [(sorted(accepted),)]
     assert dict(sql("SELECT status, count(*) FROM shop_order GROUP BY 1")) == {"confirmed": ropes + 3, "sold_out": 2}
     assert dict(sql("SELECT * FROM shop_stock")) == {"rope": 100_000 - ropes, "knot": 0}
+    assert sql("SELECT count(*) FROM shop_invoice") == [(ropes + 3,)]
     sql("DROP TABLE stock")
     assert sql("SELECT tgname FROM pg_trigger WHERE NOT tgisinternal") == []
 

@@ -20,4 +20,11 @@ class Migration(migrations.Migration):
                 ("status", models.TextField(default="pending")),
             ],
         ),
+        migrations.CreateModel(
+            "Invoice",
+            [
+                ("id", models.BigAutoField(auto_created=True, primary_key=True, serialize=False, verbose_name="ID")),
+                ("order", models.ForeignKey("shop.Order", models.CASCADE)),
+            ],
+        ),
     )

@@ -1,0 +1,40 @@
+"""The identity of a use of `once_in`: its run's id and incarnation, its step, and its key.
+
+It doesn't depend on `this_step().key`, which a later run may share. Rows outlive a deploy, so neither `row_id` nor
+the incarnation of a run that has begun may ever change.
+
+Checked by: tests/app/commits/test_runs.py
+"""
+
+import re
+from typing import Final
+
+import msgspec
+
+from ropewalk.coordination.jobs.messages import LeasedJob
+from ropewalk.coordination.workflows.dispatch import is_child_id
+from ropewalk.coordination.workflows.flow import StepIdentity
+from ropewalk.coordination.workflows.messages import JOB_PREFIX
+from ropewalk.core.codec import checksum
+
+_DUE_TIME: Final = re.compile(r"\w+@[-0-9T:]+Z")
+
+
+def identity_of(job: LeasedJob) -> StepIdentity:
+    """Return a job's identity. That of a workflow's job is its step's, since a retried undo is a new job."""
+    if not job.id.startswith(JOB_PREFIX):
+        return StepIdentity(job.id, job.incarnation)
+    _, run, incarnation, role, step = job.id.split("/", 4)
+    return StepIdentity(run, int(incarnation), step, is_undo=role != "step")
+
+
+def stored_incarnation(identity: StepIdentity) -> int | None:
+    """Return the incarnation, or 0 if only a restore can start another run with this id."""
+    is_unique = _DUE_TIME.fullmatch(identity.run) or (identity.step and is_child_id(identity.run))
+    return 0 if is_unique else identity.incarnation
+
+
+def row_id(identity: StepIdentity, key: str, salt: bytes = b"") -> bytes:
+    """Return the primary key of a use's row."""
+    parts = identity.run, stored_incarnation(identity), identity.step, identity.is_undo, key
+    return checksum(msgspec.msgpack.encode(parts), salt)
