@@ -67,9 +67,7 @@ def _silent(facts: Facts) -> Iterator[Need]:
     for node in facts.picture.nodes:
         if node.silent_s:
             left = sum(1 for each in facts.picture.nodes if not each.silent_s)
-            means = (
-                f"{pluralize(left, 'node')} of {len(facts.picture.nodes)} answer. Start its process or machine again."
-            )
+            means = f"Nodes that answer: {left} of {len(facts.picture.nodes)}. Start its process or machine again."
             yield Need(f"Node {node.name} gives no answer for {lasting(node.silent_s)}", means, link("nodes"), True)
 
 

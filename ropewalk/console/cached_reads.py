@@ -33,6 +33,9 @@ WAIT_S: Final = 2.0
 _PANEL_S: Final = 1.0
 """The minimum time for which a system's panel is cached."""
 
+_PANEL_S_MAX: Final = 5.0
+"""The maximum time. On a busy node a panel mostly waits, and would otherwise stand still for minutes."""
+
 _KEPT: Final = 256
 _SHARE: Final = 50
 """Results are cached for this multiple of their query's duration, limiting it to 2 % of the time."""
@@ -100,7 +103,7 @@ class Reads:
         except (TimeoutError, RopewalkError) as error:
             panel = Panel("No answer now", str(error) or f"It took longer than {WAIT_S:g} s.", needs_look=True)
         took_s = perf_counter() - began_s
-        self._panels[node.name] = self._now_s() + max(_PANEL_S, _SHARE * took_s), panel
+        self._panels[node.name] = self._now_s() + min(max(_PANEL_S, _SHARE * took_s), _PANEL_S_MAX), panel
         return panel
 
     def forget(self) -> None:

@@ -82,15 +82,6 @@ class Around(msgspec.Struct, frozen=True):
 
 def framed(shown: Shown, around: Around) -> bytes:
     """Render a page inside the shared layout, as a complete HTML document."""
-    head = el(
-        "head",
-        el("meta", charset="utf-8"),
-        el("meta", name="viewport", content="width=device-width, initial-scale=1"),
-        el("title", f"{shown.title} · Ropewalk"),
-        el("link", rel="icon", href=f"{ROOT}/icon.svg", type="image/svg+xml"),
-        el("link", rel="stylesheet", href=f"{ROOT}/page.css"),
-        el("script", src=f"{ROOT}/page.js", defer=True),
-    )
     told = el("p", around.message, class_=f"told{' failed' if around.has_failed else ''}", role="status")
     body = el(
         "body",
@@ -112,7 +103,20 @@ def framed(shown: Shown, around: Around) -> bytes:
         data_live=shown.is_live,
         data_open=around.is_open,
     )
-    return f"<!doctype html>{el('html', head, body, lang='en')}".encode()
+    return f"<!doctype html>{el('html', page_head(shown.title), body, lang='en')}".encode()
+
+
+def page_head(title: str) -> Markup:
+    """Return a page's `<head>`, which loads the console's files."""
+    return el(
+        "head",
+        el("meta", charset="utf-8"),
+        el("meta", name="viewport", content="width=device-width, initial-scale=1"),
+        el("title", f"{title} · Ropewalk"),
+        el("link", rel="icon", href=f"{ROOT}/icon.svg", type="image/svg+xml"),
+        el("link", rel="stylesheet", href=f"{ROOT}/page.css"),
+        el("script", src=f"{ROOT}/page.js", defer=True),
+    )
 
 
 def _columns(sections: Sequence[Section]) -> list[Markup]:

@@ -22,12 +22,16 @@ class Fact(msgspec.Struct, frozen=True):
 
 
 class Rows(msgspec.Struct, frozen=True):
-    """A table in a status panel. `none` is the text to show if it has no rows."""
+    """A table in a status panel. `none` is the text to show if it has no rows.
+
+    `numbers` are the indexes of the right-aligned columns.
+    """
 
     title: str
     columns: Sequence[str]
     rows: Sequence[Sequence[str | int]]
     none: str = "None."
+    numbers: Sequence[int] = ()
 
 
 class Panel(msgspec.Struct, frozen=True):

@@ -53,7 +53,7 @@ def page(node: Running) -> Iterator[Page]:
         shown.ask("Log.enable")
         go_to(shown, "Sign in", tag="BUTTON")
         press(shown, "Enter")
-        arrive(shown, "document.title.endsWith('need you · Ropewalk')")
+        arrive(shown, "document.title.endsWith(' you · Ropewalk')")
         yield shown
 
 

@@ -9,13 +9,21 @@ let heard = Date.now()
 const deferred = new Map()
 document.addEventListener("selectionchange", () => [...deferred.values()].forEach(replaced))
 
+// A click is lost if its link is replaced between the press and the release.
+let pressed = null
+document.addEventListener("pointerdown", (event) => { pressed = event.button ? null : event.target })
+for (const kind of ["pointerup", "pointercancel", "contextmenu"]) {
+  document.addEventListener(kind, () => setTimeout(() => { pressed = null; [...deferred.values()].forEach(replaced) }))
+}
+
 function replaced(part) {
   deferred.delete(part.id)
   const old = document.getElementById(part.id)
   if (!old || old.dataset.v === part.v) return
   // Replacing it would drop the selection of a command that is being copied.
   const selection = getSelection()
-  if (!selection.isCollapsed && [...old.querySelectorAll("pre")].some((each) => each.contains(selection.anchorNode))) {
+  const isCopied = !selection.isCollapsed && [...old.querySelectorAll("pre")].some((each) => each.contains(selection.anchorNode))
+  if (isCopied || old.contains(pressed)) {
     deferred.set(part.id, part)
     return
   }
@@ -89,7 +97,7 @@ document.addEventListener("click", async (event) => {
   const first = dialog.querySelector("input:not([type=hidden])")
   if (first) first.focus()
 })
-dialog.addEventListener("click", (event) => {
+dialog?.addEventListener("click", (event) => {
   if (event.target.closest("[data-cancel]")) { event.preventDefault(); dialog.close() }
 })
 // A double click sends one form.
@@ -99,7 +107,7 @@ document.addEventListener("submit", (event) => {
   event.target.dataset.sent = "yes"
 })
 document.addEventListener("keydown", (event) => {
-  if (event.key !== "/" || event.target.matches("input, textarea, select") || dialog.open) return
+  if (event.key !== "/" || event.target.matches("input, textarea, select") || !dialog || dialog.open) return
   event.preventDefault()
   document.getElementById("find").focus()
 })

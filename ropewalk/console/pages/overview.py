@@ -68,7 +68,7 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     ]
     if panels:
         sections.append(Section("systems", _systems(panels), "whole"))
-    return Shown(f"{total} need you" if total else "All well", data, sections)
+    return Shown(f"{total} need{'s' if total == 1 else ''} you" if total else "All well", data, sections)
 
 
 def _got_stuck(facts: Facts) -> Iterator[Change]:
@@ -105,7 +105,10 @@ def _state(picture: Picture) -> str:
     partitions = [each for service in picture.services for each in service.partitions]
     refusing = [each.log for each in partitions if each.trouble]
     if refusing:
-        writes = f"{pluralize(len(partitions) - len(refusing), 'partition')} of {len(partitions)} accept writes."
+        accepting = len(partitions) - len(refusing)
+        writes = (
+            f"{pluralize(accepting, 'partition')} of {len(partitions)} accept{'s' if accepting == 1 else ''} writes."
+        )
     elif len(partitions) == 1:
         writes = "The only partition accepts writes."
     else:
@@ -116,7 +119,8 @@ def _state(picture: Picture) -> str:
     most = max([len(each.copies) for each in partitions], default=0)
     if picture.is_spread:
         return f"{writes} Each has at least {pluralize(least, 'copy', 'copies')} up to date."
-    return f"{writes} Each has {'all' if least == most else f'at least {least}'} of its {most} copies up to date."
+    copies = pluralize(most, "copy", "copies")
+    return f"{writes} Each has {'all' if least == most else f'at least {least}'} of its {copies} up to date."
 
 
 def _together(picture: Picture) -> tuple[list[int], list[int]]:
@@ -204,7 +208,7 @@ def _happened(data: Overview, picture: Picture) -> Markup:
     entries += [(each.time_ns, told_action(each)) for each in data.actions]
     entries.sort(key=lambda entry: -entry[0])
     items = [el("li", clock(at, picture.time_ns), el("span", told)) for at, told in entries[:_HAPPENED]]
-    nothing = el("p", "Nothing has changed in the last 15 minutes.", class_="quiet")
+    nothing = el("p", "No failover or operator action in the last 15 minutes.", class_="quiet")
     return joined([el("h2", "What happened"), el("ol", items, class_="feed") if items else nothing])
 
 

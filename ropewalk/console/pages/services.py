@@ -29,7 +29,7 @@ async def show(desk: Desk, asked: Asked) -> Shown:
         raise not_found(f"No service {name!r} runs here.")
     after = asked.number("after")
     partitions = service.partitions[after : after + ROWS_PAGE]
-    lead = f"{pluralize(len(service.partitions), 'partition')}, {number(service.per_s)} answers a second."
+    lead = f"{pluralize(len(service.partitions), 'partition')}, {pluralize(service.per_s, 'answer')} a second."
     titles = (
         "Partition",
         "Copies",
@@ -81,7 +81,7 @@ def _copy(copy: Copy) -> Markup | None:
     elif copy.trouble:
         told = copy.trouble
     elif copy.behind > BEHIND_RECORDS:
-        told = f"{number(copy.behind)} records behind"
+        told = f"{pluralize(copy.behind, 'record')} behind"
     else:
         return None
     return el("span", f"{copy.node}: {told} ")

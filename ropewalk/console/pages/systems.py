@@ -7,14 +7,15 @@ from typing import Final
 
 import msgspec
 
+from ropewalk.console.formatting import number
 from ropewalk.console.layout import Section, Shown, heading, table
-from ropewalk.console.markup import el, joined
+from ropewalk.console.markup import Markup, el, joined
 from ropewalk.console.masking import without_cards
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.core.callers import Caller
 from ropewalk.http.problems import not_found
 from ropewalk.runtime.node import Node
-from ropewalk.runtime.panels import Panel, Show
+from ropewalk.runtime.panels import Panel, Rows, Show
 
 _ROWS_MAX: Final = 100
 
@@ -46,12 +47,20 @@ async def show(desk: Desk, asked: Asked) -> Shown:
         for fact in panel.facts
     ]
     sections = [
-        Section("head", joined([heading(panel.headline, lead=panel.told), el("dl", facts, class_="facts")]), "whole")
+        Section("head", joined([heading(panel.headline, lead=panel.told), el("dl", facts, class_="facts")]), "whole"),
+        # One section, since live updates add none, and a panel has no tables while it fails.
+        Section("tables", el("div", map(_table, panel.tables), class_="column"), "whole"),
     ]
-    for place, rows in enumerate(panel.tables):
-        shown = table(rows.columns, rows.rows[:_ROWS_MAX], caption=rows.title) if rows.rows else el("p", rows.none)
-        sections.append(Section(f"table-{place}", joined([el("h2", rows.title), shown]), "whole"))
     return Shown(name.capitalize(), panel, sections, f"systems/{name}")
+
+
+def _table(rows: Rows) -> Markup:
+    cells = [
+        [number(cell) if isinstance(cell, int) and place in rows.numbers else cell for place, cell in enumerate(row)]
+        for row in rows.rows[:_ROWS_MAX]
+    ]
+    shown = table(rows.columns, cells, caption=rows.title, numbers=rows.numbers)
+    return el("section", el("h2", rows.title), shown if rows.rows else el("p", rows.none, class_="quiet"))
 
 
 async def _panel(desk: Desk, node: Node, build: Show) -> Panel:

@@ -1,0 +1,106 @@
+"""A demonstration's live pages, with the console's look and its live updates.
+
+    GET /              the first page
+    GET /demo/NAME     another page
+
+The demonstration's own process serves them, so they outlive the nodes that it kills.
+
+Not given:  a login. The pages listen on 127.0.0.1 only.
+Checked by: tests/console/test_demo_pages.py, tests/systems/test_story.py
+"""
+
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from starlette.requests import Request
+from starlette.responses import Response, StreamingResponse
+
+from ropewalk.console.access import Entered
+from ropewalk.console.charts import LOGO
+from ropewalk.console.layout import POLICY, Section, page_head, section_element
+from ropewalk.console.live_updates import Rendered, Streams
+from ropewalk.console.markup import ROOT, Markup, el, joined, with_prefix
+from ropewalk.http.application import Application
+from ropewalk.http.requests import is_closing
+from ropewalk.http.server import serving_application
+from ropewalk.runtime.operations import Operation
+
+_PREFIX: Final = "/demo"
+_FOLDER: Final = Path(__file__).parent / "files"
+_HEADERS: Final = {
+    "content-security-policy": f"{POLICY}; frame-src 'self' http://127.0.0.1:*",
+    "cache-control": "no-store",
+}
+
+
+@asynccontextmanager
+async def serving_demo(
+    title: str,
+    render: Callable[[str], Mapping[str, Sequence[Markup]]],
+    *,
+    port: int,
+    style: str = "",
+    links: Callable[[], Mapping[str, str]] = dict,
+    more: Sequence[Operation] = (),
+) -> AsyncIterator[str]:
+    """Serve a demonstration's pages until the block ends, and yield the URL of the first.
+
+    `render(name)` returns a page's sections by id, or raises `not_found(…)`. The first page's name is empty. An open
+    page is rendered twice a second, and must keep its ids. `style` is added to the console's stylesheet, `links`
+    returns the header's URLs by label, and `more` adds routes.
+    """
+
+    async def rendered(path: str, _: Entered | None = None) -> Rendered:
+        name = path.partition("?")[0].strip("/")
+        menu = el("nav", [el("a", label, href=url) for label, url in links().items()])
+        return Rendered(title, menu, [Section(id_, joined(parts)) for id_, parts in render(name).items()])
+
+    async def page(_: object, request: Request) -> Response:
+        html = _framed(await rendered(request.path_params.get("name", "")))
+        return Response(html, headers=_HEADERS, media_type="text/html")
+
+    async def live(_: object, request: Request) -> Response:
+        events = streams.follow(
+            request.query_params.get("of", ""), Entered(None), is_over=lambda: is_closing(request)
+        )
+        return StreamingResponse(events, headers=_HEADERS, media_type="text/event-stream")
+
+    streams = Streams(rendered, _no_visitor)
+    files = (
+        ("page.css", "text/css", _read("page.css") + _read("demo.css") + style),
+        ("page.js", "text/javascript", _read("page.js")),
+        ("icon.svg", "image/svg+xml", _read("icon.svg")),
+    )
+    get = partial(Operation, method="GET", summary="A demonstration's page")
+    operations = [
+        get(path="/", handler=page),
+        get(path=f"{_PREFIX}/{{name}}", handler=page),
+        get(path=f"{_PREFIX}{ROOT}/live", handler=live, waits=True),
+        *(get(path=f"{_PREFIX}{ROOT}/{name}", handler=partial(_file, media, text)) for name, media, text in files),
+        *more,
+    ]
+    async with serving_application(Application(None, operations, hint="The page is at /."), port=port) as url:
+        yield url
+
+
+def _framed(page: Rendered) -> str:
+    brand = el("a", LOGO, "Ropewalk", class_="brand", href="/")
+    header = el("header", brand, page.menu, el("div", el("span", id="live", role="status"), class_="end"))
+    body = el("body", header, el("main", map(section_element, page.sections)), data_live=True)
+    head = Markup(with_prefix(page_head(page.title), _PREFIX))
+    return f"<!doctype html>{el('html', head, body, lang='en')}"
+
+
+def _read(name: str) -> str:
+    return (_FOLDER / name).read_text(encoding="utf-8")
+
+
+async def _file(media: str, text: str, _: object, __: Request) -> Response:
+    return Response(text, headers=_HEADERS, media_type=media)
+
+
+async def _no_visitor(_: str) -> None:
+    return None
