@@ -40,6 +40,7 @@ async def buy(shop: System, card: str, say: Say) -> None:
             continue
         credential = {"type": "token", "token": card}
         payment = {"payment": {"instruments": [{"handler_id": "bank", "credential": credential}]}}
+        say("paying", basket.json()["id"])
         paid = await shop.ask("POST", f"/checkout-sessions/{basket.json()['id']}/complete", payment, trace=trace)
         if paid.is_success:
             return say("bought", id_)

@@ -11,6 +11,7 @@ from .systems import Say, System, opened
 from .till import open_till
 
 LAMPS = 30
+LAST_LAMPS = 5
 BUYERS = 100
 
 
@@ -23,8 +24,12 @@ async def tell(
     say: Say,
     lamps: int = LAMPS,
     buyers: int = BUYERS,
+    pause_s: float = 0.0,
 ) -> Books:
-    """Sell all lamps, bring them home, and return the books. The first buyer has an empty card."""
+    """Sell all lamps, bring them home, and return the books. The first buyer has an empty card.
+
+    Buyers come `pause_s` apart, until all the others rush for the last lamps.
+    """
     cards = [f"card-{number + 1}" for number in range(buyers)]
     async with (
         opened(shop_url) as shop,
@@ -39,7 +44,9 @@ async def tell(
             await buy(shop, cards[0], say)
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(watch(warehouse, say, orders=lamps))
-                for card in cards[1:]:
+                for number, card in enumerate(cards[1:]):
+                    if number < lamps - LAST_LAMPS:
+                        await asyncio.sleep(pause_s)
                     tasks.create_task(buy(shop, card, say))
         return await read_books(shop, bank, carrier, lamps=lamps)
 

@@ -61,7 +61,7 @@ def pack(_subject: str, order: dict[str, Any], *, trace: dict[str, str]) -> None
         depart.using(after=LOADING_TIME).enqueue(van.id)
     epc = f"urn:epc:id:sscc:4012345.{len(parcels):010}"
     parcels.add(Parcel(order["id"], order["line_items"][0]["id"], epc, van.id, trace))
-    app.publish("packed", order["id"])
+    app.publish("packed", order["id"], {"van": van.id})
     if len(list(parcels_by_van.find(van.id))) == ON_A_VAN:
         depart(van.id)
 
@@ -129,7 +129,7 @@ async def ship(parcel: Parcel, now: datetime) -> None:
 
 async def report(van: str, stop: int, epcs: list[str], now: datetime) -> None:
     """Say where a van was at a stop, and what was on it."""
-    time = now - timedelta(minutes=60 - 3 * stop)
+    time = now - timedelta(minutes=3 * (STOPS - stop))
     lat = DEPOT + (DOORSTEPS - DEPOT) * stop / STOPS
     await send(CARRIER, "POST", "/fixes", {"device": van, "time": time.isoformat(), "lat": lat, "lon": LON})
     if stop < STOPS:

@@ -1,7 +1,7 @@
 """`ropewalk demo story`: orders go through a shop, a bank, a warehouse and a carrier. Two are killed midway.
 
 Each has its own process, on the embedded engine. `examples/story` has the warehouse, an app, and the story, which
-calls them like any client. An installed package has a copy of it in this folder.
+calls them like any client. An installed package has a copy of it in this folder. `story_page` shows it live.
 
 Checked by: tests/systems/test_story.py
 """
@@ -27,9 +27,11 @@ from rich.text import Text
 from ropewalk.cli import INSTALLED, DemoRun, demo_folder, print_json, start_process, stop_signal
 from ropewalk.console import CONSOLE_SYSTEMS_VARIABLE
 from ropewalk.errors import NotAccepted, Rejected
-from ropewalk.host import background_tasks
+from ropewalk.host import background_tasks, now_ns
 from ropewalk.systems.commerce.checkout.external_payments import HANDLER
 from ropewalk.systems.payments.jit import DISABLE_JIT
+from ropewalk.systems.story_page.journal import Journal, Outage
+from ropewalk.systems.story_page.server import serving_story
 
 LAMPS: Final = 30
 BUYERS: Final = 100
@@ -41,6 +43,9 @@ _STARTS: Final = 100
 _AGAIN_S: Final = 0.5
 """The delay between attempts to restart a system whose port is still in use."""
 
+_PAUSE_S: Final = 0.5
+"""The time between buyers if the story has a viewer."""
+
 _TOLD: Final = {
     "refused": "{}: the bank refuses this card. Its lamp is on the shelf again.",
     "reported twice": "{} sends a report twice. It counts once.",
@@ -51,20 +56,22 @@ _COUNTED: Final = ("bought", "packed", "delivered")
 
 def telling() -> ModuleType:
     """Import and return the example's `telling` module, which runs the story."""
+    return _example("telling")
+
+
+def _example(module: str) -> ModuleType:
     if _NAME not in sys.modules:
         package = ModuleType(_NAME)
         package.__path__ = [str(each) for each in _FOLDERS if each.is_dir()]
         sys.modules[_NAME] = package
-    return import_module(f"{_NAME}.telling")
+    return import_module(f"{_NAME}.{module}")
 
 
 class _System:
     """A system's process, which can be killed and restarted with the same address and data."""
 
-    def __init__(
-        self, folder: Path, stack: AsyncExitStack, name: str, *words: str, port: int = 0, **environment: str
-    ) -> None:
-        self._folder, self._stack, self._name, self._port = folder, stack, name, port
+    def __init__(self, folder: Path, stack: AsyncExitStack, name: str, *words: str, **environment: str) -> None:
+        self._folder, self._stack, self.name, self._port = folder, stack, name, 0
         # To compile the ledger would take longer than the whole story.
         self._environment = {DISABLE_JIT: "1", **environment}
         self._words = (*words, "--engine", f"sqlite:{folder}/{name}")
@@ -74,7 +81,7 @@ class _System:
     async def start(self) -> None:
         """Start the system's process, on its previous port if it has run before."""
         self.url, self._process = await self._stack.enter_async_context(
-            start_process(self._folder, self._name, *self._words, port=self._port, environment=self._environment)
+            start_process(self._folder, self.name, *self._words, port=self._port, environment=self._environment)
         )
         self._port = int(self.url.rpartition(":")[2])
 
@@ -86,11 +93,11 @@ class _System:
             process.kill()
         return process.pid
 
-    async def keep_running(self, say: Callable[[str], None]) -> None:
+    async def keep_running(self, say: Callable[[str], None], outages: list[Outage]) -> None:
         """Restart the process whenever it exits, since the story would otherwise wait for ever."""
         while True:
             await self._started().wait()
-            began_s = perf_counter()
+            outages.append(outage := Outage(self.name, now_ns()))
             for attempt in range(_STARTS):
                 try:
                     await self.start()
@@ -99,12 +106,29 @@ class _System:
                     if attempt == _STARTS - 1:
                         raise
                     await asyncio.sleep(_AGAIN_S)
-            say(f"The {self._name} is back after {perf_counter() - began_s:.1f} s. Buyers have only waited.")
+            outage.back_ns = now_ns()
+            down_s = (outage.back_ns - outage.down_ns) / 10**9
+            say(f"The {self.name} is back after {down_s:.1f} s. Buyers have only waited.")
 
     def _started(self) -> "asyncio.subprocess.Process":
         if self._process is None:
-            raise NotAccepted(f"The {self._name} does not run.")
+            raise NotAccepted(f"The {self.name} does not run.")
         return self._process
+
+
+async def _start_systems(folder: Path, stack: AsyncExitStack, urls: dict[str, str]) -> tuple[_System, ...]:
+    """Start and return the shop, the bank, the carrier and the warehouse. Add each to `urls` once it is up."""
+
+    async def started(system: _System) -> _System:
+        await system.start()
+        urls[system.name] = system.url
+        return system
+
+    bank = await started(_System(folder, stack, "bank", "up", "payments"))
+    carrier = await started(_System(folder, stack, "carrier", "up", "logistics"))
+    environment = {HANDLER: "bank", CONSOLE_SYSTEMS_VARIABLE: f"bank={bank.url},carrier={carrier.url}"}
+    shop = await started(_System(folder, stack, "shop", "up", "commerce", "--keep-minutes", "1440", **environment))
+    return shop, bank, carrier, await started(_warehouse(folder, stack, shop_url=shop.url, carrier_url=carrier.url))
 
 
 def _warehouse(folder: Path, stack: AsyncExitStack, *, shop_url: str, carrier_url: str) -> _System:
@@ -136,7 +160,7 @@ async def show_story(
 ) -> bool:
     """Start the three systems and the warehouse, run the story, and return whether their totals agree.
 
-    If they do and `stays` is set, the systems keep running until Ctrl-C, and links are shown. With `as_json` the
+    With `stays` it runs slowly enough to watch, and if they agree, it stays up until Ctrl-C. With `as_json` the
     figures are also printed as JSON.
     """
     began_s = perf_counter()
@@ -146,31 +170,24 @@ async def show_story(
             "Starting it, a bank, a warehouse and a carrier."
         )
         async with AsyncExitStack() as stack:
-            bank, carrier = (
-                _System(folder, stack, "bank", "up", "payments"),
-                _System(folder, stack, "carrier", "up", "logistics"),
-            )
-            await bank.start()
-            await carrier.start()
-            environment = {HANDLER: "bank", CONSOLE_SYSTEMS_VARIABLE: f"bank={bank.url},carrier={carrier.url}"}
-            shop = _System(
-                folder, stack, "shop", "up", "commerce", "--keep-minutes", "1440", port=port, **environment
-            )
-            await shop.start()
-            warehouse = _warehouse(folder, stack, shop_url=shop.url, carrier_url=carrier.url)
-            await warehouse.start()
+            journal = Journal(lamps=lamps, buyers=buyers)
+            url = await stack.enter_async_context(serving_story(journal, port=port))
             if stays:
-                console.print(f"See all of it in the console: [bold cyan]{shop.url}/console[/]")
+                console.print(f"Watch it live: [bold cyan]{url}[/]")
+            systems = shop, bank, carrier, warehouse = await _start_systems(folder, stack, journal.urls)
             console.print()
+            await stack.enter_async_context(background_tasks(journal.follow(_example("systems"), _example("till"))))
             with Progress(TextColumn("{task.description}"), console=console, transient=True) as live:
-                teller = _Teller(live, bank, warehouse, lamps=lamps)
+                teller = _Teller(live, bank, warehouse, journal)
                 async with background_tasks(
-                    *(each.keep_running(live.console.print) for each in (shop, bank, carrier, warehouse))
+                    *(each.keep_running(live.console.print, journal.outages) for each in systems)
                 ):
                     books = await telling().tell(
-                        shop.url, bank.url, carrier.url, warehouse.url, say=teller.say, lamps=lamps, buyers=buyers
-                    )
-            followed = f"{shop.url}/console/traces/{teller.trace}"
+                        shop.url, bank.url, carrier.url, warehouse.url,
+                        say=teller.say, lamps=lamps, buyers=buyers, pause_s=_PAUSE_S if stays else 0.0,
+                    )  # fmt: skip
+            journal.close(books._asdict(), agree=books.agree)
+            followed = f"{url}/console/traces/{teller.trace}"
             seconds = round(perf_counter() - began_s, 1)
             if as_json:
                 print_json({**books._asdict(), "agree": books.agree, "seconds": seconds, "console": followed})
@@ -180,21 +197,21 @@ async def show_story(
                 return False
             console.print(f"[green]All books agree[/], after {seconds:.0f} s.\n")
             if stays:
-                console.print("Follow the last order from the click to the doorstep:")
-                console.print(f"  [cyan]{followed}[/]")
+                console.print(f"Follow each order from the click to the doorstep: [bold cyan]{url}[/]")
                 console.print("Ctrl-C stops it.")
                 await stop_signal().wait()
                 console.print("Stopping, and deleting the data.")
             else:
-                console.print("Without --once it stays up, so that you can follow each order in the console.")
+                console.print("Without --once it stays up, so that you can follow each order in a browser.")
     return True
 
 
 class _Teller:
     """A progress display that kills the bank when half of the lamps are bought, and the warehouse at a third."""
 
-    def __init__(self, live: Progress, bank: _System, warehouse: _System, *, lamps: int) -> None:
-        self._live, self._bank, self._warehouse, self._lamps = live, bank, warehouse, lamps
+    def __init__(self, live: Progress, bank: _System, warehouse: _System, journal: Journal) -> None:
+        self._live, self._bank, self._warehouse, self._lamps = live, bank, warehouse, journal.lamps
+        self._journal = journal
         self._task = live.add_task("")
         self._counts: Counter[str] = Counter()
         self.trace = ""
@@ -204,7 +221,11 @@ class _Teller:
         self._counts[what] += 1
         if what == "bought":
             self.trace = who
+        if what == "paying":
+            self._journal.began_ns = self._journal.began_ns or now_ns()
+            self._journal.clicks_ns[who] = now_ns()
         if what in _TOLD:
+            self._journal.notes.append((now_ns(), _TOLD[what].format(who)))
             self._live.console.print(_TOLD[what].format(who))
         if what == "bought" and self._counts[what] == self._lamps // 2:
             self._live.console.print(f"[red]kill -9 {self._bank.kill()}[/]: the bank, while buyers pay")

@@ -1,6 +1,6 @@
 """The story: three systems agree though one of them is killed, and a difference would be seen.
 
-With REWRITE=1 this also draws the picture of the documentation.
+With REWRITE=1 this also draws the pictures of the documentation.
 """
 
 import asyncio
@@ -11,7 +11,9 @@ import signal
 import socket
 import subprocess
 import sys
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from copy import deepcopy
 from io import StringIO
 from pathlib import Path
 from typing import Any
@@ -26,7 +28,14 @@ from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.host.tasks import background_tasks
 from ropewalk.systems import story as demo_story
+from ropewalk.systems.story_page.journal import Journal, Step
+from ropewalk.systems.story_page.server import serving_story
+from tests import patient_httpx as httpx
+from tests.console.pictures import check_picture
+from tests.console.test_browser import arrive, check, go_to, press
+from tests.systems.logistics.map.browser import opened
 from tests.systems.payments.cli.test_held_files import heed_signals
+from tests.waiting import until
 
 ROOT = Path(__file__).parents[2]
 PICTURE = ROOT / "docs" / "images" / "story.svg"
@@ -65,9 +74,17 @@ def seen(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
             found[what] = who
             say(what, who)
 
+        if os.environ.get("REWRITE"):
+            options["pause_s"] = demo_story._PAUSE_S
         books = await tell(*urls, say=heard, **options)
         found["again"] = await asyncio.to_thread(run_example, *urls[:3])
         return books
+
+    @asynccontextmanager
+    async def serve_and_note(journal: Journal, *, port: int) -> AsyncIterator[str]:
+        async with serving_story(journal, port=port) as url:
+            found["journal"], found["url"] = journal, url
+            yield url
 
     async def tampered(shop: Any, bank: Any, carrier: Any, *, lamps: int) -> Any:
         found["books"] = await read_books(shop, bank, carrier, lamps=lamps)
@@ -79,7 +96,11 @@ def seen(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
                 break
         events = f"/console/events?service=commerce&key={found['bought']}"
         found["events"] = (await shop.ask("GET", events, trace={"accept": "application/json"})).json()["events"]
-        await shop.do("POST", "/stock/lamp/movements", {"kind": "receive", "quantity": 1, "reason": "planted"})
+        await until(lambda: all(found["journal"].count(step) == lamps for step in Step))
+        async with httpx.AsyncClient(base_url=found["url"]) as front:
+            found["forwarded"] = await front.get(events, headers={"accept": "application/json"})
+            planted = {"kind": "receive", "quantity": 1, "reason": "planted"}
+            (await front.post("/stock/lamp/movements", json=planted)).raise_for_status()
         return await read_books(shop, bank, carrier, lamps=lamps)
 
     command = [sys.executable, "-m", "ropewalk", "demo", "story", "--port", "0"]
@@ -91,7 +112,10 @@ def seen(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
         pytest.MonkeyPatch.context() as patch,
     ):
         assert other.stdout is not None
-        found["other"] = next(line for line in other.stdout if "/console" in line)
+        found["other"] = next(line for line in other.stdout if "http://" in line)
+        # An empty line follows once its systems are up.
+        next(other.stdout)
+        patch.setattr(demo_story, "serving_story", serve_and_note)
         patch.setattr(demo_story._System, "start", start_and_interrupt)
         patch.setattr(story, "tell", tell_and_listen)
         patch.setattr(story, "read_books", tampered)
@@ -114,6 +138,51 @@ def test_a_lamp_too_many_is_told_and_the_status_is_1(seen: dict[str, Any]) -> No
     assert (seen["ran"].exit_code, "The books don't agree." in output) == (1, True), output
     figures = json.loads(next(line for line in output.splitlines() if line.startswith("{")))
     assert (figures["agree"], figures["sold"], figures["orders"]) == (False, demo_story.LAMPS - 1, demo_story.LAMPS)
+
+
+def test_the_page_shows_orders_kills_and_books_and_follows_one_order(seen: dict[str, Any]) -> None:
+    journal = deepcopy(seen["journal"])
+
+    def browse(url: str) -> None:
+        with opened("data:text/html,") as page:
+
+            def texts(selector: str) -> Any:
+                return page.run(f"[...document.querySelectorAll('{selector}')].map((each) => each.textContent)")
+
+            page.ask("Log.enable")
+            check(page, url)
+            assert (texts("#books .state"), texts("#books b")) == (["don't agree"], ["29", "30", "30"])
+            journal.books, journal.books_agree = seen["books"]._asdict(), True
+            page.wait("document.querySelector('#books .good')")
+            assert texts("h1") == ["30 orders delivered despite 2 crashes, and all books agree"]
+            assert texts(".timeline a title") == [f"Order {number}: delivered" for number in range(1, 31)]
+            assert texts(".timeline .kill") == ["kill -9"] * 2
+            check_picture(page, "story", height=800)
+            go_to(page, "Order 2:", tag="a")
+            press(page, "Enter")
+            arrive(page, "document.querySelector('h1').textContent.startsWith('Order 2 is delivered')")
+            assert " ".join(texts("#journey b")) == "buyer bank bank shop warehouse shop carrier shop"
+            check(page, page.run("location.href"))
+
+    async def serve() -> None:
+        async with serving_story(journal, port=0) as url:
+            await asyncio.to_thread(browse, url)
+
+    asyncio.run(serve())
+
+
+def test_the_page_is_up_before_the_systems() -> None:
+    async def fetch() -> list[Any]:
+        async with serving_story(Journal(lamps=3, buyers=9), port=0) as url, httpx.AsyncClient(base_url=url) as http:
+            return [await http.get(path) for path in ("/", "/demo/order-1", "/stock/lamp")]
+
+    first, order, stock = asyncio.run(fetch())
+    assert "Starting: 0 of 4 processes up" in first.text
+    assert (order.status_code, stock.status_code) == (404, 503)
+
+
+def test_the_port_of_the_page_serves_the_shop_too(seen: dict[str, Any]) -> None:
+    assert seen["forwarded"].json()["events"] == seen["events"]
 
 
 def test_what_does_not_fit_the_others_is_red() -> None:
@@ -164,7 +233,7 @@ def test_a_system_comes_back_at_its_address_each_time_that_it_is_killed(tmp_path
         async with AsyncExitStack() as stack:
             system = demo_story._System(tmp_path, stack, "keeper", "up", "coordination")
             await system.start()
-            async with background_tasks(system.keep_running(told.put_nowait)):
+            async with background_tasks(system.keep_running(told.put_nowait, [])):
                 for _ in range(2):
                     killed.append((system.kill(), system.url))
                     assert (await told.get()).startswith("The keeper is back")
