@@ -3,8 +3,10 @@
     the vehicles ──► tracks, places, shipments, arrivals ──► notices ──► a webhook receiver
                      one process                             another, killed at noon
 
-One vehicle has no signal for an hour, and sends that hour late. Another sends its whole day twice. The demo computes
+One vehicle loses its signal, and sends those fixes late. Another sends its whole day twice. The demo computes
 the expected result from the trips: each fix is in the tracks once, and each visit and arrival is reported once.
+
+Fixes have the current time, so the map is live, and the vehicles are far faster than real ones.
 
 Checked by: tests/systems/logistics/test_demo.py
 """
@@ -34,7 +36,7 @@ from ropewalk.systems.logistics.places.limits import BORDER_M
 
 VEHICLES: Final = 300
 DAY: Final = 480
-"""The number of fixes that each vehicle sends in a day: one every three minutes."""
+"""The number of fixes that each vehicle sends in a day: one for every three minutes of real driving."""
 
 _CITIES: Final = {
     "Madrid": (40.42, -3.70), "Paris": (48.86, 2.35), "Milan": (45.46, 9.19), "Rome": (41.89, 12.51),
@@ -50,8 +52,12 @@ _ROADS: Final = {
     "Warsaw": ("Hamburg", "Prague", "Budapest"),
     "Budapest": ("Warsaw", "Prague", "Milan"),
 }
-_STEP: Final = timedelta(minutes=3)
+_CLOCK_AHEAD: Final = timedelta(seconds=30)
+"""The offset of the vehicles' clocks. Trips take seconds, so without it estimates would pass before being shown."""
+
+_TICK: Final = timedelta(milliseconds=1)
 _STEP_M: Final = 4_500
+_SPEED_KMH_MAX: Final = 10**9
 _CITY_M: Final = 25_000
 _ARRIVED_M: Final = 1_000
 """The arrival radius. It is less than a step, so only a trip's last fix is within it."""
@@ -60,7 +66,7 @@ _STEP_S: Final = 0.1
 _AFTERWARDS_S: Final = 1.0
 _SILENT, _TWICE = 0, 1
 _SILENCE: Final = range(20, 40)
-"""The hour of steps during which the silent vehicle has no signal, within its first trip."""
+"""The steps during which the silent vehicle has no signal, within its first trip."""
 
 _ANSWER_S: Final = 20.0
 _TOLD_S: Final = 120.0
@@ -104,7 +110,7 @@ class _Fleet:
         for trip in self._trips[_SILENT + 1 :]:
             trip.done = self._random.randrange(trip.steps)
         self._is_inside = np.zeros((vehicles, len(_CITIES)), bool)
-        self._time = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0) - timedelta(days=365)
+        self._time = datetime.now(UTC)
         self.started = list(range(vehicles))
         self.orders = [f"order-{number + 1}" for number in range(vehicles)]
         self._ordered = vehicles
@@ -116,11 +122,11 @@ class _Fleet:
         return _CITIES[self._trips[number].end]
 
     def step(self, *, silent: int | None = None) -> list[str]:
-        """Advance three minutes, and return each vehicle's GPS fix as a JSON line.
+        """Advance one step, and return each vehicle's GPS fix as a JSON line.
 
         Sets `started` to the vehicles that begin a new trip.
         """
-        self._time += _STEP
+        self._time = max(self._time + _TICK, datetime.now(UTC) + _CLOCK_AHEAD)
         self.started = []
         places = []
         for number, trip in enumerate(self._trips):
@@ -133,7 +139,7 @@ class _Fleet:
                 self.orders[number] = f"order-{self._ordered}"
                 self.started.append(number)
         self._count_visits(places, silent)
-        time = self._time.isoformat()
+        time = self._time.isoformat(timespec="milliseconds")
         return [
             json.dumps({"device": f"lorry-{number + 1}", "time": time, "lat": lat, "lon": lon})
             for number, (lat, lon) in enumerate(places)
@@ -238,12 +244,13 @@ async def show_logistics(
     people, fleet = _People(), _Fleet(vehicles)
     async with demo_folder() as folder:
         stages = ("--stages", "tracks,places,shipments,arrivals", "--engine", f"sqlite:{folder}/stages")
+        speed = ("--max-speed", str(_SPEED_KMH_MAX))
         async with (
-            start_process(folder, "stages", "up", "logistics", *stages, port=port) as (url, _),
+            start_process(folder, "stages", "up", "logistics", *stages, *speed, port=port) as (url, _),
             serving_application(people, port=0) as receiver,
             async_http_client(url, timeout=_ANSWER_S) as http,
         ):
-            console.print(f"{vehicles} vehicles between {len(_CITIES)} cities.")
+            console.print(f"{vehicles} vehicles between {len(_CITIES)} cities do a day's driving in a minute.")
             if stays:
                 console.print(f"See them on the map: [bold cyan]{url}/map[/]")
             console.print()
@@ -329,7 +336,7 @@ async def _drive_a_day(
                 unsent.append(lines[_SILENT])
             elif unsent:
                 await service.send(unsent)
-                bars.print(f"lorry-{_SILENT + 1} had no signal for an hour, and sends its {len(unsent)} fixes late")
+                bars.print(f"lorry-{_SILENT + 1} lost its signal, and sends {len(unsent)} fixes late")
                 unsent = []
             if step == _KILLED:
                 bars.print(f"[red]kill -9 {notices.kill()}[/]: notices, which tells people")
@@ -362,7 +369,7 @@ async def _drive_on(service: _Service, fleet: _Fleet) -> None:
 def _tell(console: Console, day: Day) -> None:
     figures = (
         ("fixes sent", day.sent),
-        ("of these an hour late", day.late),
+        ("of these late", day.late),
         ("of these repeated", day.repeated),
         ("fixes in tracks", day.in_tracks),
         ("visits and arrivals", day.notices),

@@ -23,12 +23,15 @@ import httpx
 import msgspec
 from rich.console import Console
 from starlette.requests import Request
-from starlette.responses import Response
+from starlette.responses import RedirectResponse, Response
 
 from ropewalk.cli import DemoRun, demo_folder, print_figures, print_json, start_process, stop_signal
+from ropewalk.console import Markup, serving_demo
 from ropewalk.errors import NotAccepted, invariant
-from ropewalk.http import Application, async_http_client, json_response, serving_application
+from ropewalk.host import background_tasks
+from ropewalk.http import async_http_client, json_response, not_found
 from ropewalk.runtime import Operation
+from ropewalk.systems.media.demo_page import SOURCES, DemoNode, sections
 from ropewalk.systems.media.playlists.writer import VERSION
 
 SECONDS: Final = 60
@@ -40,7 +43,6 @@ _SEGMENT_S: Final = 2
 _ANSWER_S: Final = 10.0
 _AGAIN_S: Final = 0.1
 _TRIES: Final = 50
-_SOURCES: Final = ("disk", "peer", "origin")
 
 
 class Shown(msgspec.Struct, frozen=True):
@@ -54,19 +56,10 @@ class Shown(msgspec.Struct, frozen=True):
     bytes_from: Mapping[str, int]
 
 
-class _Node(msgspec.Struct):
-    """A node as the page shows it, with the bytes that it has sent, by source."""
-
-    name: str
-    url: str
-    is_up: bool = True
-    sent: Counter[str] = msgspec.field(default_factory=Counter)
-
-
 class _Crowd:
     """The simulated viewers, with counts of their results."""
 
-    def __init__(self, edges: Sequence[_Node], http: httpx.AsyncClient) -> None:
+    def __init__(self, edges: Sequence[DemoNode], http: httpx.AsyncClient) -> None:
         self.edges = edges
         self.segments = self.damaged = self.missed = self.moved = 0
         self._http = http
@@ -85,6 +78,12 @@ class _Crowd:
             if segment and not sha256(segment).hexdigest().startswith(line.partition(f"?{VERSION}=")[2]):
                 self.damaged += 1
             await asyncio.sleep(max(0.0, next_s - perf_counter()))
+
+    async def keep_viewing(self, number: int) -> None:
+        """Play the video again and again, starting at an edge node that is up."""
+        places = [place for place, edge in enumerate(self.edges) if edge.is_up]
+        while True:
+            await self.view(places[number % len(places)], _SEGMENT_S)
 
     async def _get(self, path: str, place: int) -> tuple[bytes, int]:
         """Fetch a path, trying edge nodes in turn. Return the content, empty on failure, and the node's index."""
@@ -118,17 +117,16 @@ async def show_media(
         await asyncio.to_thread(_film, folder / _TITLE, seconds)
         publisher = start_process(folder, "publisher", "up", "media", "--engine", f"sqlite:{folder}/publisher")
         async with publisher as (origin, process), async_http_client(timeout=_ANSWER_S) as http:
-            nodes = [_Node("publisher", origin)]
+            nodes = [DemoNode("publisher", origin)]
             processes = [process]
             async with _edges(folder, origin) as edges:
-                nodes += [_Node(f"edge {number}", url) for number, (url, _) in enumerate(edges, 1)]
+                nodes += [DemoNode(f"edge {number}", url) for number, (url, _) in enumerate(edges, 1)]
                 processes += [each for _, each in edges]
                 await _publish(http, folder / _TITLE, origin, nodes[1:])
-                page = Application(nodes, _operations(nodes), hint="The page is at /.")
-                async with serving_application(page, port=port) as url:
+                crowd = _Crowd(nodes[1:], http)
+                async with _serving_page(nodes, crowd, viewers=viewers, port=port) as url:
                     link = f": [bold cyan]{url}[/]" if stays else "."
                     console.print(f"A video with a running clock, and its nodes{link}\n")
-                    crowd = _Crowd(nodes[1:], http)
                     async with asyncio.TaskGroup() as tasks:
                         for number in range(viewers):
                             tasks.create_task(crowd.view(number, _SEGMENT_S))
@@ -140,14 +138,15 @@ async def show_media(
                     sent = sum((node.sent for node in nodes), Counter[str]())
                     shown = Shown(
                         viewers, crowd.segments, crowd.damaged, crowd.missed, crowd.moved,
-                        {source: sent[source] for source in _SOURCES},
+                        {source: sent[source] for source in SOURCES},
                     )  # fmt: skip
                     _tell(console, shown)
                     invariant(not shown.damaged, "no viewer gets a damaged byte", shown=shown)
                     invariant(not shown.missed, "every viewer gets every segment", shown=shown)
                     if stays:
-                        console.print(f"The other nodes stay up. Ctrl-C stops them: [cyan]{url}[/]")
-                        await stop_signal().wait()
+                        console.print(f"The viewers watch on. Ctrl-C stops them: [cyan]{url}[/]")
+                        async with background_tasks(*map(crowd.keep_viewing, range(viewers))):
+                            await stop_signal().wait()
     return shown
 
 
@@ -157,7 +156,7 @@ def _film(folder: Path, seconds: int) -> None:
     if ffmpeg is None:
         raise NotAccepted("The demonstration needs ffmpeg. Install it: apt-get install ffmpeg")
     folder.mkdir()
-    picture = ["-f", "lavfi", "-i", f"testsrc2=size=640x360:rate=25:duration={seconds}"]
+    picture = ["-f", "lavfi", "-i", f"testsrc2=size=640x360:rate=25:duration={seconds},hue=s=0.3"]
     video = ["-c:v", "libx264", "-preset", "ultrafast", "-g", str(25 * _SEGMENT_S), "-pix_fmt", "yuv420p"]
     form = ["-hls_time", str(_SEGMENT_S), "-hls_playlist_type", "vod", str(folder / "index.m3u8")]
     command = [ffmpeg, "-loglevel", "error", *picture, *video, *form]
@@ -176,7 +175,7 @@ async def _edges(folder: Path, origin: str) -> AsyncIterator[list[tuple[str, asy
         yield [await stack.enter_async_context(each) for each in opened]
 
 
-async def _publish(http: httpx.AsyncClient, folder: Path, origin: str, edges: Sequence[_Node]) -> None:
+async def _publish(http: httpx.AsyncClient, folder: Path, origin: str, edges: Sequence[DemoNode]) -> None:
     """Publish the video, and wait until each edge node serves it."""
     while len((await http.get(f"{origin}/edges")).json()["edges"]) < len(edges):
         await asyncio.sleep(_AGAIN_S)
@@ -188,21 +187,45 @@ async def _publish(http: httpx.AsyncClient, folder: Path, origin: str, edges: Se
             await asyncio.sleep(_AGAIN_S)
 
 
-def _operations(nodes: Sequence[_Node]) -> list[Operation]:
-    """Return the demo page's routes: the page itself, and the nodes' current state."""
-    page = (Path(__file__).parent / "demo.html").read_text(encoding="utf-8")
-    page = page.replace("{video}", f"{nodes[1].url}/{_TITLE}/")
+@asynccontextmanager
+async def _serving_page(nodes: Sequence[DemoNode], crowd: _Crowd, *, viewers: int, port: int) -> AsyncIterator[str]:
+    """Serve the demo's page until the block ends, and yield its URL."""
 
-    async def show(_: object, __: Request) -> Response:
-        return Response(page, media_type="text/html")
+    def render(name: str) -> dict[str, list[Markup]]:
+        if name:
+            raise not_found("The page is at /.")
+        figures = {
+            "Viewers": viewers,
+            "Segments played": crowd.segments,
+            "Missed": crowd.missed,
+            "Damaged": crowd.damaged,
+            "Switches to another node": crowd.moved,
+        }
+        return sections(nodes, figures)
+
+    async def player(_: object, __: Request) -> Response:
+        return RedirectResponse(f"{next(edge.url for edge in crowd.edges if edge.is_up)}/{_TITLE}/")
 
     async def tell(_: object, __: Request) -> Response:
         return json_response(nodes)
 
-    return [
-        Operation(method="GET", path="/", summary="The page", handler=show),
+    routes = [
+        Operation(method="GET", path="/video", summary="The player of an edge node that is up", handler=player),
         Operation(method="GET", path="/nodes", summary="The nodes", handler=tell),
     ]
+    style = Path(__file__).with_name("demo.css").read_text(encoding="utf-8")
+    async with (
+        serving_demo("Video from nearby edges", render, port=port, style=style, more=routes) as url,
+        background_tasks(*map(_measure_traffic, crowd.edges)),
+    ):
+        yield url
+
+
+async def _measure_traffic(node: DemoNode) -> None:
+    while True:
+        before = node.sent.copy()
+        await asyncio.sleep(_SEGMENT_S)
+        node.recent = node.sent - before
 
 
 def _tell(console: Console, shown: Shown) -> None:
@@ -212,7 +235,7 @@ def _tell(console: Console, shown: Shown) -> None:
         ("damaged", shown.damaged),
         ("missed", shown.missed),
         ("times that one went to another node", shown.moved),
-        *((f"MB from {source}", shown.bytes_from[source] // 1_000_000) for source in _SOURCES),
+        *((f"MB from {source}", shown.bytes_from[source] // 1_000_000) for source in SOURCES),
     )
     print_figures(console, "Seen by the viewers", figures)
     if console.quiet:

@@ -5,7 +5,11 @@ import asyncio
 import pytest
 
 from ropewalk.cli_toolkit.terminal import open_console
+from ropewalk.systems.media import demo
 from ropewalk.systems.media.demo import show_media
+from tests.console.test_browser import READABLE, show
+from tests.systems.demo_visits import visit_at_the_end
+from tests.systems.logistics.map.browser import Page
 
 
 @pytest.mark.first_tier
@@ -16,3 +20,15 @@ def test_every_viewer_gets_every_segment_though_an_edge_and_the_publisher_are_ki
     assert (shown.segments, shown.damaged, shown.missed) == (6 * 3, 0, 0)
     assert shown.moved >= 1
     assert "http://" not in capsys.readouterr().out, "a link is dead a moment later"
+
+
+def test_the_video_plays_on_a_page_that_is_opened_after_the_kills(monkeypatch: pytest.MonkeyPatch) -> None:
+    def browse(page: Page) -> None:
+        assert page.run("document.querySelector('h1').textContent") == "One video, with 2 of its 4 nodes killed"
+        assert not any(page.run(READABLE).values())
+        [frame] = page.ask("Page.getFrameTree")["frameTree"]["childFrames"]
+        assert frame["frame"]["url"].endswith("/clock/")
+        show(page, frame["frame"]["url"])
+        page.wait("document.querySelector('video').currentTime > 0")
+
+    asyncio.run(show_media(visit_at_the_end(demo, browse, monkeypatch), stays=True, seconds=6, viewers=3))

@@ -355,7 +355,7 @@ const minute = (time, known = new Date().toISOString()) => time.slice(time.start
 function due({status, early, eta, late, is_stale}) {
   if (!eta) return status === "waiting" ? "waiting for a fix" : "no estimate yet";
   if (is_stale) return `${minute(eta)} (stale)`;
-  return early ? `${minute(eta)} (${minute(early, eta)} to ${minute(late, eta)})` : minute(eta);
+  return early && minute(early) !== minute(late) ? `${minute(eta)} (${minute(early, eta)} to ${minute(late, eta)})` : minute(eta);
 }
 
 async function loadShipments() {
