@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests import patient_httpx as httpx
 from tests.cli.answering import BEHIND_A_PROXY
 
 REPOSITORY = Path(__file__).parents[2]
@@ -48,13 +49,17 @@ def test_it_listens_on_the_port_that_is_given_also_if_it_is_to_end(tmp_path: Pat
     assert "stays up" not in ran.stdout
 
 
-def test_that_it_will_stay_up_is_said_at_the_start(tmp_path: Path) -> None:
+def test_it_says_at_the_start_that_it_will_stay_up_and_where_its_page_is(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ropewalk", "demo", "--port", "0", "--entries", "10", "--seconds", "0"]
     environment = {**os.environ, "CI": "", "TMPDIR": str(tmp_path)}
     with subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True) as demo:
         assert demo.stdout is not None
         opening = [demo.stdout.readline() for _ in range(2)]
-        demo.kill()
+        try:
+            page = httpx.get(next(line for line in demo.stdout if "/console" in line).split()[-1])
+        finally:
+            demo.kill()
+    assert "<title>Payments" in page.text
     assert "it stays up" in opening[1]
 
 

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -16,9 +17,12 @@ from ropewalk.systems.commerce.service import commerce_with
 from ropewalk.systems.logistics.service import logistics
 from ropewalk.systems.media.service import media_with
 from ropewalk.systems.media.store import Store
-from ropewalk.systems.payments.service import payments
+from ropewalk.systems.payments.ach import write
+from ropewalk.systems.payments.ach.samples import MEADOW, bulk
+from ropewalk.systems.payments.demo import scenario
+from ropewalk.systems.payments.service import payments_with
 from tests import patient_httpx as httpx
-from tests.console.consoles import Opened
+from tests.console.consoles import Opened, consoled
 from tests.console.test_browser import check, show
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
@@ -49,7 +53,7 @@ def test_logistics_counts_silent_devices(browser: Page) -> None:
     async def _(console: Opened) -> None:
         fix = {"id": "van", "lat": 52.5, "lon": 13.4, "timestamp": 1_767_258_600}
         (await console.http.get("/", params=fix)).raise_for_status()
-        assert await headline(console, "logistics", browser) == "1 of 1 devices silent"
+        assert await headline(console, "logistics", browser) == "1 of 1 device silent"
         panel = await console.data("/systems/logistics")
         assert panel["tables"][0]["rows"] == [["van", "2026-01-01 09:10:00"]]
         found = await console.http.get("/console/find?q=van")
@@ -59,21 +63,73 @@ def test_logistics_counts_silent_devices(browser: Page) -> None:
 def test_commerce_shows_what_is_sold_out(browser: Page) -> None:
     @with_console(commerce_with(partitions=2))
     async def _(console: Opened) -> None:
-        assert await headline(console, "commerce", browser) == "0 units reserved"
+        lamp = "Handle,Title,Variant SKU,Variant Price,Variant Inventory Qty\nlamp,Lamp,lamp,49.00,0\n"
+        (await console.http.post("/catalogue", content=lamp)).raise_for_status()
+        await console.until("/systems/commerce", lambda panel: "sold out" in panel["headline"])
+        assert await headline(console, "commerce", browser) == "1 SKU sold out"
 
 
-def test_payments_says_when_money_settles_next(browser: Page) -> None:
-    @with_console(payments)
+def tables_of(panel: Any) -> dict[str, Any]:
+    return {each["title"]: each["rows"] for each in panel["tables"]}
+
+
+def test_payments_shows_banks_caps_windows_and_positions_in_dollars(
+    browser: Page, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scenario, "BULK_ACCOUNTS", 4)
+
+    @with_console(payments_with(shards=2))
     async def _(console: Opened) -> None:
-        assert (await headline(console, "payments", browser)).startswith("Settles next at ")
+        bank = scenario.DemoBank(console.nodes["payments"], console.http)
+        await bank.open()
+        # Harbor pays $1.00 to a customer of its own, and $80.19 to one of Cordage.
+        await bank.submit(write(bulk(2, accounts=4)), on_part=lambda _: None)
+        await bank.settle()
+        tables = tables_of(await console.until("/systems/payments", lambda panel: len(panel["tables"]) == 3))
+        assert await headline(console, "payments", browser) == "4 banks, $81.19 settled in the last window"
+        assert [
+            "HEMP MEADOW CREDIT UNION",
+            MEADOW.routing_number,
+            "$525,000.00",
+            "$1,000,000.00",
+            "$1,525,000.00",
+        ] in tables["Banks"]
+        assert tables["Settlement windows"][0][2:] == [2, 0, 0, "closed", "$81.19"]
+        assert sorted(tables["Positions in the last window"]) == [
+            ["CORDAGE SAVINGS BANK", "$0.00", "$80.19", "$80.19"],
+            ["HARBOR NATIONAL BANK", "$81.19", "$1.00", "-$80.19"],
+        ]
 
 
-def test_clinical_exchange_counts_records_to_decide_about(browser: Page) -> None:
+def test_clinical_shows_a_cut_link_with_its_lag_and_then_the_conflict(browser: Page) -> None:
+    @with_console(at_site(clinical, "south", secret=""))
+    async def _(south: Opened) -> None:
+        async with consoled(at_site(clinical, "north", peers=[south.url], secret="")) as north:
+
+            async def tables_at(headline: str) -> dict[str, Any]:
+                return tables_of(
+                    await north.until("/systems/clinical.north", lambda panel: panel["headline"] == headline)
+                )
+
+            await tables_at("No conflicts, in sync with 1 other site")
+            (await north.http.put("/exchange/south", json={"open": False})).raise_for_status()
+            for site, gender in ((north, "male"), (south, "female")):
+                patient = {"resourceType": "Patient", "id": "1", "gender": gender}
+                (await site.http.put("/fhir/Patient/1", json=patient)).raise_for_status()
+            [row] = (await tables_at("No known conflicts, out of sync with 1 other site"))["Other sites"]
+            assert (row[:3], row[4]) == (["south", "cut", 0], 1)
+            (await north.http.put("/exchange/south", json={"open": True})).raise_for_status()
+            [row] = (await tables_at("1 open conflict, in sync with 1 other site"))["Open conflicts"]
+            assert row[:2] == ["Patient/1", "north, south"]
+            assert (await headline(north, "clinical.north", browser)).startswith("1 open conflict")
+
+
+def test_a_clinical_site_without_peers_mentions_none() -> None:
     @with_console(at_site(clinical, "north", secret=""))
     async def _(console: Opened) -> None:
         patient = {"resourceType": "Patient", "id": "1"}
         (await console.http.put("/fhir/Patient/1", json=patient)).raise_for_status()
-        assert await headline(console, "clinical.north", browser) == "No conflicts"
+        assert (await console.data("/systems/clinical.north"))["headline"] == "No conflicts"
 
 
 def test_media_counts_the_copies_of_its_segments(browser: Page, tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from ropewalk.replication.sites.exchange import Exchange
 from ropewalk.replication.sites.limits import LATE_S
 from ropewalk.replication.sites.protocol import Call
 from ropewalk.replication.sites.relay import other_sites, send_call, send_over_link
-from ropewalk.replication.sites.routes import exchange_view
+from ropewalk.replication.sites.routes import ExchangeState, exchange_state, exchange_view
 from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.handles import ServiceHandle
 
@@ -63,6 +63,10 @@ class SitePeers:
                 now_s + LATE_S,
             )
         return self._reported
+
+    async def state(self, node: ServiceHandle) -> ExchangeState:
+        """Return the link and the lag of each other site, as `GET /exchange` does."""
+        return await exchange_state(self._exchange, node)
 
     async def call(self, site: str, body: bytes, *, deadline_s: float, node: ServiceHandle | None = None) -> bytes:
         """Return a site's response. Raises NotAccepted if the call was not sent, and else OutcomeUnknown.

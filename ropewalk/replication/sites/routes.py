@@ -116,10 +116,10 @@ def site_operations(exchange: Exchange, *, state_needs: Permission = "read") -> 
     """
 
     async def state(node: ServiceHandle, _: GetExchange, __: CallOptions) -> ExchangeState:
-        return await _state_of(exchange, node)
+        return await exchange_state(exchange, node)
 
     async def set_link(node: ServiceHandle, asked: SetLink, terms: CallOptions) -> PeerState:
-        there = await _state_of(exchange, node)
+        there = await exchange_state(exchange, node)
         peer = next((each for each in there.peers if each.site == asked.site), None)
         if peer is None:
             known = [each.site for each in there.peers if each.site]
@@ -217,7 +217,8 @@ async def exchange_view(exchange: Exchange, node: ServiceHandle) -> Told:
     return view
 
 
-async def _state_of(exchange: Exchange, node: ServiceHandle) -> ExchangeState:
+async def exchange_state(exchange: Exchange, node: ServiceHandle) -> ExchangeState:
+    """Return a site's replication status."""
     clock, known = await exchange.clock(node), await exchange_view(exchange, node)
     peers = {peer.site: peer for peer in known.peers if peer.site}
     names = sorted({*peers, *known.closed, *sites_in(clock)} - {exchange.site})

@@ -29,6 +29,9 @@ from ropewalk.http import async_http_client
 from ropewalk.systems.clinical.audit_trail import verified
 
 _ANSWER_S: Final = 60.0
+_WATCH_S: Final = 7.0
+"""How long each state lasts if the demo has a viewer."""
+
 _ALLERGY: Final = "AllergyIntolerance/rosa-penicillin"
 _SNOMED: Final = "http://snomed.info/sct"
 _CLINICAL: Final = "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical"
@@ -127,7 +130,10 @@ async def show_clinical(console: Console, *, port: int = 0, stays: bool = False)
             for site in told["sites"]:
                 link = f": [cyan]{site['url']}/fhir[/]" if stays else "."
                 console.print(f"{site['name']} keeps patient records{link}")
-            versions = await _fall_apart(console, sites)
+            page, pause_s = f"{sites[0].url}/console/systems/clinical.{sites[0].name}", _WATCH_S if stays else 0.0
+            if stays:
+                console.print(f"Watch the sites and their conflicts: [bold cyan]{page}[/]", soft_wrap=True)
+            versions = await _fall_apart(console, sites, pause_s=pause_s)
             agreed = await _decide(console, sites)
             readers, events, altered_line = await _audit(console, sites)
             clinic = _Hospital("the clinic", separate["url"], "Practitioner/4-berg", http)
@@ -135,13 +141,14 @@ async def show_clinical(console: Console, *, port: int = 0, stays: bool = False)
             if console.quiet:
                 print_json(result)
             if stays:
-                console.print("\nThe sites stay up for you to try. Ctrl-C stops them.")
+                await _leave_conflict(console, sites)
+                console.print(f"The sites stay up until Ctrl-C: [cyan]{page}[/]", soft_wrap=True)
                 await stop_signal().wait()
                 console.print("Stopping, and deleting the data.")
     return result
 
 
-async def _fall_apart(console: Console, sites: Sequence[_Hospital]) -> int:
+async def _fall_apart(console: Console, sites: Sequence[_Hospital], *, pause_s: float) -> int:
     """Write the same allergy at two disconnected sites, reconnect them, and return the version count."""
     one, two, three = sites
     await one.write(_ROSA)
@@ -149,6 +156,7 @@ async def _fall_apart(console: Console, sites: Sequence[_Hospital]) -> int:
     console.print(f"\nRosa Almeida is admitted at {one.name}.")
     await two.read("Encounter?patient=rosa", seen=one.token)
     console.print(f"Her record is seen at {two.name}.")
+    await asyncio.sleep(pause_s)
     await _link(one, two, three, is_open=False)
     console.print(f"[red]The links of {one.name} are cut.[/] Both hospitals go on.\n")
     await one.write(_allergy("low", "A rash after penicillin"))
@@ -156,6 +164,7 @@ async def _fall_apart(console: Console, sites: Sequence[_Hospital]) -> int:
     await two.write(_allergy("high", "An anaphylaxis after penicillin"))
     console.print(f"{two.name} adds it too: an anaphylaxis after penicillin.")
     seen = one.token, two.token
+    await asyncio.sleep(pause_s)
     await _link(one, two, three, is_open=True)
     console.print(f"[green]The links are back.[/] {three.name} shows both versions:")
     await three.read(_ALLERGY, seen=seen[0])
@@ -170,6 +179,7 @@ async def _fall_apart(console: Console, sites: Sequence[_Hospital]) -> int:
     console.print(table)
     listed = (await three.read("AllergyIntolerance?_tag=conflict"))["total"]
     invariant((len(siblings), listed) == (2, 1), "both versions are kept, and listed", versions=len(siblings))
+    await asyncio.sleep(pause_s)
     return len(siblings)
 
 
@@ -237,6 +247,17 @@ async def _fetch(console: Console, hospital: _Hospital, clinic: _Hospital) -> in
         f"Both audit trails have the exchange: {given['total']} requests there, {taken['total']} writes here."
     )
     return int(report["loaded"])
+
+
+async def _leave_conflict(console: Console, sites: Sequence[_Hospital]) -> None:
+    """Cause another conflict, for the viewer to resolve."""
+    one, two, three = sites
+    await _link(one, two, three, is_open=False)
+    await one.write(_ADMISSION | {"status": "finished"})
+    await two.write(_ADMISSION | {"status": "onleave"})
+    await _link(one, two, three, is_open=True)
+    console.print(f"\nDuring another cut, {one.name} discharges Rosa, and {two.name} puts her on leave. You decide:")
+    console.print(f"  ropewalk clinical resolve Encounter/{_ADMISSION['id']} --url {one.url}", soft_wrap=True)
 
 
 async def _command(clinic: _Hospital, *words: str, exit_code: int = 0) -> list[Json]:

@@ -149,7 +149,7 @@ def _at_site(
             *(each for each in placed.operations if each.path not in _UNGUARDED),
         ],
         followers=[msgspec.structs.replace(links, follow=follow)],
-        panel=panel_of(finder),
+        panel=panel_of(finder, PEERS.of(placed)),
     )
 
 

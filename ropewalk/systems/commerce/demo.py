@@ -161,6 +161,10 @@ async def show_commerce(console: Console, *, buyers: int = BUYERS, units: int = 
             )
             http = await stack.enter_async_context(async_http_client(timeout=_ANSWER_S))
             await _fill(http, shop, units)
+            if console.is_terminal:
+                console.print(
+                    f"Watch its stock and orders until it ends: [bold cyan]{shop}/console/systems/commerce[/]"
+                )
             edges = [
                 await stack.enter_async_context(start_process(folder, f"edge-{number}", "edge", shop))
                 for number in range(1, _EDGES + 1)

@@ -5,6 +5,7 @@ Checked by: tests/console/test_systems.py
 
 from typing import Final
 
+from ropewalk.console import pluralize
 from ropewalk.host import now_ns
 from ropewalk.runtime import Fact, Panel, Rows, ServiceHandle, ask_all_stale
 from ropewalk.systems.logistics.timestamps import time_of
@@ -32,4 +33,6 @@ async def show(service: ServiceHandle) -> Panel:
         Fact("Silent", f"{silent:,}", f"for {SILENT_MINUTES} minutes or longer"),
     ]
     tables = [Rows("Fallen silent last", ("Device", "Last fix (UTC)"), rows, "None.")]
-    return Panel(f"{silent:,} of {devices:,} devices silent", f"No fix for {SILENT_MINUTES} minutes.", facts, tables)
+    fleet = pluralize(devices, "device")
+    headline = f"{silent:,} of {fleet} silent" if silent else f"{fleet} reporting"
+    return Panel(headline, f"A device is silent after {SILENT_MINUTES} minutes without a fix.", facts, tables)

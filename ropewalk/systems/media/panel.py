@@ -36,5 +36,5 @@ async def show(group: Group, titles: Endpoint[ListTitles, Page[Title]], service:
     told = (
         "One node may be lost without losing a segment." if len(edges) else "Start an edge node to have another one."
     )
-    tables = [Rows("Titles", ("Title", "Kind", "Files", "Size"), rows, "Nothing is published yet.")]
+    tables = [Rows("Titles", ("Title", "Kind", "Files", "Size"), rows, "Nothing is published yet.", (2, 3))]
     return Panel(f"{copies} {'copy' if copies == 1 else 'copies'} of each segment", told, facts, tables)

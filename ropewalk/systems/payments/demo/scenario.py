@@ -49,6 +49,7 @@ ANSWER_S = 60.0
 CARD = "9912345678901239"
 """A test card number. No card network issues numbers that begin with 99."""
 
+_CAPS_CENTS = (100_000_000_00, 10_000_000_00, 25_000_000_00, 1_000_000_00)
 _BURST_FIRST_ID = 1_000_000
 _PAUSE_S = 0.02
 _PIECE_BYTES = 1_048_576
@@ -83,8 +84,11 @@ class DemoBank:
 
     async def open(self) -> int:
         """Open and fund the sample banks, accounts and companies. Return the number of accounts."""
-        for bank in INSTITUTIONS:
+        for bank, cap_cents in zip(INSTITUTIONS, _CAPS_CENTS, strict=True):
             await self.post("/institutions", {"routing": bank.routing_number, "name": bank.name})
+            await self._ask(
+                "PUT", f"/institutions/{bank.routing_number}/debit-cap", json={"debit_cap_cents": cap_cents}
+            )
         accounts = sorted([*ACCOUNTS, *bulk_accounts(BULK_ACCOUNTS)], key=_bank_of)
         for _, of_bank in groupby(accounts, key=_bank_of):
             for some in _pieces(of_bank, ACCOUNTS_OPENED_MAX):

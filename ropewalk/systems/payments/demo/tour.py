@@ -16,6 +16,7 @@ from rich.text import Text
 
 from ropewalk import open_engine, open_node
 from ropewalk.cli import DemoRun, demo_folder, dollars, print_json, stop_signal
+from ropewalk.console import console_on, pluralize
 from ropewalk.errors import invariant
 from ropewalk.http import async_http_client, serving
 from ropewalk.systems.payments.ach import write
@@ -40,6 +41,10 @@ TRANSFER_ID = 900_001
 TRANSFER_CENTS = 1_234_56
 CARD_FUNDS_CENTS = 5_000_00
 
+_PAGE = "console/systems/payments"
+_WATCH_S = 6.0
+"""The pause before settlement, in which a viewer can open the page."""
+
 
 def run_demo(run: DemoRun, *, entries: int, seconds: float) -> None:
     """Run `ropewalk demo payments`."""
@@ -59,7 +64,8 @@ async def _tour(console: Console, *, port: int, entries: int, seconds: float, st
         service, beside = with_cards(payments_with(shards=SHARDS), opened)
         async with (
             open_node(service, engine) as node,
-            serving(node, port=port) as url,
+            console_on({node.name: node}, engine) as pages,
+            serving(node, port=port, more=pages.operations()) as url,
             beside["cards"](node) as address,
             async_http_client(url, timeout=2 * scenario.ANSWER_S) as client,
         ):
@@ -67,6 +73,8 @@ async def _tour(console: Console, *, port: int, entries: int, seconds: float, st
             console.print(
                 f"[bold]Payments is up[/]{where}; its {SHARDS} shards are SQLite in {folder}\n", soft_wrap=True
             )
+            if stays:
+                console.print(f"Watch the banks settle: [bold cyan]{url}/{_PAGE}[/]\n", soft_wrap=True)
             _tell(console, "started", {"url": url, "cards": address})
             bank = DemoBank(node, client)
             accounts = await bank.open()
@@ -75,12 +83,16 @@ async def _tour(console: Console, *, port: int, entries: int, seconds: float, st
             await _show_transfer(console, bank)
             connect = partial(connected_cards, *_host_and_port(address), load_specification(ENCODING))
             await _show_card(console, bank, DemoTerminal(connect))
+            if stays:
+                with console.status("The entries wait for their settlement windows."):
+                    await asyncio.sleep(_WATCH_S)
             await _show_settlement(console, bank)
             await _show_burst(console, bank, seconds=seconds)
             if stays:
                 _show_pages(console, url)
                 # Until Ctrl-C, which is the usual end from here on; before, it breaks off what is being shown.
-                await stop_signal().wait()
+                with pages.inviting(url):
+                    await stop_signal().wait()
             console.print("Stopping, and deleting its data.")
 
 
@@ -176,7 +188,8 @@ async def _show_settlement(console: Console, bank: DemoBank) -> None:
         console.print(_positions(window))
         _tell(console, "window", window)
         for file in await bank.return_files(window.window):
-            console.print(f"  a file of {file.entries} returns and answers goes out to {file.routing}", style="dim")
+            entries = pluralize(file.entries, "return or answer", "returns and answers")
+            console.print(f"  a file of {entries} goes out to {file.routing}", style="dim")
     console.print()
     files = await bank.files()
     console.print(_ends(files))
@@ -249,6 +262,7 @@ async def _show_burst(console: Console, bank: DemoBank, *, seconds: float) -> No
 def _show_pages(console: Console, url: str) -> None:
     console.print("Try it (Ctrl-C stops it):")
     for path, what in (
+        (_PAGE, "banks, positions, caps and windows"),
         ("docs", "every operation, to try in the browser"),
         ("files", "the files and what became of their entries"),
         ("windows", "settlement windows and net positions"),
