@@ -1,9 +1,11 @@
 """`once_in` on real nodes: overlapping attempts, kills, operators, grants, restores and pruning."""
 
 import re
+import subprocess
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 
 import psycopg
 import pytest
@@ -16,7 +18,7 @@ from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.app.commits import killed
 from tests.app.commits.conftest import COMMITS, sales, sell, sell_once
-from tests.cli.running import ropewalk, running
+from tests.cli.running import ROOT, ropewalk, running
 from tests.waiting import until_sync
 
 KILLED = f"{killed.__name__}:app"
@@ -69,8 +71,8 @@ def test_an_attempt_waits_for_an_overlapping_one_without_calling_the_function(sq
 
 
 def test_a_kill_before_or_after_the_commit_and_a_restore_of_the_app_leave_one_write(sql, tmp_path):
-    def serve(folder, **options):
-        return running("serve", KILLED, "--engine", f"sqlite:{tmp_path}/{folder}", **options)
+    def serve(folder, *words, **options):
+        return running("serve", KILLED, "--engine", f"sqlite:{tmp_path}/{folder}", *words, **options)
 
     sql.link(killed.app)
     sql("SELECT pg_advisory_lock(1)")
@@ -81,8 +83,11 @@ def test_a_kill_before_or_after_the_commit_and_a_restore_of_the_app_leave_one_wr
         assert ropewalk("backup", f"{tmp_path}/backup", "--url", node.url).returncode == 0
     sql("SELECT pg_advisory_unlock(1)")
     assert ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/restored").returncode == 0
-    for folder in "data", "restored":
-        with serve(folder) as node, killed.app.connect(node.url):
+    for folder, *words in ["data"], ["restored", "--no-work"]:
+        with serve(folder, *words) as node, killed.app.connect(node.url), ExitStack() as stack:
+            if words:
+                command = [sys.executable, "-m", "ropewalk", "work", KILLED, "--url", node.url]
+                stack.callback(stack.enter_context(subprocess.Popen(command, cwd=ROOT)).kill)
             results = sorted([run.result_sync(timeout_s=180), note] for note, run in runs.items())
         assert results == sql("SELECT * FROM sale ORDER BY id")
 
