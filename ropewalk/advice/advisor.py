@@ -6,7 +6,6 @@ Checked by: tests/advice/test_rules.py, test_owners.py
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
 from typing import Final, Literal, NamedTuple
 
 import msgspec
@@ -28,6 +27,7 @@ from ropewalk.advice.rules import (
     CONSISTENCY,
     CONTRADICTIONS,
     COPIES,
+    HOME_FAILOVER_S,
     HOSTING,
     LARGER_SERVER,
     MEASURED,
@@ -42,9 +42,8 @@ from ropewalk.advice.rules import (
     first,
 )
 from ropewalk.advice.sensitivity import boundaries, changed, distance, relaxation
-from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, NODES_MAX, usual_cores, utilisation
+from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, leaders, smallest_split, usual_cores, utilisation
 from ropewalk.advice.workload import NUMBERS, Workload
-from ropewalk.runtime.scale_out import measured_costs
 
 Placement = Literal["centralised", "distributed"]
 
@@ -115,6 +114,7 @@ class Design(msgspec.Struct, frozen=True):
     `nodes` and `partitions` count one site's, and `workers` one node's. `command` starts one node, and `setup` says
     what else is needed. `utilisation` is the busy share of the cores at the peak, with one node of a cluster down.
     `write_ms` is the 99th percentile of a write that doesn't queue, and `region_loss` the effect of losing a region.
+    With `has_home_region`, `utilisation` is that region's. `commits` is above 1 if that write spans partitions.
     """
 
     kind: str
@@ -134,6 +134,8 @@ class Design(msgspec.Struct, frozen=True):
     write_ms: float = 0.0
     region_loss: str = ""
     disk: str = ""
+    has_home_region: bool = False
+    commits: int = 1
 
 
 class Flip(msgspec.Struct, frozen=True):
@@ -249,13 +251,19 @@ def advise(workload: Workload, profile: Profile) -> Advice:
 
 def _split_losses(case: Case) -> Iterator[str]:
     """Yield a warning if a few partitions would take fewer writes than one."""
-    if share := case.load().spanning_share:
-        capacity = partial(measured_costs().capacity, spanning_share=share, nodes=case.size.nodes)
-        if losing := [count for count in range(2, LARGE_CORES) if capacity(partitions=count, processes=count) < 1]:
-            yield (
-                f"{share:.0%} of the writes use two keys, so a split into fewer than {losing[-1] + 1} partitions "
-                "would lower capacity, even with a core for each."
-            )
+    load, size = case.load(), case.size
+    if (least := smallest_split(load, size.nodes)) == 1:
+        return
+    cause = f"{load.spanning_share:.0%} of the writes use two keys"
+    if size.partitions == 1 or leaders(load, size) >= least:
+        yield (
+            f"{cause}, so a split into fewer than {least} partitions would lower capacity, even with a core for each."
+        )
+    else:
+        yield (
+            f"{cause}, so this split adds room only for reads and data. More writes than one partition takes "
+            f"would need {least} partitions, with a core for each."
+        )
 
 
 def placement_of(case: Case) -> Placement:
@@ -296,6 +304,7 @@ def design_of(case: Case) -> Design:
     percent = f"about {use:.0%}" if use >= 0.01 else "under 1%"
     costs = "measured and assumed" if case.profile.is_measured else "assumed"
     commands = f"commands of {amount(workload.code_ms)} ms" if workload.code_ms else "small commands"
+    where = " in the home region" if load.has_home else " with a node down" if size.nodes > 1 else ""
     return Design(
         kind,
         DESIGNS[kind],
@@ -312,10 +321,12 @@ def design_of(case: Case) -> Design:
         setup=_setup(case),
         capacity=f"{counted(load.writes_per_s, 'write')} and {counted(load.reads_per_s, 'read')} a second"
         f"{f' for {_part(case)}' if sites > 1 else ''} use {percent} of the processor time"
-        f"{' with a node down' if size.nodes > 1 else ''}, at {costs} costs for {commands}.",
+        f"{where}, at {costs} costs for {commands}.",
         write_ms=round(case.write_ms, 1),
         region_loss=_region_loss(case),
         disk=case.profile.disk_text,
+        has_home_region=load.has_home,
+        commits=case.commits,
     )
 
 
@@ -326,7 +337,7 @@ def _failures(kind: str, design: Design) -> Sequence[Failure]:
 
 def _region_loss(case: Case) -> str:
     if case.is_stretched:
-        return "If a region is lost, writes pause for seconds, and no acknowledged one is lost."
+        return f"If a region is lost, writes pause for up to {HOME_FAILOVER_S} s, and no acknowledged one is lost."
     if case.has_sites:
         return "If a region is lost, the other sites go on, without the writes that it had not sent."
     stops = "its keys are" if case.deployments > 1 else "all data is"
@@ -344,7 +355,10 @@ def _command(case: Case) -> str:
 def _setup(case: Case) -> str:
     size = case.size
     if case.is_stretched:
-        steps = ["Spread the machines evenly over three regions, each with a NATS server tagged with its region."]
+        steps = [
+            "Spread the machines evenly over three regions, each with a NATS server tagged with its region.",
+            "Then set the home region, where most callers are: `ropewalk move --region NAME`.",
+        ]
     elif size.nodes == 1 and case.has_sites:
         steps = ["Run it at each site. A replaced machine gets the data back from the others."]
     elif size.nodes == 1:
@@ -413,9 +427,10 @@ def _operation(case: Case, design: Design) -> OperationAdvice:
     rule = first(CONSISTENCY, case)
     level = LEVELS[rule.advice]
     is_strong = rule.advice == "strong"
-    trip_ms = case.region_ms if case.is_stretched or (is_strong and design.sites > 1) else case.profile.zone_ms
-    writes = 0 if design.copies == 1 else 1
-    reads = 1 if design.copies > 2 and is_strong else 0
+    trip_ms = case.region_ms if case.is_stretched else case.profile.zone_ms
+    to_home = case.region_trips - design.commits if case.is_stretched else 0
+    writes = 0 if design.copies == 1 else design.commits + to_home
+    reads = 1 + to_home if design.copies > 2 and is_strong else 0
     return OperationAdvice(
         name=case.operation.name,
         consistency=rule.advice,
@@ -450,8 +465,8 @@ def _filled(rule: Rule, case: Case) -> str:
         "limit": amount(rule.limit(case)) if rule.limit else "",
         "strong": _operation_names(case.strong),
         "unmergeable": _operation_names(case.unmergeable),
-        "largest": "a site has no workers" if case.has_sites else f"{NODES_MAX} nodes of {LARGE_CORES} cores",
-        "slowest": "round trips between regions (region_ms)" if case.is_stretched else "the disk",
+        "largest": "a site has no workers" if case.has_sites else f"{case.size.nodes} nodes of {LARGE_CORES} cores",
+        "slowest": _slowest(case) if "{slowest}" in rule.reason else "",
         "each": _part(case),
         "pause": quantity_text(case.workload.write_pause_s, "seconds"),
         "loss": quantity_text(case.workload.loss_s, "seconds"),
@@ -461,6 +476,16 @@ def _filled(rule: Rule, case: Case) -> str:
         "needs": _listed(case.workload.needs),
     }
     return rule.reason.format_map(facts)
+
+
+def _slowest(case: Case) -> str:
+    """Name the largest part of a write's latency."""
+    parts = {
+        "round trips between regions (region_ms)": case.region_trips * case.region_ms,
+        "its own code (code_ms)": case.code_ms,
+    }
+    parts["the disk"] = case.write_ms - sum(parts.values())
+    return max(parts, key=parts.__getitem__)
 
 
 def _source(rule: Rule, case: Case) -> str:
@@ -566,7 +591,13 @@ def engine_text(design: Design) -> str:
 def latency_text(workload: Workload, design: Design) -> str:
     """Describe the latency of a write, and compare it with the workload's bound."""
     bound = f" You allow {amount(workload.latency_ms)} ms." if workload.latency_ms else ""
-    return f"A write takes about {amount(design.write_ms)} ms (p99), unless it queues.{bound}"
+    write = "A write across partitions" if design.commits > 1 else "A write"
+    where = ""
+    if design.has_home_region:
+        where = " from outside the home region" if workload.write_regions > 1 else " in the home region"
+    elif design.kind == "regions":
+        where = " in its key's region"
+    return f"{write} takes about {amount(design.write_ms)} ms (p99){where}, unless it queues.{bound}"
 
 
 def speed_title(advice: Advice, profile: Profile) -> str:
@@ -582,7 +613,10 @@ def with_costs(operation: OperationAdvice) -> dict[str, object]:
         "write": (operation.write_round_trips, operation.write_ms),
         "read": (operation.read_round_trips, operation.read_ms),
     }
-    said = {name: f"1 round trip, {amount(took)} ms" if trips else "nothing" for name, (trips, took) in costs.items()}
+    said = {
+        name: f"{counted(trips, 'round trip')}, {amount(took)} ms" if trips else "nothing"
+        for name, (trips, took) in costs.items()
+    }
     return {**msgspec.to_builtins(operation), **said}
 
 

@@ -71,9 +71,9 @@ FAILURES: Final[Mapping[str, Sequence[Failure]]] = {
     ),
     "stretched": (
         Failure(_PROCESS, "writes to the partitions that it led", "usually about a second, at most 9 s", _ALL),
-        Failure(_MACHINE, "the same", "the same. Replace it soon", _ALL),
+        Failure(_MACHINE, "the same", "4 to 10 s in the home region. Replace it soon", _ALL),
         Failure(_LINK, "writes in the region that is cut off", "until the link is back", _ALL),
-        Failure(_REGION, "callers of that region", "until they are sent to another. Others pause for seconds", _ALL),
+        Failure(_REGION, "callers of that region", "until they are sent to another. Others pause up to 10 s", _ALL),
     ),
     "regions": (
         Failure(
@@ -131,7 +131,7 @@ DESIGNS: Final[Mapping[str, str]] = {
 """The description of each design, as shown to users."""
 
 NOT_YET: Final[Mapping[str, str]] = {
-    "regions": "Ropewalk doesn't send writes to a key's home region. Run a cluster in each region, and let your "
+    "regions": "Ropewalk doesn't route writes between separate clusters. Run a cluster in each region, and let your "
     "own program choose the cluster by key.",
 }
 """Maps each design that Ropewalk doesn't fully support to the missing feature and a workaround."""

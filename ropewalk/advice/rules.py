@@ -32,6 +32,7 @@ MEASURED: Final = ""
 """Placeholder source for a rule whose threshold was measured. The profile supplies the citation."""
 
 _RULE_OF_THUMB = "assumed: a rule of thumb for PostgreSQL or MySQL with small transactions"
+_FAULT_TESTS = "Ropewalk's fault tests: see its guide to clusters"
 _RESERVATIONS = "https://shopify.engineering/scaling-inventory-reservations"
 _MODELS = "https://jepsen.io/consistency"
 _OWN_WRITES = "https://jepsen.io/consistency/models/read-your-writes"
@@ -87,6 +88,12 @@ STANDBY_S: Final = 120
 
 ELECTION_S: Final = 5
 """Time for three replicas to elect a new leader, even if several processes die together."""
+
+HOME_FAILOVER_S: Final = 10
+"""The longest pause when a home region is lost, which led both the partitions and their logs."""
+
+SPANNING_COMMITS: Final = 3
+"""The consecutive commits of a write across partitions: it asks for locks, gets them, and commits."""
 
 READS_PER_WRITE: Final = 10
 """The read-to-write ratio from which read replicas relieve a server more than sharding does."""
@@ -153,11 +160,20 @@ class Case(NamedTuple):
         return request_ms(self.profile) + self.code_ms
 
     @property
+    def commits(self) -> int:
+        """Return the number of consecutive commits of a write at the 99th percentile."""
+        return SPANNING_COMMITS if self.load().spanning_share * (1 - 1 / self.size.partitions) >= 0.01 else 1
+
+    @property
+    def region_trips(self) -> int:
+        """Return such a write's round trips between regions: one for each commit, and one to reach the home."""
+        return self.commits + (self.workload.write_regions > 1) if self.is_stretched else 0
+
+    @property
     def write_ms(self) -> float:
         """Return the 99th percentile of a write that doesn't queue."""
         local_ms = predicted(self.profile, copies=self.size.copies, request_ms=self.call_ms)[0].p99_ms
-        # A second region must have the write, and a caller in another region must first reach the leader.
-        return local_ms + self.region_ms * (min(self.workload.write_regions, 2) if self.is_stretched else 0)
+        return local_ms + (self.commits - 1) * max(0, local_ms - self.call_ms) + self.region_trips * self.region_ms
 
     @property
     def backup_s(self) -> float:
@@ -224,6 +240,8 @@ class Case(NamedTuple):
             spanning_share=workload.spanning_share,
             job_share=workload.job_share,
             workflow_share=workload.workflow_share,
+            has_home=self.is_stretched,
+            is_outgrown=self.outgrows_server,
         )
 
     @property
@@ -547,7 +565,7 @@ CONTRADICTIONS: Final = (
     Rule(
         "X3",
         lambda case: case.deployments >= 2 and bool(case.strong),
-        "This design gives each key a home region, so only calls from other regions wait.",
+        "This design keeps each key in one region, so only calls from other regions wait.",
         "Several regions take writes, but {strong} must be decided in one place, about {value} ms from the others.",
         _STRONG_COSTS,
         lambda case: case.region_ms,
@@ -608,6 +626,15 @@ CONTRADICTIONS: Final = (
         MEASURED,
         lambda case: case.load().writes_per_s,
         lambda case: queued_writes_per_s(case.load(), case.profile),
+    ),
+    Rule(
+        "X10",
+        lambda case: case.is_stretched and 0 < case.workload.write_pause_s < HOME_FAILOVER_S,
+        "Allow that pause, or set no home region: failover is then usually faster, and writes up to 3 times slower.",
+        "Writes may stop for {pause}, but the loss of the home region stops them for up to {limit} s.",
+        _FAULT_TESTS,
+        lambda case: case.workload.write_pause_s,
+        lambda _: HOME_FAILOVER_S,
     ),
 )
 """Rules that detect conflicting requirements. Each rule's `advice` lists the ways to resolve it."""

@@ -2,7 +2,8 @@
 
 The model adds up processor time. Any worker may receive a call, and forwards it unless it has the partition. A write
 is applied on each of its partition's replicas, and costs at least what the benchmarks measured on clusters.
-A size fits if the average process and the busiest one have room, with one node of a cluster down.
+A size fits if the average process and the busiest one have room, with one node of a cluster down. A home region
+leads all partitions, so only its nodes count.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
 are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them. The
@@ -13,12 +14,14 @@ Checked by: tests/advice/test_sizing.py
 
 import math
 from bisect import bisect_left
+from collections.abc import Callable, Mapping
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from ropewalk.advice.profile import TYPICAL, Profile
 from ropewalk.core.limits import PARTITIONS_MAX
 from ropewalk.core.placement import REPLICAS
-from ropewalk.runtime.scale_out import CommandScaling, measured_costs
+from ropewalk.runtime.scale_out import CommandScaling, ScaleOutCosts, measured_costs
 
 REQUEST_MS: Final = 0.06
 """Processor time for one HTTP request: that of the benchmark row `counters`, less its command."""
@@ -66,6 +69,7 @@ ASSUMPTIONS: Final = (
     f"Capacity grows with workers up to {LARGE_CORES} cores, and with nodes up to {NODES_MAX}. This is extrapolated "
     "from two cores.",
     f"Cores are at most {PLANNED_USE:.0%} busy at the peak, with one node of a cluster down.",
+    "A home region leads all partitions, so each of three regions is sized for the whole load.",
     "Keys spread evenly over partitions, and load and data over regions.",
 )
 
@@ -75,6 +79,7 @@ class Load(NamedTuple):
 
     `merged_per_s` counts the writes that arrive from other sites. A site can't grow beyond three processes: it has no
     workers, and each of its nodes has every partition. `code_ms` is the processor time of a write's own code.
+    With `has_home`, a third of the nodes lead. With `is_outgrown`, the writes are unknown, but fill a partition.
     """
 
     writes_per_s: float
@@ -87,6 +92,8 @@ class Load(NamedTuple):
     spanning_share: float = 0
     job_share: float = 0
     workflow_share: float = 0
+    has_home: bool = False
+    is_outgrown: bool = False
 
 
 class Size(NamedTuple):
@@ -119,7 +126,9 @@ def smallest_size(load: Load, profile: Profile, *, is_replicated: bool, partitio
         needed = max(sum(partition_demand(load, profile, min(nodes, REPLICAS))), load.data_gb / DATA_GB_MAX)
         # Beyond three nodes, a node without a partition to lead would only forward.
         least = nodes if nodes > REPLICAS else partitions_min
-        return Size(nodes, workers, min(max(math.ceil(needed), least), PARTITIONS_MAX))
+        if (partitions := max(math.ceil(needed), least)) > 1:
+            partitions = max(partitions, _leaders_min(load, profile, nodes))
+        return Size(nodes, workers, min(partitions, PARTITIONS_MAX))
 
     if not is_replicated and fits(load, _ONE_PROCESS, profile):
         return _ONE_PROCESS._replace(partitions=partitions_min)
@@ -127,6 +136,8 @@ def smallest_size(load: Load, profile: Profile, *, is_replicated: bool, partitio
         return Size(REPLICAS, 1, min(size_at((REPLICAS, 1)).partitions, REPLICAS))
     is_alone = not is_replicated and fits(load, size_at((1, LARGE_CORES)), profile)
     steps = _STEPS[:LARGE_CORES] if is_alone else _STEPS[LARGE_CORES:]
+    if load.has_home:
+        steps = tuple([step for step in steps if step[0] % REPLICAS == 0])
     index = bisect_left(steps, True, key=lambda step: fits(load, size_at(step), profile))
     return size_at(steps[min(index, len(steps) - 1)])
 
@@ -139,21 +150,23 @@ def fits(load: Load, size: Size, profile: Profile) -> bool:
         demand = (load.writes_per_s + load.merged_per_s) / profile.writes_per_s_max
     if demand > size.partitions or load.data_gb * size.copies > DATA_GB_MAX * size.nodes:
         return False
+    if size.partitions > 1 and leaders(load, size) < _leaders_min(load, profile, size.nodes):
+        return False
     use = utilisation(load, size, profile)
     # The average process, less its share of the partitions' work, plus all the work of one partition.
-    busiest = use + LEADER_USE * (min(demand, 1) - demand / _processes(size))
+    busiest = use + LEADER_USE * (min(demand, 1) - demand / _processes(load, size))
     return use <= PLANNED_USE and busiest <= BUSIEST_USE
 
 
 def utilisation(load: Load, size: Size, profile: Profile) -> float:
-    """Return the busy share of all cores, with one node of a cluster down."""
-    processes, slowdown = _processes(size), _slowdown(profile)
+    """Return the busy share of the home region's cores, or else of all, with one node of a cluster down."""
+    processes, slowdown = _processes(load, size), _slowdown(profile)
     apply_ms = profile.command_ms[1]
     replicated_ms = _command_ms(profile, size.copies) + load.code_ms
     if size.copies > 1:
         repeated_ms = load.code_ms if load.is_site else min(load.code_ms, STORE_MS * slowdown)
         replicated_ms += (size.copies - 1) * (apply_ms + repeated_ms) + LOG_MS * slowdown
-    readers = 1 if load.reads_need_leader else min(size.copies, max(size.nodes - 1, 1))
+    readers = 1 if load.reads_need_leader or load.has_home else min(size.copies, max(size.nodes - 1, 1))
     background_ms = _small_ms(profile) * sum(share * max(0, kind.cost - 1) for share, kind in _background(load))
     # Forwarding and smaller batches raise the cost of the platform's work, but not that of slow code.
     platform_ms = _small_ms(profile) - max(0, app_code_ms(profile) - load.code_ms) + background_ms
@@ -174,13 +187,24 @@ def utilisation(load: Load, size: Size, profile: Profile) -> float:
 
 def partition_demand(load: Load, profile: Profile, copies: int) -> tuple[float, float]:
     """Return how many partitions the writes would fill, and how many the reads."""
-    readers = 1 if load.reads_need_leader else max(copies - 1, 1)
+    readers = 1 if load.reads_need_leader or load.has_home else max(copies - 1, 1)
     read_ms = FORWARD_MS / 2 * _slowdown(profile) + profile.command_ms[1] / 2
     writes = (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies, load.code_ms)
     reads = load.reads_per_s / readers * read_ms / 1e3 / LEADER_USE
     if writes + reads > 1:
         writes += load.writes_per_s * _spanning_ms(load, profile) / 1e3 / LEADER_USE
     return writes, reads
+
+
+def leaders(load: Load, size: Size) -> int:
+    """Return the number of processes that lead a partition."""
+    return min(size.partitions, _processes(load, size))
+
+
+def smallest_split(load: Load, nodes: int, *, capacity: float = 1) -> int:
+    """Return the number of partitions, each with a core, from which a split has `capacity` times that of one."""
+    capacities = _split_capacities(measured_costs, load.spanning_share, nodes) if load.spanning_share else {}
+    return max([count + 1 for count, each in capacities.items() if each < capacity], default=1)
 
 
 def queued_writes_per_s(load: Load, profile: Profile) -> float:
@@ -210,6 +234,20 @@ def usual_cores(profile: Profile) -> int:
     return max(profile.machine.cores if profile.machine else 0, USUAL_CORES)
 
 
+def _leaders_min(load: Load, profile: Profile, nodes: int) -> int:
+    """Return the fewest leading processes with which a split doesn't lose capacity that the writes need."""
+    filled = load.writes_per_s / partition_writes_per_s(profile, min(nodes, REPLICAS), load.code_ms)
+    return smallest_split(load, nodes, capacity=1 if load.is_outgrown else min(filled, 1))
+
+
+@lru_cache
+def _split_capacities(costs: Callable[[], ScaleOutCosts], share: float, nodes: int) -> Mapping[int, float]:
+    return {
+        count: costs().capacity(partitions=count, processes=count, spanning_share=share, nodes=nodes)
+        for count in range(2, LARGE_CORES)
+    }
+
+
 def _small_ms(profile: Profile) -> float:
     """Return the processor time of an app's small command on one worker: the unit of the measured ratios."""
     return request_ms(profile) + profile.command_ms[1] + app_code_ms(profile)
@@ -226,8 +264,8 @@ def _background(load: Load) -> list[tuple[float, CommandScaling]]:
     return [(load.job_share, kinds["job"]), (load.workflow_share, kinds["workflow"])]
 
 
-def _processes(size: Size) -> int:
-    return max(size.nodes - 1, 1) * size.workers
+def _processes(load: Load, size: Size) -> int:
+    return max(size.nodes // REPLICAS if load.has_home else size.nodes - 1, 1) * size.workers
 
 
 def _command_ms(profile: Profile, copies: int) -> float:

@@ -70,9 +70,11 @@ def test_a_design_carries_its_load_and_would_not_with_one_node_or_worker_less(ca
     design = design_of(case)
     size, load = Size(design.nodes, design.workers, design.partitions), case.load(is_cached=design.has_cache)
     assert size.partitions <= PARTITIONS_MAX
-    assert fits(load, size, case.profile) or size[:2] == ((3, 1) if load.is_site else (NODES_MAX, LARGE_CORES))
+    step = 3 if load.has_home else 1
+    largest = (3, 1) if load.is_site else (NODES_MAX // step * step, LARGE_CORES)
+    assert fits(load, size, case.profile) or size[:2] == largest
     if size.nodes > 3:
-        assert not fits(load, size._replace(nodes=size.nodes - 1), case.profile)
+        assert not fits(load, size._replace(nodes=size.nodes - step), case.profile)
     elif size.workers > 1:
         assert not fits(load, size._replace(workers=size.workers - 1), case.profile)
 
@@ -138,8 +140,7 @@ def test_slow_code_needs_more_partitions_and_limits_one_key() -> None:
 
 
 def test_spanning_writes_need_more_cores_and_one_queue_limits_jobs(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in "sizing", "advisor":
-        monkeypatch.setattr(f"ropewalk.advice.{module}.measured_costs", lambda: COSTS)
+    monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: COSTS)
     plain, spanning, few_jobs, jobs = (
         advise(workload(PAY, writes_per_s=6_000, **stated), TYPICAL)
         for stated in ({}, {"spanning_share": "100%"}, {"job_share": 0.5}, {"job_share": 1})
