@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ropewalk.http.html_page import HTML, HtmlPage
     from ropewalk.http.httpx_clients import ClientCredentials, async_http_client
     from ropewalk.http.json_bodies import body_decoder
+    from ropewalk.http.leader_handlers import LeaderHandler
     from ropewalk.http.operation_relay import OperationRelay
     from ropewalk.http.problems import Problem, bad_request, no_such_path, not_found, problem_response, refusal
     from ropewalk.http.public_urls import FORWARDING_HEADERS, proxied_url_of, public_url_of, service_link, service_url
@@ -85,6 +86,7 @@ __all__ = [
     "GetFeeds",
     "HtmlPage",
     "HttpRequest",
+    "LeaderHandler",
     "Method",
     "NoFields",
     "OperationRelay",

@@ -199,8 +199,11 @@ class PartitionHandle(Protocol):
         """
         ...
 
-    def subscribe(self, subject: str) -> AbstractAsyncContextManager[EventWatch]:
-        """Subscribe to a subject's events until the block ends. A subject that ends with `/` is a prefix."""
+    def subscribe(self, subject: str, *, catch_up: bool = True) -> AbstractAsyncContextManager[EventWatch]:
+        """Subscribe to a subject's events until the block ends. A subject that ends with `/` is a prefix.
+
+        Without `catch_up`, a follower saves a Strong read, and may also return events from before this call.
+        """
         ...
 
     async def keys(

@@ -55,6 +55,12 @@ class SubmitAs(Submit, frozen=True):
     callers: Sequence[ForwardedCallers] = ()
 
 
+class RunHandler(SubmitAs, frozen=True):
+    """One request for a `LeaderHandler`, which is retried like a write. Releases up to 0.5.0 refuse it."""
+
+    handler: str = ""
+
+
 class SubmitBatch(LeaderRequest, frozen=True):
     """The encoded first attempts of several submit requests, sent only to a leader that `takes_batches`.
 
@@ -172,6 +178,7 @@ class RaisedError(msgspec.Struct, frozen=True):
 REQUESTS: Final = msgspec.msgpack.Decoder(
     Submit
     | SubmitAs
+    | RunHandler
     | SubmitBatch
     | SubmitEach
     | Read

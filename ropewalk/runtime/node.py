@@ -291,6 +291,7 @@ class _Process:
             before_writing=self._watch_clock,
             worker=worker,
         )
+        self.replicas.nodes = self.nodes
         self.replicas.count_nodes = lambda: self.cluster.size
         self.replicas.may_pipeline = lambda: self.cluster.mover is not None and self.cluster.mover.may_pipeline
         report_headroom(self.cluster, engine)
@@ -353,7 +354,8 @@ class _Process:
     async def _serve_workers(self, partition: LocalPartition) -> None:
         """Have a partition that no other process can lead answer the other workers, in any state."""
         if self.cluster.worker is not None and not self._has_shared_logs:
-            await self._stack.enter_async_context(RpcServer(partition).reachable(self.cluster.worker.rpc))
+            server = RpcServer(partition, self.nodes)
+            await self._stack.enter_async_context(server.reachable(self.cluster.worker.rpc))
 
     def supervisors(self) -> Iterator[Coroutine[object, object, None]]:
         """Yield the supervisor coroutines, which run for as long as the process does."""

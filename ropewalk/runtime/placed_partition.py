@@ -158,10 +158,10 @@ class PlacedPartition:
         return await (self.local or self.remote).forget_before(time_ns)
 
     @asynccontextmanager
-    async def subscribe(self, subject: str) -> AsyncIterator[EventWatch]:
+    async def subscribe(self, subject: str, *, catch_up: bool = True) -> AsyncIterator[EventWatch]:
         """Subscribe to a subject's events until the block ends. A subject that ends with `/` is a prefix."""
         local = self.local
-        async with (local or self.remote).subscribe(as_text("subject", subject)) as watch:
+        async with (local or self.remote).subscribe(as_text("subject", subject), catch_up=catch_up) as watch:
             yield watch if local is None else _MovingWatch(self, local, watch, subject)
 
     def token(self, position: Position) -> VectorClock:
@@ -222,6 +222,14 @@ def level_at(partition: PartitionHandle, level: ReadLevel) -> ReadLevel:
         return level
     own, prefix = partition.log_name, partition.log_name.rpartition("/")[0] + "/"
     return STRONG if any(name != own and name.startswith(prefix) for name in level.token) else level
+
+
+def remote_leader_of(handle: PartitionHandle) -> RemotePartition | None:
+    """Return a partition's leader in another process, or None if this process takes its calls."""
+    leader: object = handle.remote if isinstance(handle, PlacedPartition) else handle
+    if (replica := replica_of(handle)) is not None:
+        leader = replica.plain_leader
+    return leader if isinstance(leader, RemotePartition) else None
 
 
 def replica_of(handle: PartitionHandle) -> LocalPartition | None:

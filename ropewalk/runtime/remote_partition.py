@@ -162,6 +162,19 @@ class RemotePartition:
         finally:
             self._submitting -= 1
 
+    async def run_handler(self, name: str, request: Request, *, deadline_s: float, priority: Priority) -> bytes:
+        """Run a `LeaderHandler` on the leader, and return its encoded reply. Raises as `submit` does."""
+        self._refuse_if_stalled()
+        [context] = contexts_of([trace.get_current_span()])
+        if not self._leader:
+            await self._ask(wire.Ping(), type(None), wait_s=deadline_s)
+        requests, callers = split_forwarded([request])
+        question = wire.RunHandler(
+            requests, deadline_s, priority, context, self._new_id(), self._leader, callers=callers, handler=name
+        )
+        RPC_COUNTS.forwarded_commands += 1
+        return await self._ask(question, bytes, wait_s=deadline_s)
+
     def send_each(
         self,
         requests: Sequence[Request],
@@ -373,8 +386,9 @@ class RemotePartition:
         return await read_remote_snapshot(look, fetch)
 
     @asynccontextmanager
-    async def subscribe(self, subject: str) -> AsyncIterator["RemoteEventWatch"]:
+    async def subscribe(self, subject: str, *, catch_up: bool = True) -> AsyncIterator["RemoteEventWatch"]:
         """Subscribe to a subject's events until the block ends. A subject that ends with `/` is a prefix."""
+        del catch_up
         page = await self.read_events(None)
         yield RemoteEventWatch(self, subject, after=page.last)
 
@@ -628,7 +642,8 @@ class RemotePartition:
                     raise
                 call.lost += 1
         if answer.raised is not None:
-            if answer.raised.error == NotAccepted.__name__ and _may_have_reached_another(call, answer):
+            depends_on_leader = answer.raised.error == NotAccepted.__name__ or type(question) is wire.RunHandler
+            if depends_on_leader and _may_have_reached_another(call, answer):
                 lost = f"An earlier answer of {self._log_name} was lost. The request may have taken effect."
                 raise OutcomeUnknown(f"{answer.raised.message} {lost}")
             _raise(answer.raised)
@@ -661,7 +676,7 @@ def _may_share(call: _Call) -> bool:
     A batch is answered when its slowest call is. After `_ATTEMPT_S` each caller asks for its own response, so its
     deadline must be later than that.
     """
-    if call.lost or not isinstance(call.question, wire.Submit):
+    if call.lost or type(call.question) not in (wire.Submit, wire.SubmitAs):
         return False
     return call.ends_s - asyncio.get_running_loop().time() >= _ATTEMPT_S + _HOP_S
 

@@ -24,7 +24,7 @@ from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.heartbeat_channel import HeartbeatChannel
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.runtime.extensions import MAY_BEGIN_EMPTY, NEW_COMPANIONS, QUERIES_WAIT, QUERY_RUNNER, START_CHECK
-from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.older_partitions import check_messages
 from ropewalk.runtime.partition.calls import Bounds
 from ropewalk.runtime.partition.heartbeats import Heartbeats
@@ -90,6 +90,8 @@ class ReplicaSet:
         self.handles: dict[str, PartitionHandle] = {}
         """The handles of all partitions, by log name. They stay valid when replicas move."""
         self.services: dict[str, Service] = {}
+        self.nodes: Mapping[str, ServiceHandle] = {}
+        """The services that have started, for the handlers that run on a leader."""
         self.views: dict[str, TopologyView] = {}
         self.may_lead = True
         """False if replicas that are added must take no leadership."""
@@ -357,7 +359,7 @@ class ReplicaSet:
             transport=self,
             accept_replay=self._accept_replay,
             elsewhere=elsewhere,
-            announced=None if rpc is None else partial(_announced, rpc),
+            announced=None if rpc is None else partial(_announced, rpc, self.nodes),
             events_kept=service.events_kept,
             heartbeats=self._heartbeats,
             leader_watch=self._leader_watch,
@@ -481,9 +483,11 @@ async def _check_written(partitions: Sequence[LocalPartition]) -> None:
     await check_none_empty(storages, evidence="other partitions show that it had data")
 
 
-def _announced(switchboard: RpcTransport, partition: LocalPartition) -> AbstractAsyncContextManager[AsyncExitStack]:
+def _announced(
+    switchboard: RpcTransport, nodes: Mapping[str, ServiceHandle], partition: LocalPartition
+) -> AbstractAsyncContextManager[AsyncExitStack]:
     """Serve a partition over RPC while this process leads it."""
-    return RpcServer(partition).reachable(switchboard)
+    return RpcServer(partition, nodes).reachable(switchboard)
 
 
 @contextmanager

@@ -9,8 +9,8 @@ import logging
 import os
 from bisect import bisect
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from itertools import accumulate
 from typing import Final, cast
@@ -26,12 +26,13 @@ from ropewalk.host.io_timeouts import IoTimer
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.disconnects import CALLER, ClientConnection
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX
+from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.rpc import ConnectedRpcTransport, RpcTransport
 from ropewalk.net.rpc_connection import resolve
 from ropewalk.observability.traces import continued, headers_of
 from ropewalk.runtime import leader_protocol as wire
-from ropewalk.runtime.handles import Answers, PartitionHandle
+from ropewalk.runtime.handles import Answers, PartitionHandle, ServiceHandle
 from ropewalk.runtime.partition.calls import Overloaded
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.partition.local import LocalPartition
@@ -61,6 +62,12 @@ INSPECTIONS: Final[dict[str, Callable[[LocalPartition, bytes], Awaitable[bytes]]
 """The functions that other nodes may run on a replica, by name: see `ropewalk.runtime.inspections`."""
 
 
+_Handler = Callable[[ServiceHandle, Request, float, Priority], Coroutine[None, None, bytes]]
+
+LEADER_HANDLERS: Final[dict[str, _Handler]] = {}
+"""The handlers that other nodes may run on a leader, by name: see `ropewalk.http.leader_handlers`."""
+
+
 class RpcServer:
     """Serves other processes' requests for a partition that is led here.
 
@@ -71,8 +78,9 @@ class RpcServer:
     in transit is refused instead of lost, and waiting callers learn at once if this process ends.
     """
 
-    def __init__(self, partition: PartitionHandle) -> None:
-        self._partition = partition
+    def __init__(self, partition: PartitionHandle, services: Mapping[str, ServiceHandle] = {}) -> None:
+        self._partition, self._services = partition, services
+        self._handlers: dict[asyncio.Task[bytes], None] = {}
         self._id = os.urandom(wire.ID_BYTES)
         self._calls: dict[bytes, tuple[asyncio.Future[bytes], ClientConnection]] = {}
         """The submit requests in progress, by id."""
@@ -111,6 +119,9 @@ class RpcServer:
 
     def _note_deposed(self) -> None:
         self._deposed_s = asyncio.get_running_loop().time()
+        # A handler may wait for later records, and this replica can't lead again or stop until it has ended.
+        for task in self._handlers:
+            task.cancel()
 
     async def answer(self, question: bytes) -> bytes:
         """Handle an encoded request, and return the encoded response."""
@@ -326,11 +337,29 @@ class RpcServer:
         if self._deposed_s is not None:
             return self._not_leading()
         try:
-            value = await _answered(self._partition, asked)
+            value = await (
+                self._run_handler(asked) if type(asked) is wire.RunHandler else _answered(self._partition, asked)
+            )
         except Exception as error:  # noqa: BLE001 - it is the response
             # The supervisor: what one question raises is its caller's answer, and stops nobody else.
             return self._failed(error)
         return self._returned(value)
+
+    async def _run_handler(self, asked: wire.RunHandler) -> bytes:
+        log = self._partition.log_name
+        handler, service = LEADER_HANDLERS.get(asked.handler), self._services.get(log.rpartition("/")[0])
+        if handler is None or service is None:
+            raise Rejected(f"The leader of {log} does not offer {asked.handler}.")
+        [request] = _requests_of(asked)
+        with continued(asked.handler, headers_of(asked.trace), log=log) if asked.trace else nullcontext():
+            async with open_tasks() as tasks:
+                run = handler(service, request, asked.deadline_s, asked.priority)
+                task: asyncio.Task[bytes] = tasks.create_task(run)
+                self._handlers[task] = None
+                task.add_done_callback(self._handlers.pop)
+        if task.cancelled():
+            raise OutcomeUnknown(f"The leader of {log} has changed. The request may have taken effect.")
+        return task.result()
 
     def _not_leading(self) -> bytes:
         return self._raised(NotLeading(f"Another process leads {self._partition.log_name} now."))

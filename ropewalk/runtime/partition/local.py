@@ -329,8 +329,8 @@ class LocalPartition(PartitionLifecycle):
         await self.replica.listeners.wait_behind(after, deadline_s=deadline_s)
 
     @asynccontextmanager
-    async def subscribe(self, subject: str) -> AsyncIterator[EventWatch]:
-        """Subscribe to a subject's new events until the block ends. A follower catches up first."""
+    async def subscribe(self, subject: str, *, catch_up: bool = True) -> AsyncIterator[EventWatch]:
+        """Subscribe to a subject's new events until the block ends. By default a follower catches up first."""
         subject, leader = as_text("subject", subject), None
         if self._lacks is not None:
             with suppress(ReadOnlyPartition):
@@ -339,8 +339,9 @@ class LocalPartition(PartitionLifecycle):
             async with leader.subscribe(subject) as there:
                 yield there
             return
-        # Else what happened before might be heard late, and be taken for news.
-        await self._hear_all()
+        if catch_up:
+            # Else what happened before might be heard late, and be taken for news.
+            await self._hear_all()
         with self.waiting_for(subject) as heard:
             yield heard
 

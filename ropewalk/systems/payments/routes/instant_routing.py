@@ -4,7 +4,8 @@
                           └─► another shard is involved ──► the event with the outcome ──► response
 
 A caller who learns that money has moved may at once read either shard. So the response waits briefly until the other
-shard has posted its half, and its token covers both.
+shard has posted its half, and its token covers both. A node forwards a message to its shard's leader, which does all
+of this, so another region adds one round trip.
 
 A caller that is limited to a bank is only ever routed to that bank's shard, which has its side of every payment.
 
@@ -18,16 +19,17 @@ from http import HTTPStatus
 from itertools import chain
 from typing import Final, NamedTuple, TypeVar, cast
 
+from msgspec import Struct
 from msgspec.structs import replace
 from starlette.requests import Request as HttpRequest
 
 from ropewalk.access import may_not, verified_caller
 from ropewalk.core import NO_ID, NumberedEvent, VectorClock
-from ropewalk.errors import NotAccepted
+from ropewalk.errors import NotAccepted, OutcomeUnknown
 from ropewalk.host import now_ns
-from ropewalk.http import CallOptions, EncodedRouter, Problem, not_found
+from ropewalk.http import CallOptions, EncodedRouter, LeaderHandler, Problem, not_found
 from ropewalk.net import Priority
-from ropewalk.runtime import EventWatch, ServiceHandle, ask_each
+from ropewalk.runtime import EventWatch, Reply, ServiceHandle, ask_each
 from ropewalk.storage import STRONG
 from ropewalk.systems.payments.instant import messages as ask_for
 from ropewalk.systems.payments.instant import responses
@@ -75,6 +77,13 @@ class Shards(NamedTuple):
     other: int
 
 
+class _RoutedCommand(Struct, frozen=True):
+    """A command that its caller may send, and its shards."""
+
+    command: Take | Decide | DecideRecall
+    shards: Shards
+
+
 class _Side(NamedTuple):
     """A payment as one shard has it."""
 
@@ -96,6 +105,19 @@ async def do(
     shards, command = await _routed(service, http, command)
     if shards is None:
         return _answer_to_unknown(command), VectorClock()
+    routed = _RoutedCommand(command, shards)
+    if isinstance(command, Take):
+        reply = await _COMPLETE.call(service, routed, terms, partition=shards.asked)
+    else:
+        # A decision is not idempotent: its repeat is refused.
+        reply = await _complete(service, routed, terms)
+    return cast(StatusReport | Resolution, reply.value), reply.token
+
+
+async def _complete(service: ServiceHandle, routed: _RoutedCommand, terms: CallOptions) -> Reply:
+    """Submit a command, and wait for its outcome on both shards."""
+    command, shards = routed.command, routed.shards
+    has_earlier_events = not (isinstance(command, Take) and isinstance(command.message, CreditTransfer))
     asked, other = (service.partitions[shard] for shard in shards)
     async with AsyncExitStack() as hearings:
         heard = await hearings.enter_async_context(asked.subscribe(subject_of(command)))
@@ -103,24 +125,28 @@ async def do(
         if shards.asked != shards.other:
             # A payment is taken though nobody leads the other shard now, and waits for it.
             with suppress(NotAccepted):
-                done_there = await hearings.enter_async_context(other.subscribe(uetr_of(command)))
+                subscription = other.subscribe(uetr_of(command), catch_up=has_earlier_events)
+                done_there = await hearings.enter_async_context(subscription)
         reply = await INSTANT.submit(service, command, terms, partition=shards.asked)
         answered, token = cast(Answered, reply.value), reply.token
         if answered.is_asking and terms.request_id != NO_ID:
             # The reply to a request that is repeated is the first one, and what it asked may be answered by now. If
             # nobody can say, it is still true that the payment was taken.
-            with suppress(NotAccepted):
-                answered, token = await _by_now(service, http, command, shard=shards.asked)
+            with suppress(NotAccepted, OutcomeUnknown):
+                answered, token = await _by_now(service, command, terms, shard=shards.asked)
         told = await _next(heard, wait_s=terms.left_s) if answered.is_asking else None
         if told is None:
-            return answered.message, token
+            return Reply(answered.message, token)
         message = cast(Answered, ask_for.decode_reply(told.event.data)).message
         token = token.merged(asked.token(heard.position))
         if done_there is None or not _has_moved(message):
-            return message, token
+            return Reply(message, token)
         if await _next(done_there, wait_s=min(terms.left_s, HALF_WAITS_S)) is not None:
             token = token.merged(other.token(done_there.position))
-        return message, token
+        return Reply(message, token)
+
+
+_COMPLETE: Final = LeaderHandler("payments.instant", _complete, body=_RoutedCommand, answer=StatusReport | Resolution)
 
 
 async def look(
@@ -253,18 +279,22 @@ async def _sides_in(service: ServiceHandle, http: HttpRequest, uetr: str, shard:
 
 
 async def _by_now(
-    service: ServiceHandle, http: HttpRequest, command: Take | Decide | DecideRecall, *, shard: int
+    service: ServiceHandle, command: Take | Decide | DecideRecall, terms: CallOptions, *, shard: int
 ) -> tuple[Answered, VectorClock]:
     """Return the current ISO 20022 response to a retried command, rather than its stored first reply."""
     match command:
         case Take():
-            reply = await INSTANT.submit(service, command, replace(urgent(http), request_id=NO_ID), partition=shard)
+            reply = await INSTANT.submit(service, command, replace(terms, request_id=NO_ID), partition=shard)
             return cast(Answered, reply.value), reply.token
         case Decide(uetr):
-            report, token = await look(service, http, ask_for.GetReport(uetr), kind=StatusReport, shard=shard)
+            report, token = await INSTANT.ask(
+                service, ask_for.GetReport(uetr), terms, answer=StatusReport, partition=shard
+            )
             return Answered(report, is_asking=report.status == Status.PENDING), token
         case DecideRecall(uetr):
-            answer, token = await look(service, http, ask_for.GetRecall(uetr), kind=Resolution, shard=shard)
+            answer, token = await INSTANT.ask(
+                service, ask_for.GetRecall(uetr), terms, answer=Resolution, partition=shard
+            )
             return Answered(answer, is_asking=answer.confirmation == "PDCR"), token
 
 
