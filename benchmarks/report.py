@@ -68,6 +68,8 @@ class _Line(msgspec.Struct, frozen=True, omit_defaults=True):
     row_s: float = 0.0
     processor: str = ""
     """Set if the measure was taken on another processor than the rest of the file."""
+    python: str = ""
+    """The same for another version of Python."""
 
 
 def to_json(report: Report) -> bytes:
@@ -89,10 +91,10 @@ def merged(stored: bytes, report: Report) -> bytes:
     """The stored results, with the report's measures in place of those of the same name, and new ones at the end."""
     content = msgspec.json.decode(stored)
     lines = {line["name"]: line for line in content["measures"]}
+    here = {"processor": report.environment.processor, "python": report.environment.python}
+    differences = {name: value for name, value in here.items() if value != content["environment"][name]}
     for measure in report.measures:
-        lines[measure.name] = line = _line(report, measure)
-        if report.environment.processor != content["environment"]["processor"]:
-            lines[measure.name] = msgspec.structs.replace(line, processor=report.environment.processor)
+        lines[measure.name] = msgspec.structs.replace(_line(report, measure), **differences)
     return _formatted({**content, "measures": list(lines.values())})
 
 

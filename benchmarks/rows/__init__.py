@@ -117,6 +117,8 @@ ROWS: Final = {
     "resizing": Row("scaling", 600, function="run_resizing"),
     "regions-app": Row("regions", 240, function="run_app"),
     "regions-cards": Row("regions", 240, function="run_cards"),
+    "regions-spanning": Row("regions", 360, function="run_spanning"),
+    "regions-instant": Row("regions", 360, function="run_instant"),
     "machines": Row("machines", 2_400),
     "streams": Row("machines", 300, function="run_rates"),
     "ach": Row("ach", 150, can_pause=True),

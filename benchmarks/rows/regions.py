@@ -1,25 +1,35 @@
-"""The latency of writes from each of three regions, after `ropewalk move --region` has made the first their home."""
+"""The latency of writes from each of three regions, of which `ropewalk move --region` makes the first the home."""
 
 import asyncio
+import json
 import multiprocessing
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
+from random import Random
 from statistics import median
 
+from benchmarks import accounts
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows.cards import authorise, issue_cards
 from benchmarks.serving import ROOT, Served
+from ropewalk.app.store.keys import encode_key
 from ropewalk.cli.launcher import node_engine
+from ropewalk.core.partitioning import partition_of
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
+from ropewalk.systems.payments.ach.samples import CORDAGE, HARBOR
+from ropewalk.systems.payments.iso20022 import samples
 from ropewalk.testing.cluster.hosts import Hosts, begin_apart
 
 _APART_MS = (30, 60, 80)
 _TO_HOME_MS = (0, *_APART_MS[:2])
 _QUORUM_MS = min(_APART_MS[:2])
+_TRIP_MS = 80
+"""The round trip between any two regions, in the rows on several partitions."""
 _REGIONS = ("home", "near", "far")
 _CALLERS = 16
 _CUSTOMERS = 1_000
@@ -32,6 +42,7 @@ def run_app(setting: Setting) -> Result:
 
     def measure(network: Hosts) -> Result:
         with _cluster(["serve", "benchmarks.credits:app"], network, setting.folder) as nodes:
+            _set_home(nodes[0])
             nodes[0].post("/commands/register", {"first": 0, "count": _CUSTOMERS})
 
             def load(host: int) -> tuple[float, float]:
@@ -50,6 +61,7 @@ def run_cards(setting: Setting) -> Result:
     def measure(network: Hosts) -> Result:
         words = ["up", "payments", "--cards-port", str(_CARDS_PORT), "--cards-key", str(setting.folder / "card.key")]
         with _cluster(words, network, setting.folder) as nodes:
+            _set_home(nodes[0])
             issue_cards(nodes[0].url, _CUSTOMERS)
             numbers = count()
 
@@ -63,6 +75,89 @@ def run_cards(setting: Setting) -> Result:
             return _from_each_region("card authorisation", load, network, setting)
 
     return _in_own_network(measure)
+
+
+def run_spanning(setting: Setting) -> Result:
+    """Measure an app's commands that change rows of two partitions."""
+
+    def measure(network: Hosts) -> Result:
+        groups: dict[int, list[str]] = {}
+        for id_ in map(str, range(_CUSTOMERS)):
+            groups.setdefault(partition_of(encode_key(id_).hex(), accounts.app.partitions), []).append(id_)
+        random = Random(0)
+        pairs = [map(random.choice, random.sample([*groups.values()], 2)) for _ in range(5_000)]
+        bodies = [json.dumps({"source": source, "target": target, "amount": "1"}) for source, target in pairs]
+        with _cluster(["serve", "benchmarks.accounts:app"], network, setting.folder) as nodes:
+            for ids in groups.values():
+                nodes[0].post("/commands/register", {"neighbour": ids[0], "ids": ids, "balance": 1_000_000})
+            request = {"path": "/commands/move", "content": "application/json", "expected": "reply"}
+            return _with_and_without_home("app command across partitions", request, bodies, nodes, network, setting)
+
+    return _in_own_network(measure, [_TRIP_MS] * 3)
+
+
+def run_instant(setting: Setting) -> Result:
+    """Measure instant payments between the banks of two shards, until both have posted."""
+
+    def measure(network: Hosts) -> Result:
+        body = samples.credit_transfer().decode().replace("\n", "").replace(samples.UETR[-12:], "SERIAL")
+        with _cluster(["up", "payments", "--shards", "2"], network, setting.folder) as nodes:
+            for bank, number in (HARBOR, "20000000"), (CORDAGE, "20000001"):
+                nodes[0].post("/institutions", {"routing": bank.routing_number, "name": bank.name})
+                nodes[0].post("/accounts", [{"routing": bank.routing_number, "number": number, "overdraft": True}])
+            request = {"path": "/instant/messages", "content": "application/xml", "expected": "ACCC"}
+            return _with_and_without_home("instant payment across shards", request, [body], nodes, network, setting)
+
+    return _in_own_network(measure, [_TRIP_MS] * 3)
+
+
+def _with_and_without_home(
+    what: str,
+    request: Mapping[str, str],
+    bodies: Sequence[str],
+    nodes: Sequence[Served],
+    network: Hosts,
+    setting: Setting,
+) -> Result:
+    """Post `bodies` while the leaders are spread over the regions, and then while the first is their home."""
+    (file := setting.folder / "bodies").write_text("\n".join(bodies))
+
+    def load(host: int, callers: int) -> tuple[float, float]:
+        with network.visiting(host):
+            done = nodes[host].load("bodies.lua", max(2, setting.scale.seconds), {**request, "bodies": file}, callers)
+        if not done.requests:
+            raise AssertionError(f"No {what} ended within a round.")
+        setting.tell(f"{done.p50_us / 1e3:.0f} ms")
+        return done.p50_us / 1e3, done.p99_us / 1e3
+
+    def measures(where: str, hosts: Sequence[int]) -> Iterator[Measure]:
+        for callers, who in (1, "one caller"), (_CALLERS, f"{_CALLERS} callers"):
+            rounds = [load(hosts[turn % len(hosts)], callers) for turn in range(setting.scale.rounds)]
+            p50_ms, p99_ms = map(median, zip(*rounds, strict=True))
+            details = {"p99_ms": p99_ms, "round_trips": p50_ms / _TRIP_MS}
+            yield Measure(f"{what} {where}, {who}", "ms", p50_ms, more_is_better=False, must=1_000, details=details)
+
+    _wait_until_balanced(nodes[0])
+    for host in range(len(nodes)):
+        load(host, _CALLERS)
+    spread = [*measures("without a home region", (0, 1, 2))]
+    _set_home(nodes[0])
+    load(0, _CALLERS)
+    return Result([*measures("in the home region", (0,)), *measures("from another region", (1, 2)), *spread])
+
+
+def _wait_until_balanced(node: Served) -> None:
+    """Wait until the nodes lead about equally many partitions. The row's time limit bounds this."""
+    while True:
+        led = [sum(each["leads"] for each in member["partitions"]) for member in node.get("/cluster")["members"]]
+        if len(led) == len(_REGIONS) and max(led) - min(led) <= 1:
+            return
+        time.sleep(0.5)
+
+
+def _set_home(node: Served) -> None:
+    move = [sys.executable, "-m", "ropewalk", "move", "--region", _REGIONS[0], "--url", node.url]
+    subprocess.run(move, check=True, stdout=subprocess.DEVNULL)
 
 
 def _from_each_region(
@@ -92,7 +187,7 @@ def _from_each_region(
 
 @contextmanager
 def _cluster(words: Sequence[str], network: Hosts, folder: Path) -> Iterator[list[Served]]:
-    """Run a NATS server and `ropewalk WORDS` in each region, on the real disk, and set the home."""
+    """Run a NATS server and `ropewalk WORDS` in each region, on the real disk."""
     ropewalk, nodes = [sys.executable, "-m", "ropewalk"], []
     ports = [Ports(4222, 6222, 8222, address) for address in network.addresses]
     servers = LocalServers(folder, ports, entering=network.entering, regions=_REGIONS)
@@ -108,18 +203,16 @@ def _cluster(words: Sequence[str], network: Hosts, folder: Path) -> Iterator[lis
             if not (process.stdout and process.stdout.readline()):
                 raise RuntimeError(f"{' '.join(command)} did not start")
             nodes.append(Served(f"http://{address}:{_PORT}", process, 0.0))
-        move = [*ropewalk, "move", "--region", _REGIONS[0], "--url", nodes[0].url]
-        subprocess.run(move, check=True, stdout=subprocess.DEVNULL)
         yield nodes
 
 
-def _in_own_network(measure: Callable[[Hosts], Result]) -> Result:
+def _in_own_network(measure: Callable[[Hosts], Result], apart_ms: Sequence[int] = _APART_MS) -> Result:
     """Measure in a forked process: one with threads, such as NumPy's, can't enter a user namespace."""
     receiver, sender = multiprocessing.Pipe(duplex=False)
 
     def run() -> None:
         begin_apart()()
-        sender.send(measure(Hosts(len(_REGIONS), apart_ms=_APART_MS)))
+        sender.send(measure(Hosts(len(_REGIONS), apart_ms=apart_ms)))
 
     with sender:
         multiprocessing.get_context("fork").Process(target=run).start()

@@ -105,9 +105,10 @@ def test_saving_some_rows_replaces_them_and_keeps_the_others(tmp_path: Path) -> 
     assert [(each["name"], each["value"]) for each in saved["measures"]] == [("a", 3), ("b", 2), ("c", 4)]
     assert not any("processor" in each for each in saved["measures"])
 
-    saved["environment"]["processor"] = "another"
+    saved["environment"] |= {"processor": "another", "python": "another"}
     again = json.loads(merged(json.dumps(saved).encode(), report(b=5)))
     assert [each.get("processor") for each in again["measures"]] == [None, look_around(tmp_path).processor, None]
+    assert [each.get("python") for each in again["measures"]] == [None, look_around(tmp_path).python, None]
 
 
 def test_a_resumed_run_keeps_the_measured_rows_and_forgets_the_failed_ones() -> None:

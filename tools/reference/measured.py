@@ -107,6 +107,14 @@ SUBJECTS: Final = (
         "30 ms to a quorum.",
     ),
     Subject(
+        "Across partitions in three regions",
+        "regions-spanning regions-instant",
+        "The same cluster, with 80 ms between any two regions. A value is the median request, with an "
+        "`Idempotency-Key`. The app's command needs three commits in a row, and the payment four, until both shards "
+        "have posted. With several callers, a message between partitions also waits for the previous delivery. "
+        "Without a home region, each round calls from another region.",
+    ),
+    Subject(
         "Several sites",
         "sites-seen sites-catching-up sites-writes",
         "Three sites run on this machine. A change is readable when a read with its token returns at another site.",
@@ -201,6 +209,7 @@ class _Measure(msgspec.Struct):
     ratios: dict[str, float]
     row: str
     processor: str = ""
+    python: str = ""
     commit: str = ""
 
 
@@ -260,7 +269,8 @@ def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
         return f"## {subject.title}\n\n{subject.method}\n\nNo figures are saved for the rows `{subject.rows}`.\n"
     lines = [_line(each) for row in rows for each in measures if each.row == row]
     figures = table(("what", "measured", "compared with"), lines)
-    commits, groups = {each.row: each.commit for each in measures}, dict[str, list[str]]()
+    commits = {each.row: each.commit + (f" on Python {each.python}" if each.python else "") for each in measures}
+    groups: dict[str, list[str]] = {}
     for row in rows:
         groups.setdefault(commits[row] or "an earlier commit", []).append(f"`{row}`")
     origins = "; ".join(f"{', '.join(names)} at {commit}" for commit, names in groups.items())
