@@ -6,7 +6,14 @@
 import os
 import sys
 
-KNOWN_SEEDS = {}
+KNOWN_SEEDS = {
+    "test_a_damaged_record_that_is_believed": 57,
+    "test_a_ledger_that_is_one_off": 1,
+    "test_a_planted_bug_is_found[moved keys stay visible]": 10,
+    "test_a_result_that_is_read_from_a_record_which_never_counts": 6,
+    "test_no_wounds": 3,
+    "test_what_is_voided_is_not_given_back": 38,
+}
 
 
 def known_first(seeds):

@@ -95,3 +95,23 @@ def test_a_step_ends_when_its_entries_fill_a_record(steps, monkeypatch):
         test.restart(new.app)
         assert len(new.indexed.call_sync()) == 600
     assert 2_000 < max(size for size, _ in steps) < 6_000
+
+
+@dataclass
+class Seat:
+    id: int
+    row: str
+    number: int
+
+
+def test_a_unique_index_refuses_get_with_part_of_its_key():
+    app = App("hall")
+    seats = app.table(Seat)
+    by_place = seats.unique("row", "number")
+
+    @app.query
+    def seat_in(row: str) -> Seat | None:
+        return by_place.get(row)
+
+    with app.test(), pytest.raises(Exception, match="`get` needs all values of the index"):
+        seat_in.call_sync("A")

@@ -18,7 +18,9 @@ from ropewalk.coordination.locks.messages import (
     GetClaims,
     GetSession,
     Held,
+    Holdings,
     KeepAlive,
+    ListHoldings,
     ListKeys,
     OpenSession,
     Refused,
@@ -193,3 +195,9 @@ def test_everything_of_a_space_is_in_one_partition() -> None:
     messages = (wants("orders/1", "ada"), KeepAlive("orders", "ada"), EndSession("orders", "ada"), Add("orders/n"))
     assert {space(each) for each in messages} == {"orders"}
     assert space(ListKeys("orders/eu/")) == space(GetSession("orders", "ada")) == "orders"
+
+
+def test_holdings_list_only_the_claims_under_their_prefix() -> None:
+    room = Room()
+    room.do(wants("orders/1", "ada"), wants("stock/1", "ben"), Add("orders/count"))
+    assert [each.name for each in room.ask(ListHoldings("orders/"), list[Holdings])] == ["orders/1"]

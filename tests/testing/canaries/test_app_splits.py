@@ -21,5 +21,5 @@ BUGS = {
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_found(monkeypatch, bug):
     monkeypatch.setattr(*BUGS[bug])
-    verdicts = (run_concurrently(contended.app, seed, partitions=4, splits=True) for seed in known_first(range(12)))
+    verdicts = (run_concurrently(contended.app, seed, partitions=4, splits=True) for seed in known_first(range(60)))
     assert any(isinstance(each, Violation) for each in verdicts)

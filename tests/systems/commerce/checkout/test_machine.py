@@ -193,3 +193,12 @@ def test_events_have_a_quantity(quantity: int) -> None:
     event = {"id": "e", "occurred_at": "", "type": "shipped", "line_items": [{"id": "li_1", "quantity": quantity}]}
     with pytest.raises(msgspec.ValidationError):
         msgspec.convert([event], tuple[Shipment, ...])
+
+
+def test_the_second_of_two_changes_to_one_version_is_refused() -> None:
+    shop = Shop()
+    shop.put()
+    shop.put(2, version=1)
+    before = dict(shop.state)
+    assert shop.put(3, version=1).reason == "changed"
+    assert shop.state == before

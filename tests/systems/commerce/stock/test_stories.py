@@ -4,7 +4,11 @@ from pathlib import Path
 
 import pytest
 
+from ropewalk.core import PartitionId
+from ropewalk.core.chain import Position
+from ropewalk.core.keyed import Entry
 from ropewalk.core.refusals import Refused
+from ropewalk.systems.commerce.stock.machine import apply, key_of_hold
 from ropewalk.systems.commerce.stock.messages import (
     Claim,
     GetReservation,
@@ -16,9 +20,12 @@ from ropewalk.systems.commerce.stock.messages import (
     Reservation,
     Reserve,
     Restock,
+    State,
     Stock,
     Supply,
+    Wake,
 )
+from ropewalk.systems.commerce.stock.state import Hold
 from tests.stories import check_story, done, stories_beside
 from tests.systems.commerce.stock.stockroom import Stockroom
 
@@ -60,3 +67,8 @@ def test_a_story_goes_as_it_is_written(path: Path) -> None:
         "wait": wait,
     }
     check_story(path, lambda block: done(block, verbs))
+
+
+def test_a_timer_from_an_earlier_use_of_an_id_does_not_expire_its_reservation() -> None:
+    state = {key_of_hold("a"): Hold(State.RESERVED, (), expires_ns=60)}
+    assert not apply(state, Entry(Wake("a"), 59, Position(1)), place=PartitionId("stock", 0, 1)).writes

@@ -159,6 +159,7 @@ def test_the_history_of_an_account_is_in_order_across_segments():
         assert ledger.account_transfers(chosen)["timestamp"].tolist() == expected[:limit].tolist()
 
 
+@pytest.mark.first_tier
 def test_memory_does_not_hold_what_is_sealed():
     ledger = opened(MemorySegmentStore())
     for rows in batches("rising"):
