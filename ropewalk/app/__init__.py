@@ -5,7 +5,7 @@ tables             `store`, `rows`, `transactions`
 calls              `calls`, `execution`, and the `machine` that applies their results; `live` queries
 background work    `background`, `frameworks`
 serving            `serving`, `client`, `admin`
-deploys            `preflight` checks one, and `deploys` migrates
+deploys            `preflight` checks one, `deploys` migrates rows, and `evolution` converts values
 data in and out    `imports`, `exports`, `sql`; `link` and `following` for a team's PostgreSQL
 partitions         `sharding`, `locking`, `partitions`, `cross_partition`; `resharding`, `split_control`
 """
@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from ropewalk.app.application import App
     from ropewalk.app.calls.functions import Command, Query
     from ropewalk.app.errors import AppUsageError, Refuse
+    from ropewalk.app.evolution.chain import Migration
     from ropewalk.app.jobs import Job, JobRun
     from ropewalk.app.rows.encodings import Encoded
     from ropewalk.app.rows.stored import Stored
@@ -37,6 +38,7 @@ __all__ = [
     "Index",
     "Job",
     "JobRun",
+    "Migration",
     "Page",
     "Query",
     "Refuse",

@@ -26,8 +26,12 @@ from ropewalk.app.calls.functions import Backend, Command, Function, Query
 from ropewalk.app.cross_partition.queries import QueryCoordinator
 from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.deploys.field_names import stored_renames
+from ropewalk.app.deploys.old_nodes import check_nodes
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
+from ropewalk.app.evolution.chain import Migration
+from ropewalk.app.evolution.rows import converted_row
+from ropewalk.app.evolution.stamps import undeclared
 from ropewalk.app.findings import unknown_job_findings
 from ropewalk.app.following.ownership import follow
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
@@ -39,6 +43,7 @@ from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, to_json
 from ropewalk.app.rows.definitions import TableDefinition
+from ropewalk.app.rows.forms import SCALARS
 from ropewalk.app.rows.sql_constraints import warn_of_sql_constraints
 from ropewalk.app.serving.lifespan import Opening, fewer_collections
 from ropewalk.app.store.keys import field_names
@@ -64,6 +69,7 @@ from ropewalk.host.system import now_ns
 from ropewalk.host.watchdog import stop_watchdog
 from ropewalk.runtime.extensions import (
     BEFORE_PURGE,
+    BEFORE_SERVING,
     BEFORE_START,
     DURING_PURGE,
     LEADER_TASK,
@@ -115,6 +121,7 @@ class App:
     A command may change any rows together, on any number of partitions.
     `dropped` names tables and functions that are gone, and whose stored rows and enqueued runs may be deleted.
     `webhooks` adds routes under /webhooks, which send what `publish` publishes. `events_kept` keeps events on disk.
+    `migrations` converts the values that earlier code has written: see `Migration`.
     Raise `schema_version` to return on purpose to tables that were deployed before.
     `compat="0.4"` switches off the rules that release 0.5.0 added to unchanged programs, and "0.5" switches them on.
     By default they are off only for data that comes straight from 0.4.0.
@@ -129,12 +136,13 @@ class App:
         webhooks: bool = False,
         events_kept: EventsKept | None = None,
         schema_version: int = 1,
+        migrations: Sequence[Migration] = (),
         compat: Literal["0.4", "0.5"] | None = None,
     ) -> None:
         if type(schema_version) is not int or not 0 < schema_version < 2**63:
             raise AppUsageError("`schema_version` is a whole number, from 1.")
         self.name, self.partitions = name, partitions
-        self.code = Registry(_names(dropped), schema_version, compat=compat)
+        self.code = Registry(_names(dropped), schema_version, compat=compat, name=name, migrations=migrations)
         self._has_webhooks = webhooks
         self._bare = Service(name, self._machine, partitions=partitions, events_kept=events_kept)
         self._backend: Backend | None = None
@@ -229,6 +237,7 @@ class App:
         )
         definition.history_ns = None if history is None else queue.nanoseconds(history)
         definition.is_replicated = replicated
+        definition.convert = partial(converted_row, self.code, name)
         definition.is_partition_local = self.partitions > 1 and partition_by is not None
         if not isinstance(accept_stale, bool) or (accept_stale and follows is not None):
             raise AppUsageError("Use accept_stale=True in place of `follows`, to move a table as it is.")
@@ -616,7 +625,10 @@ class App:
             if not (isinstance(kind, str) and isinstance(subject, str) and kind.encode()):
                 raise TypeError("its kind and its subject must be text")
             kind, subject = str.__str__(kind), subject.encode().decode()
-            transaction.events.append(Event(kind, subject, encode_value(msgspec.json.decode(to_json(data)))))
+            encoded = encode_value(msgspec.json.decode(to_json(data)))
+            stamp = b"" if type(data) in SCALARS else undeclared(self.code).stamp_of(data)
+            transaction.inherited_bytes += len(stamp)
+            transaction.events.append(Event(kind, subject, encoded, stamp))
         except INVALID as error:
             raise AppUsageError(f"This event can't be published: {error}.") from error
 
@@ -674,6 +686,7 @@ class App:
         service = extend(
             service,
             START_CHECK.to(self._check_start),
+            BEFORE_SERVING.to(check_nodes),
             QUERY_RUNNER.to(QueryCoordinator),
             APP_LETTERS,
             QUERIES_WAIT.to(any(each.expires_by for each in self.code.tables.values())),
@@ -965,6 +978,17 @@ class App:
             warn_of_sql_constraints(table)
         for function in self.code.functions.values():
             _ = function.codecs
+        for each in self.code.chain.entries:
+            if each.name in self.code.functions:
+                raise AppUsageError(
+                    f"Migration {each.number} can't rename a function, since the ids of its runs have its name. "
+                    f"Pass name={each.target!r} to its decorator."
+                )
+        for table in self.code.tables.values():
+            private = table.private_names
+            for each in reversed(self.code.chain.entries):
+                private |= {old for old, new in each.renamed.items() if new in private}
+            self.code.private_names |= private
         for command in self.code.commands.values() if self.code.workflows else ():
             command.is_run_by_jobs = True
 

@@ -10,7 +10,6 @@ from typing import Final
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.rollbacks import order_problems, rollback_warnings
 from ropewalk.app.deploys.schema_history import earlier_version, way_back
-from ropewalk.app.deploys.type_changes import renames_in_effect
 from ropewalk.app.execution.evaluation import Tables, tables_under
 from ropewalk.app.partitions.agreement import needed_schema
 from ropewalk.app.registry import Registry
@@ -37,6 +36,7 @@ class Deployment:
         self.code, self._state, self.only_shows = code, state, False
         self._needed: tuple[Schema, Tables] | None = None
         self._placement: tuple[Tables, Placement] | None = None
+        self._shared: dict[bool, object] = {}
         self._accepted: Schema | None = None
         """The stored schema that this code was last checked against."""
         self._is_from_04: bool | None = None
@@ -58,10 +58,14 @@ class Deployment:
             self.code.private_names.update(
                 path.rpartition(".")[2] for path in unknown if path.partition(".")[0] in private
             )
-        if renames := renames_in_effect(schema, self.code):
-            self.code.renames[log] = renames
-        else:
-            self.code.renames.pop(log, None)
+        self.code.has_peers = bool(schema.releases) and not getattr(self._state, "is_only_replica", True)
+        # A backfill changes the schema with each record.
+        tables = [(each.upgrades, each.former_names) for each in schema.tables.values()]
+        facts = schema.releases, schema.contracts, schema.history, tables
+        is_accepted = schema is self._accepted
+        if self._shared.get(is_accepted) != facts:
+            self._shared[is_accepted] = facts
+            self.code.forget_derived()
 
     def note_rows(self) -> None:
         """Take note of changed rows, which decide what work the code needs until its schema is stored."""
@@ -110,7 +114,10 @@ class Deployment:
                 LOG.warning("%s: %s", state.place.log_name, warning)
         elif changed := self._changed_by_others(self._accepted):
             raise IncompatibleCode(f"Newer code has changed the table {changed}. Deploy that code on this node too.")
-        elif found := list(order_problems(state.schema, self.code)):
+        elif found := [
+            *deploy_checks.chain_problems(state.schema, self.code),
+            *order_problems(state.schema, self.code),
+        ]:
             raise IncompatibleCode(" ".join(found))
         self._accepted = self.code.accepted_schema = state.schema
         self._share_schema()
@@ -141,7 +148,7 @@ class Deployment:
                 if (now is None) != (own is None):
                     return name
                 continue
-            started = now.upgrades[len(before.upgrades) :] if before else []
+            started = [*filter(str.isidentifier, now.upgrades[len(before.upgrades) :])] if before else []
             if not own.has_fields_of(now.newest) or started not in ([], migrations.upgrade_of(own)):
                 return name
         return ""

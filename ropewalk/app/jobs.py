@@ -11,6 +11,7 @@ Checked by: tests/app/test_jobs.py
 
 import asyncio
 import inspect
+import logging
 import math
 import os
 import re
@@ -26,10 +27,12 @@ import msgspec
 from msgspec.structs import replace
 
 from ropewalk.app import messages
+from ropewalk.app.calls.contracts import OUTDATED_CALLER
 from ropewalk.app.calls.functions import Backend, Command, EnqueuableFunction, Function, Options, key_text
 from ropewalk.app.calls.rerouting import active_partitions
-from ropewalk.app.calls.stored_results import current_result
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import JOB, TIMER
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.rows.ignored import warn_once
@@ -40,6 +43,7 @@ from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, JOB_DATA_BYTES_MAX, JOB_ID_CHARS_MAX, TRIES_MAX
 from ropewalk.coordination.jobs.messages import (
     CancelJobs,
+    Declined,
     Enqueue,
     GetJob,
     Issued,
@@ -47,6 +51,7 @@ from ropewalk.coordination.jobs.messages import (
     JobView,
     QueueSettings,
     Reply,
+    Stamped,
     UnstorableResult,
 )
 from ropewalk.core.callers import Caller, Permission
@@ -54,11 +59,13 @@ from ropewalk.core.codec import checksum
 from ropewalk.core.json_layouts import ROOT
 from ropewalk.core.machine import Message
 from ropewalk.core.refusals import Refused
-from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, sentence
+from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, described, sentence
 from ropewalk.host.system import now_ns
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.operations import IN_HANDLER
 from ropewalk.runtime.partition_count import is_app
+
+LOG = logging.getLogger("ropewalk")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -86,9 +93,11 @@ class ResultCall(Call, frozen=True, gc=False):
 
 
 class AnswerCall(Call, frozen=True, gc=False):
-    """An answer to a workflow's wait. Its arguments are a `workflows.AnswerRun`. HTTP doesn't carry `types`."""
+    """An answer to a workflow's wait. Its arguments are a `workflows.AnswerRun`. Plain JSON has no `stamp`."""
 
-    types: bytes | None = None
+    stamp: bytes = b""
+    for_server: str = ""
+    """The stamp as a connected app sends it."""
 
 
 class AwaitResult(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -189,7 +198,7 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
         """Make one attempt of a call, and return the encoded reply."""
 
     @abstractmethod
-    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
+    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> Stamped | None:
         """Return the arguments of one of this function's runs as JSON, or None if it is unknown."""
 
     def _warn_if_key_is_an_id(self) -> None:
@@ -213,7 +222,7 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
             return b""
         id_ = self.id_for(replace(options, caller=Caller(options.caller.name)))
         stored = await self.stored_arguments(node, id_, deadline_s=deadline_s)
-        if stored is None or not self.arguments.is_retry_of(stored, json):
+        if stored is None or not self.arguments.is_retry_of(stored.value, json, stored.stamp):
             return b""
         has_newer = await self.stored_arguments(node, self.id_for(options), deadline_s=deadline_s) is not None
         return b"" if has_newer else messages.RESULT + to_json(id_)
@@ -226,18 +235,25 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
         """Return the reply to a call about a run that is unknown, or another function's."""
         return messages.refusal(Refuse("not_found", f"No run of {self.name} with this id is remembered.", 404))
 
-    def _result_reply(self, stored: bytes, ended_ns: int) -> bytes:
-        if (json := current_result(self.results, stored, ended_ns)) is None:
+    def _result_reply(self, stored: bytes, stamp: bytes, ended_ns: int) -> bytes:
+        try:
+            json = self.results.current(stored, stamp, ended_ns)
+        except Exception as error:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
+            LOG.warning("A stored result of %s can't be converted: %s", self.name, described(error))
             return messages.RESULT_OUTDATED
         return messages.RESULT + to_json(RunOutcome(JobState.DONE, msgspec.Raw(json), ""))
 
-    def is_owned_by(self, caller: Caller, arguments: bytes) -> bool:
+    def is_owned_by(self, caller: Caller, stored: Stamped | None) -> bool:
         """Return True if a run's stored arguments name a limited caller as their owner."""
         from ropewalk.http.problems import Problem
 
+        if stored is None:
+            return False
         try:
-            self.check_caller(caller, Call(self.name, arguments))
-        except (Problem, Refuse):
+            self.check_caller(
+                caller, Call(self.name, self.arguments.converted(stored.value, stored.stamp, TIMER).json)
+            )
+        except (Problem, Refuse, Unconvertible):
             return False
         return True
 
@@ -247,10 +263,20 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
             mistake = f"A {self.noun} doesn't see its caller, so `owner` must name a parameter."
             raise AppUsageError(mistake, where=self.line)
 
-    def arguments_of_run(self, json: bytes) -> Mapping[str, Any]:
-        """Return a stored job's arguments. A misfit fails the attempt, so that the job stays for other code."""
+    def arguments_of_run(self, json: bytes, stamp: bytes) -> tuple[Mapping[str, Any], bool]:
+        """Return a stored job's arguments, and whether they were migrated. Raises Declined for newer code's.
+
+        Another misfit fails the attempt, so that the job stays for other code.
+        """
         try:
-            return self.arguments.decode_stored(json)
+            if stamp == self.code.derived[self.arguments.declared.encode]:
+                return self.arguments.decode(json), False
+            converted = self.arguments.converted(json, stamp, JOB)
+            return self.arguments.decode(converted.json), converted.is_migrated
+        except Unconvertible as error:
+            raise (
+                Declined(str(error)) if error.is_newer else ValueError(f"The stored arguments no longer fit. {error}")
+            ) from None
         except Refuse as refusal:
             raise ValueError(f"The stored arguments no longer fit. {refusal.detail}") from None
 
@@ -323,6 +349,7 @@ class Job(QueuedFunction[P, R]):
         id_ = f"{self.name}:{seed.hex()}" if seed else ""
         now_ns = 0 if self._options.after is None else transaction.now_ns()
         command = self.enqueue_command(call, self._options, now_ns=now_ns, id_=id_)
+        transaction.inherited_bytes += len(command.stamp)
         if self._options.key is None:
             # No other job has this id, so any nonce will do.
             transaction.sent.append(_message(self.app_name, replace(command, issued=Issued(), nonce=1)))
@@ -346,17 +373,12 @@ class Job(QueuedFunction[P, R]):
 
     def enqueue_command(self, call: Call, options: Options, *, now_ns: int, id_: str = "") -> Enqueue:
         """Return the queue's command for a call. Raises Refuse if the arguments are too large."""
-        # Arguments that fit only without a stamp do without one.
-        arguments = (
-            stamped
-            if len(stamped := self.arguments.stamped(call.arguments)) <= JOB_DATA_BYTES_MAX
-            else call.arguments
-        )
+        arguments, stamp = call.arguments, self.arguments.stamp_of(call.arguments)
+        if self.arguments.has_code:
+            arguments = self.arguments.with_stored_rows(arguments, JOB_DATA_BYTES_MAX)
         if (size := len(arguments)) > JOB_DATA_BYTES_MAX:
             detail = f"The arguments of {self.name} have {size} bytes, over the limit of {JOB_DATA_BYTES_MAX}."
             raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
-        if self.arguments.types.json or self.code.renames:
-            arguments = self.arguments.with_types(arguments, JOB_DATA_BYTES_MAX - 1)
         if options.key is not None and size < JOB_DATA_BYTES_MAX:
             arguments = self.arguments.with_given_nulls(arguments)
         due_ns = 0
@@ -370,7 +392,7 @@ class Job(QueuedFunction[P, R]):
             layout = ()
         return Enqueue(
             id_ or self.id_for(options), self.name, arguments, self._lane_of(call), priority,
-            min(max(0, due_ns), 2**63 - 1), self.settings, layout=tuple(layout),
+            min(max(0, due_ns), 2**63 - 1), self.settings, layout=tuple(layout), stamp=stamp,
         )  # fmt: skip
 
     def _lane_of(self, call: Call) -> str:
@@ -392,7 +414,12 @@ class Job(QueuedFunction[P, R]):
                     return ON_ITS_WAY
                 wait_s = max(0.0, ends_s - asyncio.get_running_loop().time())
                 view = await client.await_end(node, asked.id, wait_s=wait_s, queue=self.name)
-            if view and (caller := options.caller) and caller.only and not self.is_owned_by(caller, view.arguments):
+            if (
+                view
+                and (caller := options.caller)
+                and caller.only
+                and not self.is_owned_by(caller, Stamped(view.arguments, view.stamp))
+            ):
                 return self.unknown_reply()
             return self.outcome_reply(view)
         command = self.enqueue_command(call, options, now_ns=now_ns())
@@ -424,16 +451,16 @@ class Job(QueuedFunction[P, R]):
         if isinstance(reply, Refused) and reply.reason == "id_used":
             # The queue lacks the code that tells how an earlier release spelled these arguments.
             stored = await self.stored_arguments(node, command.id, deadline_s=deadline_s)
-            if stored is not None and self.arguments.is_retry_of(stored, command.arguments):
+            if stored is not None and self.arguments.is_retry_of(stored.value, command.arguments, stored.stamp):
                 return messages.RESULT + to_json(command.id)
         return start_reply(command, reply)
 
-    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
+    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> Stamped | None:
         """Return the arguments of one of this job's runs as JSON, or None if it is unknown."""
         from ropewalk.coordination.jobs import client
 
         view: JobView | None = await client.read(node, GetJob(id_, self.name), JobView | None, deadline_s=deadline_s)
-        return None if view is None or view.queue != self.name else view.arguments
+        return None if view is None or view.queue != self.name else Stamped(view.arguments, view.stamp)
 
     def outcome_reply(self, view: JobView | None) -> bytes:
         """Encode a job's state as the reply to a `ResultCall`."""
@@ -442,7 +469,7 @@ class Job(QueuedFunction[P, R]):
         # As for a command, callers learn only the type of an unexpected exception.
         error = view.error.partition(": ")[2 if view.state is JobState.REJECTED else 0]
         if view.state is JobState.DONE:
-            return self._result_reply(view.result or b"null", view.ended_ns or 0)
+            return self._result_reply(view.result or b"null", view.result_stamp, view.ended_ns or 0)
         return messages.RESULT + to_json(RunOutcome(view.state, msgspec.Raw(view.result or b"null"), error))
 
     def failure(self, id_: str, error: str) -> Failed:
@@ -565,6 +592,22 @@ def scheduled_job(function: Job[Any, Any] | Command[Any, Any], id_: str, due: da
     if isinstance(function, Job):
         return function.enqueue_command(call, Options(), now_ns=0, id_=id_)
     return Enqueue(id_, function.name, call.arguments, settings=QueueSettings(function.name))
+
+
+def step_result(function: Function[Any, Any], reply: bytes) -> Stamped:
+    """Return the result of a command or query that is a step. Only its own refusal is raised as Refuse."""
+    if reply == messages.KEY_REUSED:
+        raise RuntimeError(f"An earlier attempt has called {function.name} with other arguments.")
+    if reply == messages.RESULT_OUTDATED:
+        raise RuntimeError(
+            f"An earlier attempt of {function.name} has taken effect, but its result can't be migrated."
+        )
+    try:
+        return function.results.of_reply(messages.value_in(reply))
+    except Refuse as refusal:
+        if refusal.code == OUTDATED_CALLER:
+            raise Declined(refusal.detail) from None
+        raise
 
 
 def start_reply(command: Enqueue, reply: Reply) -> bytes:

@@ -6,7 +6,7 @@ why the call may be sent again.
 Checked by: tests/app/test_calls.py
 """
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -33,11 +33,26 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     arguments: bytes
     partition_key: str = ""
 
+    if TYPE_CHECKING:
+
+        @property
+        def stamp(self) -> bytes:
+            """See `StampedCall`."""
+
+    else:
+        stamp = b""
+
 
 class SeededCall(Call, frozen=True, gc=False):
     """A command that a restore may repeat: see `transactions.seeds`. Release 0.4.0 reads it as a `Call`."""
 
     seed: bytes = b""
+
+
+class StampedCall(SeededCall, frozen=True, gc=False):
+    """An enqueued command with the stamp of its arguments, or a request with its caller's: see `calls.contracts`."""
+
+    stamp: bytes = b""
 
 
 class QueryCall(Call, frozen=True, gc=False):
@@ -51,6 +66,7 @@ class QueryCall(Call, frozen=True, gc=False):
     deadline_s: float = DEADLINE_DEFAULT_S
     is_live: bool = False
     time_ns: int = 0
+    stamp: bytes = b""
 
 
 class SplitStep(msgspec.Struct, frozen=True, array_like=True):
@@ -88,7 +104,7 @@ class Results(msgspec.Struct, frozen=True, array_like=True):
 
 
 CALLS: Final = msgspec.msgpack.Decoder(Call)
-SEEDED_CALLS: Final = msgspec.msgpack.Decoder(SeededCall)
+STAMPED_CALLS: Final = msgspec.msgpack.Decoder(StampedCall)
 QUERY_CALLS: Final = msgspec.msgpack.Decoder(QueryCall)
 
 
@@ -96,7 +112,9 @@ def encode_query(
     call: Call, caller: Caller | None, deadline_s: float = DEADLINE_DEFAULT_S, *, is_live: bool = False
 ) -> bytes:
     """Encode a query, with its caller as a command would see it."""
-    query = QueryCall(call.name, call.arguments, call.partition_key, caller and logged(caller), deadline_s, is_live)
+    query = QueryCall(
+        call.name, call.arguments, call.partition_key, caller and logged(caller), deadline_s, is_live, 0, call.stamp
+    )
     return msgspec.msgpack.encode(query)
 
 
@@ -124,13 +142,13 @@ def check_accepted(reply: bytes) -> None:
 def value_in(reply: bytes) -> bytes:
     """Return the JSON result in a reply. Raises Refuse or NotAccepted for the other kinds."""
     if reply.startswith(RESULT):
-        return reply[1:].rstrip(UPGRADE_MARK)
+        return reply[1:].rstrip(BLANKS)
     check_accepted(reply)
     raise Refuse(*msgspec.json.decode(reply[1:], type=tuple[str, str, int]))
 
 
-UPGRADE_MARK: Final = b"\t"
-"""Whitespace that may follow a reply: see `stored_results`."""
+BLANKS: Final = b"\t\n\r"
+"""Whitespace that may follow a reply: see `calls.contracts`."""
 
 KEY_REUSED: Final = refusal(
     Refuse("key_reused", "This idempotency key was used before with another command. Use a new one.", 422)
@@ -139,8 +157,8 @@ KEY_REUSED: Final = refusal(
 RESULT_OUTDATED: Final = refusal(
     Refuse(
         "result_outdated",
-        "This call has taken effect, so don't repeat it under a new key. Its stored result has rows from before a "
-        "migration, which can't be converted. Read the current rows with a query.",
+        "This call has taken effect, so don't repeat it under a new key. Its stored result is from before a "
+        "deploy, and can't be converted. Read the current rows with a query.",
         422,
     )
 )

@@ -104,6 +104,8 @@ class QueryRunner:
         def run() -> bytes:
             transaction = current("")
             try:
+                if call.stamp:
+                    return function.run_for(call.stamp, transaction, call.arguments)
                 return function.run(transaction, call.arguments)
             finally:
                 is_uncertain = transaction.expired_ns and self._may_be_renewed(transaction.expired_ns, moment)

@@ -3,13 +3,15 @@
 import json
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
+from weakref import WeakValueDictionary
 
 from ropewalk.app.calls.functions import Backend, Command, Function, Query
-from ropewalk.app.calls.renamed_fields import Renames
 from ropewalk.app.compatibility import Compatibility
+from ropewalk.app.evolution.chain import Chain, Migration
+from ropewalk.app.evolution.stamps import NEWER_RELEASES, Derived
 from ropewalk.app.frameworks.job_hooks import JobHooks
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id
 from ropewalk.app.refused_jobs import RefusedJobs
@@ -17,6 +19,7 @@ from ropewalk.app.rows.behaviors import behavior_of, source_of
 from ropewalk.app.rows.definitions import TableDefinition, fields_of
 from ropewalk.app.rows.fingerprints import parameter_types
 from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
 from ropewalk.runtime.extensions import ExtensionKey
@@ -33,13 +36,26 @@ JOB_BACKEND: Final[ContextVar[tuple["Registry", Backend | None] | None]] = Conte
 A workflow's function has no backend, since each replay would repeat its calls.
 """
 
+_DEFINED: Final[WeakValueDictionary[str, "Registry"]] = WeakValueDictionary()
+"""The apps that this process has defined, as by importing another app's classes."""
+
 _RUN_NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}")
 
 
 class Registry:
     """An app's definitions by name. `dropped` names the tables and functions whose stored data may be deleted."""
 
-    def __init__(self, dropped: Collection[str] = (), version_number: int = 1, compat: str | None = None) -> None:
+    def __init__(
+        self,
+        dropped: Collection[str] = (),
+        version_number: int = 1,
+        compat: str | None = None,
+        *,
+        name: str = "",
+        migrations: Sequence[Migration] = (),
+    ) -> None:
+        self.name, self.chain, self.derived = name, Chain(migrations), Derived()
+        _DEFINED[name] = self
         self._version_number = version_number
         self._versions: dict[int, SchemaVersion] = {}
         self._source_checksums: dict[tuple[str, int], str] = {}
@@ -56,8 +72,7 @@ class Registry:
         self.sources: dict[str, EventSource] = {}
         self.handlers: dict[tuple[str, str], Command[Any, Any]] = {}
         """The commands that handle events, by source and kind."""
-        self.colocated: dict[str, Registry] = {}
-        """The apps that this one was last started with, including itself."""
+        self._colocated: dict[str, Registry] = {}
         self.dropped = frozenset(dropped)
         self._signatures: dict[str, str] = {}
         self._parameter_types: dict[str, ParameterTypes] = {}
@@ -65,12 +80,59 @@ class Registry:
         """The last stored schema that a replica in this process found to fit this code."""
         self.stored_schemas: dict[str, Schema] = {}
         """The current schema of each replica in this process, by its log."""
-        self.renames: dict[str, dict[str, Renames]] = {}
-        """The renamed fields that stored calls may have, by log and function. Only logs with some are listed."""
+        self.has_peers = False
+        """True if a leader in another process may run this node's calls, and reads their stamps."""
         self.private_names: set[str] = set()
         """The fields that the console masks. Replicas add those that only a later release declares."""
         self.contention = defaultdict[int, Counter[tuple[str, str, str]]](Counter)
         """This process's `Contention` by partition. It outlives replicas."""
+
+    @property
+    def colocated(self) -> dict[str, "Registry"]:
+        """The apps that this one was last started with, including itself."""
+        return self._colocated
+
+    @colocated.setter
+    def colocated(self, apps: dict[str, "Registry"]) -> None:
+        self._colocated = apps
+        self.forget_derived()
+
+    def forget_derived(self) -> None:
+        """Forget what depends on this app's stored schema, also in the apps that use its classes."""
+        for each in self, *self._colocated.values():
+            each.derived.clear()
+
+    @property
+    def other_apps(self) -> dict[str, "Registry"]:
+        """The apps that run with this one, or in a worker or a client those that it has imported."""
+        return {name: each for name, each in (self._colocated or _DEFINED).items() if name != self.name}
+
+    def app_named(self, name: str) -> "Registry | None":
+        """Return the code of an app that runs with this one, or that this process has imported."""
+        return self if name == self.name else self._colocated.get(name) or _DEFINED.get(name)
+
+    def has_function(self, name: str) -> bool:
+        """Return True if the app has a command, query, job or workflow of this name."""
+        return name in self.functions
+
+    @property
+    def release(self) -> bytes:
+        """The id of this code in its stamps: a checksum of its tables, migrations, functions and their types."""
+        release: bytes = self.derived[self._release]
+        return release
+
+    def _release(self) -> bytes:
+        functions = [each for _, each in sorted(self.functions.items())]
+        types = [part.declared.digest for each in functions for part in (each.arguments, each.results)]
+        return checksum(self.source_checksum.encode(), *types)[:RELEASE_BYTES]
+
+    def is_newer(self, release: bytes, schema: Schema | None) -> bool:
+        """Return True if a release was first deployed after this code."""
+        if release in NEWER_RELEASES.get():
+            return True
+        # In a rolling deploy, it may have led only another partition so far.
+        own, orders = self.release, [each.releases for each in (schema, *self.stored_schemas.values()) if each]
+        return any(own in each and release in each[each.index(own) + 1 :] for each in orders)
 
     @property
     def queued(self) -> dict[str, QueuedFunction[Any, Any]]:
@@ -147,7 +209,16 @@ class Registry:
             rules = behavior_of([each.function for each in self.functions.values()], with_mutable=False).checksum
             # With a new declaration, code is not an earlier version, even if it has the indexes of one.
             compat = filter(None, [self.compat.declared])
-            id_ = _checksum([structure, changes, sorted(self.dropped), self._version_number, *compat])
+            id_ = _checksum(
+                [
+                    structure,
+                    changes,
+                    sorted(self.dropped),
+                    self._version_number,
+                    *filter(None, [self.chain.number]),
+                    *compat,
+                ]
+            )
             self._versions[size] = SchemaVersion(id_, _checksum(structure), self._version_number, [rules])
         return self._versions[size]
 
@@ -186,7 +257,12 @@ def _types_of(function: Function[Any, Any]) -> ParameterTypes:
 def _signature(command: Command[Any, Any]) -> str:
     parameters = command.signature.parameters.items()
     described = [(name, each.default is each.empty, command.codecs[name].json_schema) for name, each in parameters]
-    return _checksum(described + command.arguments.rows.directives)
+    return _checksum(described + _directives(command))
+
+
+def _directives(function: Function[Any, Any]) -> list[Any]:
+    tables = function.arguments.declared.tables.items()
+    return [(name, each.renamed, each.upgrade_name) for name, each in tables if each.renamed or each.upgrade]
 
 
 def _checksum(described: object) -> str:
@@ -199,7 +275,7 @@ def _parameters(function: QueuedFunction[Any, Any]) -> str:
     for name, parameter in function.signature.parameters.items():
         fields |= fields_of(function.codecs[name], name)
         fields[name] = fields.get(name, "") + " required" * (parameter.default is parameter.empty)
-    if directives := function.arguments.rows.directives:
+    if directives := _directives(function):
         fields["$migrations"] = f"{_checksum(directives)} required"
     return json.dumps(fields, sort_keys=True)
 

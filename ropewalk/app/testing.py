@@ -27,6 +27,7 @@ from ropewalk.app.calls.functions import Backend, Command, Function, Options
 from ropewalk.app.calls.watchers import Subscriptions, Updates, Watcher
 from ropewalk.app.embedded import no_node, request_id_for
 from ropewalk.app.errors import AppUsageError
+from ropewalk.app.evolution.stamps import undeclared
 from ropewalk.app.following.messages import (
     LINK_STEP,
     FillTable,
@@ -161,12 +162,15 @@ class AppTest:
         """Handle an event as if `source`, an app, a service or its name, had published it."""
         name = str(getattr(source, "name", source))
         with self._lock:
-            if not self._offer(name, PublishedEvent(kind, subject, data)):
+            code = self._code.app_named(name)
+            if not self._offer(
+                name, PublishedEvent(kind, subject, data), undeclared(code).stamp_of(data) if code else b""
+            ):
                 raise AppUsageError(f"No app in this test subscribes to {kind!r} of {name}.")
             self._run_until(self._now_ns)
         self._run_jobs()
 
-    def _offer(self, source: str, event: PublishedEvent) -> bool:
+    def _offer(self, source: str, event: PublishedEvent, stamp: bytes) -> bool:
         """Queue an event for its subscribers. Return False if it has none."""
         subscribers = [each for each in self._group.tests if (source, event.kind) in each._code.handlers]
         for test in subscribers:
@@ -176,7 +180,7 @@ class AppTest:
             self._group.events += 1
             received = ReceivedEvent(source, self._group.events, self._now_ns, event.kind, event.subject, event.data)
             handler = test._code.handlers[source, event.kind]
-            test._received.append(Envelope(message_for(handler, received, {}, self._group.codes.get(source))))
+            test._received.append(Envelope(message_for(handler, received, {}, stamp)))
         return bool(subscribers)
 
     @property
@@ -410,8 +414,8 @@ class AppTest:
         if isinstance(function, Job):
             command = function.enqueue_command(call, options, now_ns=self._now_ns)
             reply = start_reply(command, worker.submit(command))
-            stored = b"" if reply.startswith(messages.RESULT) else worker.arguments_of(function, command.id)
-            if stored and function.arguments.is_retry_of(stored, command.arguments):
+            stored = None if reply.startswith(messages.RESULT) else worker.arguments_of(function, command.id)
+            if stored and function.arguments.is_retry_of(stored.value, command.arguments, stored.stamp):
                 reply = messages.RESULT + msgspec.json.encode(command.id)
         else:
             reply = worker.call_workflow(cast("Workflow[Any, Any]", function), call, options)
@@ -588,7 +592,7 @@ class AppTest:
             [self._reply] = replies
         for event in partition.outcome.events if partition.outcome else ():
             self.events.append(PublishedEvent(event.kind, event.subject, msgspec.msgpack.decode(event.data)))
-            self._offer(self._name, self.events[-1])
+            self._offer(self._name, self.events[-1], event.stamp)
         self._errors += partition.errors.values()
         self._unchecked.add(number)
 

@@ -23,12 +23,13 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from ropewalk.app import messages
+from ropewalk.app.calls.contracts import listed_in
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.calls.member_order import with_order
-from ropewalk.app.calls.step_results import is_stamped, upgraded
-from ropewalk.app.calls.type_stamps import split_result, stamp_of_answer, stamp_of_plain_answer
 from ropewalk.app.embedded import request_id_for
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
+from ropewalk.app.evolution.shapes import ANY, actual_type
+from ropewalk.app.evolution.stamps import plain_stamp, undeclared
 from ropewalk.app.jobs import (
     ON_ITS_WAY,
     AnswerCall,
@@ -45,10 +46,9 @@ from ropewalk.app.rows.forms import MappingForm, same
 from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import issued_by, send_in_order
-from ropewalk.app.transactions.row_copies import UPGRADES
 from ropewalk.app.transactions.seeds import next_seed, time_of
 from ropewalk.app.transactions.transaction import Transaction
-from ropewalk.coordination.jobs.messages import Issued, JobState
+from ropewalk.coordination.jobs.messages import Issued, JobState, Stamped
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUN_ID_CHARS_MAX, STEP_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -126,6 +126,7 @@ class Workflow(QueuedFunction[P, R]):
         command = StartWithOptions(
             **asdict(self.command_of(call, self._options)) | {"nonce": int.from_bytes(seed[:7])}
         )
+        transaction.inherited_bytes += len(command.stamp or b"")
         if self._options.key is None:
             command = replace(command, id=f"{self.name}:{seed.hex()}" if seed else command.id, issued=Issued())
             transaction.sent.append(_message(self.app_name, command))
@@ -175,7 +176,11 @@ class Workflow(QueuedFunction[P, R]):
             raise self._invalid(f"The answer is invalid: {reason_of(error)}.") from error
         if not is_json_data(value):
             TYPED_ANSWERS.append((id_, name))
-        return AnswerCall(self.name, to_json(answer), types=stamp_of_answer(value, self.code))
+        if actual_type(value) == ANY:
+            return AnswerCall(self.name, to_json(answer))
+        return AnswerCall(
+            self.name, to_json(answer), "", undeclared(self.code).stamp_of(value), self.contracts.for_answer(value)
+        )
 
     def command_of(self, call: Call, options: Options) -> Start | Answer:
         """Return the journal's command for a start or an answer. Raises Refuse if it can't be stored."""
@@ -183,16 +188,17 @@ class Workflow(QueuedFunction[P, R]):
             given = msgspec.json.decode(call.arguments, type=AnswerRun)
             who = getattr(options.caller, "name", "")
             value = self._storable(given.value)
-            types = stamp_of_plain_answer(value, self.code) if call.types is None else call.types
-            return Answer(given.id, given.name, value, who, types=types or msgspec.UNSET)
-        id_ = self.id_for(options)
+            return Answer(given.id, given.name, value, who, stamp=call.stamp or plain_stamp(self.code, value))
+        id_, stamp = self.id_for(options), self.arguments.stamp_of(call.arguments)
         if (options.after, options.at, options.job_priority) == (None, None, None):
-            return Start(id_, self.name, self.input_of(call))
+            return Start(id_, self.name, self.input_of(call), stamp=stamp)
         after_ns, at_ns = (
             0 if each is None else min(max(0, nanoseconds(each)), TIME_MAX_NS)
             for each in (options.after, None if options.at is None else options.at - EPOCH)
         )
-        return StartWithOptions(id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0)
+        return StartWithOptions(
+            id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0, stamp=stamp
+        )
 
     def id_for(self, options: Options) -> str:
         """Return the id of the run that a start with these options makes."""
@@ -201,18 +207,17 @@ class Workflow(QueuedFunction[P, R]):
 
     def input_of(self, call: Call) -> object:
         """Return a call's arguments as a run's input. Raises Refuse if they can't be stored."""
-        json = self.arguments.with_exact_decimals(self.arguments.stamped(call.arguments))
-        layout = self.arguments.layout
-        if self.arguments.types.json or self.code.renames:
-            # Arguments that fit only without their types do without them.
-            with suppress(Refuse):
-                return self._storable(with_order(msgspec.json.decode(self.arguments.with_types(json)), layout))
-        return self._storable(with_order(msgspec.json.decode(json), layout))
+        json = self.arguments.with_exact_decimals(self.arguments.with_stored_rows(call.arguments, DATA_BYTES_MAX))
+        return self._storable(with_order(msgspec.json.decode(json), self.arguments.layout))
 
     def is_started_by(self, view: View | None, command: Start) -> bool:
         """Return True if a run has the input of this start, in another spelling."""
-        is_own = view is not None and self.has_run(view.summary)
-        return is_own and self.arguments.is_retry_of(to_json(cast(View, view).input), to_json(command.input))
+        stored = self.input_in(view)
+        return stored is not None and self.arguments.is_retry_of(stored.value, to_json(command.input), stored.stamp)
+
+    def input_in(self, view: View | None) -> Stamped | None:
+        """Return a run's input as JSON, or None unless it is one of this workflow's."""
+        return Stamped(to_json(view.input), view.stamp or b"") if view and self.has_run(view.summary) else None
 
     def _storable(self, data: object) -> object:
         try:
@@ -245,7 +250,7 @@ class Workflow(QueuedFunction[P, R]):
                 return self.summary_reply(None)
             if options.caller is not None and options.caller.only:
                 view = await ask_as(journal, GetRun(asked.id), View | None)
-                if view is None or not self.is_owned_by(options.caller, to_json(view.input)):
+                if not self.is_owned_by(options.caller, self.input_in(view)):
                     return self.unknown_reply()
             if isinstance(call, ResultCall):
                 if summary.state not in _STATES and (left_s := ends_s - now_s()) > 0:
@@ -273,14 +278,14 @@ class Workflow(QueuedFunction[P, R]):
             reply = None if self.is_started_by(view, command) else reply
         return command_reply(command, reply)
 
-    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> bytes | None:
+    async def stored_arguments(self, node: ServiceHandle, id_: str, *, deadline_s: float) -> Stamped | None:
         """Return the input of one of this workflow's runs as JSON, or None if it is unknown."""
         from ropewalk.coordination.workflows.client import SUFFIX
         from ropewalk.http.companions import ask_as, companion_of
 
         journal = companion_of(node, SUFFIX, made_by="with_workflows")
         view = await ask_as(journal, GetRun(id_), View | None, deadline_s=deadline_s)
-        return to_json(view.input) if view is not None and self.has_run(view.summary) else None
+        return self.input_in(view)
 
     def has_run(self, summary: Summary | None) -> bool:
         """Return True if this is the summary of one of this workflow's runs."""
@@ -294,11 +299,11 @@ class Workflow(QueuedFunction[P, R]):
         return True
 
     def result_query(self, summary: Summary | None) -> GetJournal | None:
-        """Return the query for a run's exact result, if the one in its summary has sorted keys or stamps."""
-        if summary is None or summary.state is not State.COMPLETED or not isinstance(summary.result, dict | list):
+        """Return the query for a run's exact result and its stamp, unless the one in its summary will do."""
+        if summary is None or summary.state is not State.COMPLETED or summary.result is None:
             return None
-        may_be_outdated = self.results.has_rows and self.results._rows.has_migrations()
-        is_inexact = self.returns_dicts or may_be_outdated or UPGRADES.encode() in to_json(summary.result)
+        listed = listed_in(schema.contracts).get(self.name, []) if (schema := self.code.accepted_schema) else []
+        is_inexact = self.returns_dicts or self.results.declared.shapes or len(listed) != 1
         return GetJournal(summary.id) if is_inexact else None
 
     def summary_reply(self, summary: Summary | None, page: JournalPage | None = None) -> bytes:
@@ -313,10 +318,9 @@ class Workflow(QueuedFunction[P, R]):
         elif state is JobState.FAILED:
             error = summary.state
         elif page is not None and page.entries[0].what is What.COMPLETED:
-            stored = as_json(page.entries[0].value)
-            if not is_stamped(json := split_result(stored)[0]):
-                return self._result_reply(stored, summary.changed_ns)
-            result = msgspec.Raw(self.results.encode(self.results.decode_whole(upgraded(self.results, json)[0])))
+            return self._result_reply(
+                as_json(page.entries[0].value), page.entries[0].stamp or b"", summary.changed_ns
+            )
         return messages.RESULT + to_json(RunOutcome(state, msgspec.Raw(to_json(result)), error))
 
     def failure(self, id_: str, error: str) -> Failed:

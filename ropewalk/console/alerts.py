@@ -184,7 +184,7 @@ def _warnings(facts: Facts) -> Iterator[Need]:
         if kind in _DETAILED and any(need for find in _DETAILED[kind] for need in find(facts)):
             continue
         means = f"{advice} Reported by {listed(reporting)}{age}.".lstrip()
-        where = link("jobs" if kind in ("jobs", "failed_jobs", "paused", "workflow") else "nodes")
+        where = link("jobs" if kind in ("jobs", "failed_jobs", "declined_jobs", "paused", "workflow") else "nodes")
         yield Need(problem.rstrip("."), means, where, is_urgent=kind not in ("paused", "failed_jobs"))
 
 

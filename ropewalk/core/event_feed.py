@@ -223,7 +223,7 @@ class Feed:
         # The sum of `Event.size`, in a third of the time.
         events = [numbered.event for numbered in kept]
         texts = "".join([each.kind for each in events] + [each.subject for each in events])
-        self._bytes = len(texts.encode()) + sum([len(each.data) for each in events])
+        self._bytes = len(texts.encode()) + sum([len(each.data) + len(each.stamp) for each in events])
         if self.older is not None:
             self.older.load(older)
         if self.older is not None and not self.older.follows_readers:

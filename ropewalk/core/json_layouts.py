@@ -139,7 +139,7 @@ def _arguments(json: bytes) -> dict[str, Any]:
 
 
 def without_type_stamp(data: object, depth: int = 1) -> object:
-    """Return stored arguments for display, without `app.calls.type_stamps`. A step or schedule nests them once."""
+    """Return stored arguments for display, without the types of release 0.5.0. A step or schedule nests them once."""
     if not isinstance(data, dict):
         return data
     shown = {name: without_type_stamp(each, depth - 1) if depth else each for name, each in data.items()}

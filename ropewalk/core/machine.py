@@ -129,6 +129,8 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: str
     subject: str
     data: bytes = b""
+    stamp: bytes = b""
+    """How an app has written the data."""
 
     @property
     def size(self) -> int:
@@ -136,7 +138,7 @@ class Event(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
         It includes the subject, which may be longer than the data.
         """
-        return len(self.kind.encode()) + len(self.subject.encode()) + len(self.data)
+        return len(self.kind.encode()) + len(self.subject.encode()) + len(self.data) + len(self.stamp)
 
 
 class Step(IntEnum):

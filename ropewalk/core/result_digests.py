@@ -136,7 +136,7 @@ def _digest(outcome: Outcome) -> bytes:
 
 
 def _digest_of(events: Sequence[Event]) -> bytes:
-    return checksum(encode_value(events))[:_HALF_BYTES]
+    return checksum(encode_value([(each.kind, each.subject, each.data) for each in events]))[:_HALF_BYTES]
 
 
 def _replies(result: Result) -> bytes:

@@ -203,9 +203,9 @@ class Subscription:
         """The number of the subscriber's partitions that receive events."""
         return len(self.own.partitions)
 
-    def route(self, event: ReceivedEvent, trace: Mapping[str, str]) -> tuple[int, bytes] | None:
+    def route(self, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> tuple[int, bytes] | None:
         """Return an event's receiver and its message, or None to skip the event."""
-        del trace
+        del trace, stamp
         return _receiver_of(event, self.own), encode_message(event)
 
     async def processed(self) -> None:
@@ -574,7 +574,9 @@ class _Followed:
         return next((page for page in self._pages if page.after <= after < page.through), None)
 
     async def _read(self, after: int, *, wait_s: float) -> _Page:
-        found = await self._client.ask(event_routes.EVENTS, GetEvents(self._partition, after, wait_s=wait_s))
+        found = await self._client.ask(
+            event_routes.EVENTS, GetEvents(self._partition, after, wait_s=wait_s, stamps=True)
+        )
         anchor = 0
         if found.events:
             # After the read: the source may have been replaced since the last one, without any error here.
@@ -585,7 +587,7 @@ class _Followed:
         size = 0
         for event in found.events:
             heard = ReceivedEvent(self._log, event.number, event.time_ns, event.kind, event.subject, event.data)
-            if (routed := self._subscription.route(heard, event.trace or {})) is None:
+            if (routed := self._subscription.route(heard, event.trace or {}, event.stamp or b"")) is None:
                 size += len(encode_message(heard))
                 continue
             letters.setdefault(routed[0], []).append((event.number, letter := Envelope(routed[1])))

@@ -46,12 +46,13 @@ from ropewalk.runtime.arguments import as_logged_caller
 from ropewalk.runtime.dispatch import Dispatch, Outcomes, Rerouting
 from ropewalk.runtime.guard import Guard
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
-from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, PRIORITY, TOKEN
+from ropewalk.runtime.operations import DEADLINE, IDEMPOTENCY_KEY, JSON, PRIORITY, STAMP, TOKEN
 
 UNUSUAL_HEADERS: Final = BROWSER_HEADERS | {b"transfer-encoding", b"expect", b"traceparent", b"if-match"}
 """A request with one of these headers is left to the application."""
 
 _KEY, _DEADLINE, _PRIORITY, _TOKEN = (name.lower().encode() for name in (IDEMPOTENCY_KEY, DEADLINE, PRIORITY, TOKEN))
+_STAMP: Final = STAMP.lower().encode()
 _TERM_HEADERS: Final = (b"host", b"authorization", WHO.lower().encode(), _DEADLINE, _PRIORITY)
 """The headers that decide a request's caller, deadline and priority."""
 
@@ -96,6 +97,8 @@ class CommandHandler(msgspec.Struct, frozen=True):
     json_prefix: bytes | None = None
     rerouting: Callable[[ServiceHandle], Rerouting] | None = None
     vets: bool = False
+    parse_stamped: Callable[[bytes, str], Any] | None = None
+    """Replaces `parse` for a request that has the header `STAMP`."""
 
     def __call__(self, node: Any, request: HttpRequest) -> Awaitable[Response]:
         """Handle a request that came through the application."""
@@ -211,7 +214,10 @@ class DirectCommands:
                     shared = known[route, stated] = batch, route.node.partitions, handler.router(route.node)
                 batch, partitions, home_of = shared
                 request_id = request_id_for(headers[_KEY], batch.terms.caller) if _KEY in headers else NO_ID
-                command = handler.parse(each.body or handler.empty_body)
+                if _STAMP in headers and handler.parse_stamped is not None:
+                    command = handler.parse_stamped(each.body or handler.empty_body, headers[_STAMP].decode())
+                else:
+                    command = handler.parse(each.body or handler.empty_body)
                 partition, encoded = partitions[0 if home_of is None else home_of(command)], handler.encode(command)
             except BaseException:  # noqa: BLE001 - the application finds the same fault, and reports it
                 each.responder.decline(each)
@@ -298,7 +304,7 @@ class _Batch(msgspec.Struct):
                     continue
                 handler, reply = each.route.handler, outcome.replies[0]
                 if reply and reply[:1] == handler.json_prefix:
-                    result = reply[1:]
+                    result = reply[1:].rstrip()
                 else:
                     result = handler.result(reply, self.requests[number].id)
                 if outcome.position != position:

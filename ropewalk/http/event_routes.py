@@ -54,6 +54,7 @@ class GetEvents(msgspec.Struct, frozen=True):
     after: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     limit: Annotated[int, msgspec.Meta(ge=0, le=EVENTS_READ_MAX)] = EVENTS_READ_MAX
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=DEADLINE_MAX_S)] = 0.0
+    stamps: bool = False
 
 
 class CommitCursor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -102,6 +103,7 @@ class EventView(msgspec.Struct, frozen=True):
     subject: str
     data: object
     trace: Mapping[str, str] | msgspec.UnsetType = msgspec.UNSET
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class Events(msgspec.Struct, frozen=True):
@@ -150,7 +152,7 @@ async def _events(service: ServiceHandle, asked: GetEvents, _: CallOptions) -> E
         page = await partition.read_events(asked.after, limit=asked.limit, wait_s=asked.wait_s)
     except Rejected as error:
         raise Problem(HTTPStatus.GONE, GONE, str(error)) from error
-    return Events(_views_of(page), page.last, is_interleaved(page) or msgspec.UNSET)
+    return Events(_views_of(page, with_stamps=asked.stamps), page.last, is_interleaved(page) or msgspec.UNSET)
 
 
 async def _commit(service: ServiceHandle, asked: CommitCursor, options: CallOptions) -> CursorCommitted:
@@ -164,7 +166,7 @@ async def _commit(service: ServiceHandle, asked: CommitCursor, options: CallOpti
     return CursorCommitted(reader)
 
 
-def _views_of(page: FeedPage) -> list[EventView]:
+def _views_of(page: FeedPage, *, with_stamps: bool) -> list[EventView]:
     """Convert events to their JSON form, up to the response size limit but at least one."""
     views: list[EventView] = []
     size = 0
@@ -172,18 +174,27 @@ def _views_of(page: FeedPage) -> list[EventView]:
         size += numbered.event.size
         if views and size > EVENTS_READ_BYTES:
             break
-        views.append(_view_of(numbered, page.traces.get(numbered.number, UNTRACED)))
+        views.append(_view_of(numbered, page.traces.get(numbered.number, UNTRACED), with_stamp=with_stamps))
     return views
 
 
-def _view_of(numbered: NumberedEvent, context: bytes) -> EventView:
+def _view_of(numbered: NumberedEvent, context: bytes, *, with_stamp: bool) -> EventView:
     event = numbered.event
     data = msgspec.msgpack.decode(event.data) if event.data else None
     trace = told_headers(context) or msgspec.UNSET
-    return EventView(numbered.number, numbered.time_ns, event.kind, event.subject, data, trace)
+    return EventView(
+        numbered.number,
+        numbered.time_ns,
+        event.kind,
+        event.subject,
+        data,
+        trace,
+        (with_stamp and event.stamp) or msgspec.UNSET,
+    )
 
 
 _MEANINGS: Final = {
+    "stamps": "For subscribing apps: include the types with which an app has written each event.",
     "partition": "Number of the partition, from 0.",
     "after": "Number of the last event that the caller has processed.",
     "limit": "How many events to return at most.",

@@ -31,6 +31,7 @@ IDEMPOTENCY_KEY: Final = "Idempotency-Key"
 DEADLINE: Final = HEADER
 PRIORITY: Final = "Ropewalk-Priority"
 TOKEN: Final = "Ropewalk-Token"
+STAMP: Final = "Ropewalk-Stamp"
 
 
 IN_HANDLER: Final = "(handler)"

@@ -17,10 +17,12 @@ from pydantic import Field
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app.calls.functions import Options
-from ropewalk.app.calls.step_results import upgraded, with_stamp_request
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError
-from ropewalk.app.messages import Call, value_in
+from ropewalk.app.jobs import step_result
+from ropewalk.app.messages import Call
+from ropewalk.app.rows.fingerprints import field_order
+from ropewalk.app.rows.forms import contents
 from ropewalk.app.store.schema import decode_schema
 from ropewalk.cli.workflows import misfit
 from ropewalk.coordination.workflows.client import journal_page
@@ -57,7 +59,7 @@ def version(*fields, index=lambda _: None, unit=1, options=None, **changes):
         return await load.call(id)
 
     async def untyped(id):
-        return await load.call(id)
+        return vars(await load.call(id))
 
     @app.command(internal=True)
     def internal(id: int) -> row:
@@ -235,15 +237,6 @@ def test_a_migration_reaches_waiting_work(kind, is_upgrade):
         test.restart(cleaned.app)
 
 
-def test_a_stored_sample_of_a_step_s_result_is_upgraded_once():
-    results = version(("x", int), upgrade=times_100).load.results
-    before, after = (
-        b'{"id":1,"x":3,"$upgrades":{"Row":%b}} ' % each for each in (b"{}", b'{"applied":["times_100"]}')
-    )
-    assert upgraded(results, before)[0].replace(b" ", b"") == b'{"id":1,"x":300}'
-    assert upgraded(results, after) == (b'{"id":1,"x":3} ', False)
-
-
 def test_a_stored_sample_of_a_schema_is_read_whole():
     schema = decode_schema((Path(__file__).parent / "stored/schema.msgpack").read_bytes())
     table, types = schema.tables["Row"], schema.parameters["job:job"]
@@ -273,10 +266,9 @@ def test_a_step_s_result_is_upgraded_once_despite_an_old_reply_or_a_lagging_repl
     old_command, command = (each.app.command(name="take")(each.load.function) for each in (first, new))
 
     def step(function, key):
-        call = Call(function.name, with_stamp_request(function.results, b'{"id":1}'))
-        assert function.arguments.for_server(call.arguments) == b'{"id":1}'
-        json = value_in(function._backend().call_sync(function, call, Options(key)))
-        return function.results.decode_whole(upgraded(function.results, json)[0]).x
+        reply = function._backend().call_sync(function, Call(function.name, b'{"id":1}'), Options(key))
+        result = step_result(function, reply)
+        return function.results.read_recorded(result.value, result.stamp)[0].x
 
     with first.app.test() as test:
         first.do(lambda: first.table.add(first.row(1, 3)))
@@ -285,30 +277,6 @@ def test_a_step_s_result_is_upgraded_once_despite_an_old_reply_or_a_lagging_repl
         test.restart(new.app)
         command.code.stored_schemas.update(old_command.code.stored_schemas)
         assert [step(command, "retried"), step(command, "new"), step(new.load, None)] == [300] * 3
-
-
-@pytest.mark.parametrize("number", [1, 2])
-@pytest.mark.parametrize("kind", ["enqueue", "start", "result"])
-def test_rows_of_a_table_from_0_3_0_have_no_stamp_until_the_schema_version_rises(monkeypatch, number, kind):
-    old, reconcile = version(("x", int)), migrations._reconciled_table
-    first, new = (version(("x", int), options={"schema_version": number}, upgrade=each) for each in (None, times_100))
-    monkeypatch.setattr(
-        migrations,
-        "_reconciled_table",
-        lambda *args, **kwargs: msgspec.structs.replace(reconcile(*args, **kwargs), types={}),
-    )
-    with old.app.test() as test:
-        monkeypatch.undo()
-        test.restart(first.app)
-        first.do(lambda: first.table.add(first.row(1, 3)))
-        if kind == "enqueue":
-            first.do(lambda: first.job.using(after=timedelta(hours=1)).enqueue(first.table[1]))
-        else:
-            first.workflow.start_sync(first.row(1, 3) if kind == "start" else None, "query")
-        with pytest.raises(Rejected, match=r"can't reach.*schema_version=2") if number == 1 else nullcontext():
-            test.restart(new.app)
-        test.advance(hours=2)
-        assert (first.seen + new.seen)[-1].x == (3 if number == 1 else 300)
 
 
 def test_an_upgrade_is_refused_while_a_row_of_unknown_age_waits():
@@ -390,6 +358,17 @@ def test_old_code_is_refused_after_an_upgrade_whose_deploy_changed_nothing_else(
 DEPOSIT, WITHDRAWAL = (make_dataclass(name, [("amount", int)]) for name in ("Deposit", "Withdrawal"))
 
 
+def by_name(value):
+    """Return a value without the numbers of its enums and the order of its fields."""
+    if isinstance(value, Enum):
+        return value.name
+    if order := field_order(type(value)):
+        return {name: getattr(value, name) for name in order}
+    if isinstance(value, dict):
+        return {key: by_name(each) for key, each in value.items()}
+    return value if (inner := contents(value)) is None else (type(value).__name__, *map(by_name, inner))
+
+
 def taking(hint, kind, value):
     app, seen = App("shop"), []
 
@@ -412,12 +391,12 @@ def taking(hint, kind, value):
 @pytest.mark.parametrize(
     ("old", "value", "new", "message"),
     [
-        (OLD_STATE, OLD_STATE.PAID, Enum("State", "PAID NEW"), "PAID in `value` would be read as NEW"),
-        (dict[str, OLD_STATE], {"a": OLD_STATE.PAID}, dict[str, NEW_STATE], "would be read as VOID"),
-        (list[WITHDRAWAL], [WITHDRAWAL(5)], list[DEPOSIT | WITHDRAWAL], "would be read as Deposit"),
-        (list[AB], [AB(1, 2)], list[BA], "has moved"),
-        (XY, XY(1, 2), YX, "has moved"),
-        (UUID, UUID(int=1), str | UUID, "would be read as str"),
+        (OLD_STATE, OLD_STATE.PAID, Enum("State", "PAID NEW"), ""),
+        (dict[str, OLD_STATE], {"a": OLD_STATE.PAID}, dict[str, NEW_STATE], ""),
+        (list[WITHDRAWAL], [WITHDRAWAL(5)], list[DEPOSIT | WITHDRAWAL], ""),
+        (list[AB], [AB(1, 2)], list[BA], ""),
+        (XY, XY(1, 2), YX, ""),
+        (UUID, UUID(int=1), str | UUID, "would be read as another member"),
         (OLD_STATE, OLD_STATE.NEW, NEW_STATE, ""),
         (int, 5, str | int | None, ""),
     ],
@@ -429,7 +408,7 @@ def test_a_deploy_is_refused_only_if_a_waiting_argument_would_change_its_meaning
         with pytest.raises(Rejected, match=message) if message else nullcontext():
             test.restart(second.app)
         test.advance(hours=2)
-        assert repr(first.seen + second.seen) == repr([value])
+        assert by_name(first.seen + second.seen) == by_name([value])
         test.restart(second.app)
 
 

@@ -12,11 +12,18 @@ from ropewalk.core.limits import EVENTS_BYTES_KEPT
 from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
-from tests.app.test_deploys import AB, BA, times_100
+from tests.app.evolution.unstamped import without_stamps
+from tests.app.test_deploys import AB, BA, by_name, times_100
 from tests.app.test_type_stamps import FEE, GROWN, RENAMED_FEE, STATE, SWAPPED
 from tests.runtime.partition.test_leader import seconds_pass
 
 CHARGE, REFUND = (make_dataclass(name, [("cents", int)]) for name in ("Charge", "Refund"))
+
+
+@pytest.fixture(params=[True, False], ids=["stamped", "of 0.5.0"])
+def has_stamps(request):
+    with nullcontext() if request.param else without_stamps(keeps_upgrades=False):
+        yield request.param
 
 
 def connected(hint, value=None, handler_name="note"):
@@ -52,15 +59,16 @@ async def run_both(code, engine, *, source_first=True, **options):
 @pytest.mark.parametrize(
     ("old", "value", "new", "message"),
     [
-        (STATE, STATE.PAID, SWAPPED, "PAID in `data` would be read as NEW"),
-        (AB, AB(1, 2), BA, "has moved"),
-        (CHARGE, CHARGE(5), REFUND | CHARGE, "would be read as Refund"),
+        (STATE, STATE.PAID, SWAPPED, "another member"),
+        (AB, AB(1, 2), BA, "position"),
+        (CHARGE, CHARGE(5), REFUND | CHARGE, "class"),
         (FEE, FEE(1, 5), RENAMED_FEE, "`x` would be ignored"),
         (STATE, STATE.SENT, SWAPPED, ""),
         (STATE, STATE.PAID, GROWN, ""),
     ],
 )
-def test_a_deploy_waits_only_for_events_that_it_would_misread(source_first, old, value, new, message):
+def test_a_deploy_waits_only_for_events_that_it_would_misread(source_first, old, value, new, message, has_stamps):
+    message = "" if has_stamps and old is not FEE else message
     first, second, engine = connected(old, value), connected(new), MemoryEngine()
 
     async def main():
@@ -72,7 +80,7 @@ def test_a_deploy_waits_only_for_events_that_it_would_misread(source_first, old,
         if message:
             await run_both(first, engine)
             await run_both(second, engine, source_first=source_first)
-        assert repr(first.seen + second.seen) == repr([value])
+        assert by_name(first.seen + second.seen) == by_name([value])
 
     run_virtual(main())
 
@@ -120,10 +128,11 @@ def test_a_backlog_on_disk_is_refused_unless_the_handler_has_another_name():
     [
         (5, RENAMED_FEE, {"renamed": {"x": "y"}}, False),
         (5, FEE, {"upgrade": times_100}, True),
-        (0, FEE, {"upgrade": times_100}, False),
     ],
 )
-def test_a_migration_reaches_the_rows_in_unread_events_or_waits(source_first, x, row, changes, is_refused):
+def test_a_migration_reaches_the_rows_in_unread_events_or_waits(
+    source_first, x, row, changes, is_refused, has_stamps
+):
     first, second, engine = connected(FEE, FEE(1, x)), connected(row, row(2, 7)), MemoryEngine()
     first.shop.table(FEE)
     second.shop.table(row, **changes)
@@ -132,26 +141,25 @@ def test_a_migration_reaches_the_rows_in_unread_events_or_waits(source_first, x,
         await run_both(first, engine, partitions=2)
         async with first.shop.open(engine):
             await first.sell.call()
-        if is_refused:
-            with pytest.raises(Rejected, match="migration of Fee can't reach"):
+        if is_refused and not has_stamps:
+            with pytest.raises(Rejected, match="can't reach its rows of Fee"):
                 await run_both(second, engine, source_first=source_first)
             await run_both(first, engine)
         await run_both(second, engine, source_first=source_first)
         async with second.shop.open(engine):
             await second.sell.call()
         await run_both(second, engine, source_first=source_first)
-        assert first.seen + second.seen == [row(1, x), row(2, 7)]
+        assert first.seen + second.seen == [row(1, x * 100 if is_refused and has_stamps else x), row(2, 7)]
 
     run_virtual(main())
 
 
-@pytest.mark.parametrize("is_row", [True, False])
-def test_an_upgrade_waits_for_an_event_that_would_fit_only_after_it(is_row):
+def test_an_upgrade_converts_or_waits_for_an_event_that_would_fit_only_after_it(has_stamps):
     def to_cents(row):
         return {"id": row["id"], "cents": row["x"] * 100}
 
     row, engine = make_dataclass("Fee", [("id", int), ("cents", int)]), MemoryEngine()
-    first, second = connected(FEE, FEE(1, 5) if is_row else {}), connected(row)
+    first, second = connected(FEE, FEE(1, 5)), connected(row)
     first.shop.table(FEE)
     second.shop.table(row, upgrade=to_cents)
 
@@ -159,11 +167,11 @@ def test_an_upgrade_waits_for_an_event_that_would_fit_only_after_it(is_row):
         await run_both(first, engine)
         async with first.shop.open(engine):
             await first.sell.call()
-        if is_row:
-            with pytest.raises(Rejected, match="migration of Fee can't reach"):
+        if not has_stamps:
+            with pytest.raises(Rejected, match="can't reach its rows of Fee"):
                 await run_both(second, engine)
             await run_both(first, engine)
         await run_both(second, engine)
-        assert first.seen + second.seen == [FEE(1, 5)] * is_row
+        assert first.seen + second.seen == [row(1, 500) if has_stamps else FEE(1, 5)]
 
     run_virtual(main())

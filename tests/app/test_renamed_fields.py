@@ -13,12 +13,6 @@ import pytest
 from pydantic import BaseModel, Field, create_model, model_serializer, model_validator
 
 from ropewalk import App, Flow, Refuse
-from ropewalk.app.calls.renamed_fields import renames_between
-from ropewalk.app.calls.type_stamps import ignored_fields, renames_since
-from ropewalk.app.deploys.type_changes import RENAMES_MAX
-from ropewalk.app.rows.codecs import Codec
-from ropewalk.app.rows.fingerprints import parameter_types
-from ropewalk.app.store.schema import decode_schema
 from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import RetryJobs
 from ropewalk.coordination.workflows.client import retry
@@ -194,21 +188,6 @@ def test_a_new_call_may_have_a_former_field(kind):
     assert [each.note for each in second.seen] == [0, 0, 0]
 
 
-def test_a_schema_remembers_a_bounded_number_of_renames():
-    first, second = (taking(model(*(f"{each}{n}" for n in range(20))), "command", {}) for each in "ab")
-    with first.app.test() as test:
-        first.later.call_sync()
-        test.restart(second.app)
-        second.later.call_sync()
-        [schema] = second.function.code.stored_schemas.values()
-    assert len(schema.renames["note"]) == RENAMES_MAX
-
-
-def test_stored_renames_and_ignored_fields_are_read():
-    assert decode_schema(b"\x81\xa7renames\x81\xa3pay\x91\x92\xa1a\xa1b").renames == {"pay": [("a", "b")]}
-    assert ignored_fields(b'{"value":{"a":1},"$upgrades":{"$types":{"ignored":["a"]}}}') == ["a"]
-
-
 @in_turns("job", "plain", "child")
 def test_a_run_is_stuck_only_if_a_result_would_lose_a_field(kind, old, value, new, is_lossy):
     first, second = returning(old, kind, value), returning(new, kind, None)
@@ -216,7 +195,7 @@ def test_a_run_is_stuck_only_if_a_result_would_lose_a_field(kind, old, value, ne
         run = first.main.start_sync()
         test.advance(seconds=1)
         with refused(Failed, is_lossy):
-            test.restart(second.app)
+            deploy_unchecked(test, second.app)
             second.main.run_with_id(run.id).answer_sync("go", 1)
             test.advance(seconds=1)
             check_arrival(second.seen, new)
@@ -275,18 +254,6 @@ def test_a_retry_gets_a_reply_whose_serializer_chose_the_keys():
     code = shop(Outcome, Outcome(reason="declined"))
     with code.app.test():
         assert code.command.using(key="k").call_sync() == code.command.using(key="k").call_sync()
-
-
-def test_a_stored_schema_names_former_fields():
-    stored = decode_schema(
-        b"\x81\xaaparameters\x81\xa3pay\x84\xa5enums\x80\xa7classes\x80\xa9positions\x80"
-        b"\xa6fields\x81\xa6Refund\x92\xa6amount\xa3fee"
-    )
-    assert renames_between(stored.parameters["pay"], parameter_types({"x": Codec(Refund)})) == {("amount", "cents")}
-
-
-def test_a_stored_stamp_names_former_fields():
-    assert renames_since(b'{"fields":[["Refund",["amount","fee"]]]}', Codec(Refund)) == {("amount", "cents")}
 
 
 @pytest.mark.parametrize(

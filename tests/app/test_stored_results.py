@@ -6,16 +6,12 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Annotated
 
-import msgspec
 import pytest
-from pydantic import Field, PlainSerializer, create_model, model_validator
+from pydantic import Field, PlainSerializer, create_model
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Encoded
-from ropewalk.app.calls import stored_results
-from ropewalk.app.calls.type_stamps import stamp_of_plain_answer, table_stamps
-from ropewalk.app.store.schema import Schema
-from ropewalk.errors import Failed
+from ropewalk.app.evolution.stamps import Declared
 from ropewalk.storage.memory import MemoryEngine
 from tests import patient_httpx as httpx
 from tests.app.test_deploys import times_100
@@ -92,7 +88,6 @@ def test_a_result_gets_only_the_upgrades_that_it_has_missed(kind):
 @pytest.mark.parametrize(
     ("value", "hint", "deploys"),
     [
-        (FEE(1, 5), FEE | str, [(FEE, UPGRADE)]),
         (FEE(1, 5), None, [(FEE, {"upgrade": failing})]),
         (FEE(1, 5), None, [(RENAMED_FEE, RENAME), (RENAMED_FEE, {})]),
         (AS_TEXT(id=1, x=5), None, [(AS_TEXT, UPGRADE)]),
@@ -130,8 +125,7 @@ def test_no_migration_applies_a_serializer_twice(kind):
     with (code := producing(FEE, RECEIPT(fee=FEE(1, 5)), RECEIPT)).app.test() as test:
         call(code, kind)
         test.restart((code := producing(FEE, None, RECEIPT, **UPGRADE)).app)
-        with pytest.raises(Refuse, match="result_outdated"):
-            call(code, kind)
+        assert call(code, kind) == RECEIPT(fee=FEE(1, 500), url="/files/a")
 
 
 @KINDS
@@ -152,7 +146,7 @@ def test_a_new_return_annotation_repeats_no_upgrade():
 
 @pytest.mark.parametrize("kind", ["job", "workflow"])
 def test_a_result_without_a_stamp_is_judged_by_its_time(kind, monkeypatch):
-    monkeypatch.setattr(stored_results, "with_table_stamps", lambda json, _: json)
+    monkeypatch.setattr(Declared, "stamp_of", lambda *_: b"")
     first, second = producing(FEE, FEE(1, 5)), producing(FEE, FEE(2, 7), **UPGRADE)
     with first.app.test() as test:
         call(first, kind, "a")
@@ -242,23 +236,15 @@ def test_unchanged_code_reads_an_answer_as_it_was_sent(hint, row, value, expecte
     assert asyncio.run(answer_across(answering(hint, None, row), value, answering(hint, None, row))) == [expected]
 
 
-def test_objects_that_lack_a_required_field_are_not_all_validated():
-    seen = set()
-    note = model_validator(mode="before")(lambda data: seen.add(data["id"]) or data)
-    code = producing(model(x=(int, ...), __validators__={"note": note}), **UPGRADE).app.code
-    assert (stamp_of_plain_answer([{"id": each} for each in range(100)], code), len(seen)) == (b"", 1)
-
-
 def test_an_answer_that_only_resembles_a_row_is_left_alone():
     row, value = model(x=(int, 0)), {"id": "1", "by": "ada"}
     first, second = (answering(dict[str, str], None, row, upgrade=each) for each in (None, times_100))
     assert asyncio.run(answer_across(first, value, second)) == [value]
 
 
-def test_a_renumbered_enum_in_an_answer_over_http_makes_its_run_stuck():
+def test_a_renumbered_enum_in_an_answer_over_http_keeps_its_name():
     first, second = (answering(each, None, model(x=(each, ...))) for each in (STATE, SWAPPED))
-    with pytest.raises(Failed, match="stuck"):
-        asyncio.run(answer_across(first, 2, second))
+    assert asyncio.run(answer_across(first, 2, second)) == [SWAPPED.PAID]
 
 
 @MIGRATIONS
@@ -293,14 +279,3 @@ def test_a_dead_letter_gets_only_the_migrations_that_it_has_missed(changes, fee,
     seen.clear()
     asyncio.run(deploy(later := type(fee)(2, 7), **changes))
     assert {*map(repr, seen)} == {repr(fee), repr(later)}
-
-
-def test_the_stored_samples_are_read():
-    table = {"number": 1, "key": ["id"], "fields": {}, "upgrades": ["times_100"]}
-    starts = {"upgrade_starts": {"times_100": {"number": 2, "time_ns": 9}}}
-    results, reply = producing(FEE, **UPGRADE).command.results, b'={"id":1,"x":5}'
-    for stored, marks, x in (table | starts, b"\t", 500), (table | starts, b"\t\t", 5), (table, b"", 5):
-        schema = msgspec.convert({"tables": {"Fee": stored}}, Schema)
-        assert results.decode(stored_results.current_reply(results, reply + marks, schema)[1:]).x == x
-    stamp = table_stamps(b'{"tables":{"Fee":{"is_guess":true,"aliases":{"X":"x"}}},"is_guess":true}')["Fee"]
-    assert (stamp.is_guess, stamp.aliases) == (True, {"X": "x"})

@@ -5,7 +5,6 @@ from contextlib import nullcontext, suppress
 from dataclasses import make_dataclass
 from datetime import timedelta
 from enum import Enum, Flag
-from pprint import pformat
 from types import SimpleNamespace
 from typing import Annotated
 from urllib.parse import quote
@@ -15,7 +14,6 @@ import pytest
 from pydantic import PlainSerializer, create_model
 
 from ropewalk import App, Flow, Refuse
-from ropewalk.app.calls.type_stamps import check_answer, split_result, table_stamps
 from ropewalk.app.deploys import deploy_checks
 from ropewalk.app.preflight import jobs
 from ropewalk.errors import Failed, Rejected
@@ -23,7 +21,7 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx
-from tests.app.test_deploys import AB, BA, taking, times_100, version
+from tests.app.test_deploys import AB, BA, by_name, taking, times_100, version
 from tests.runtime.partition.test_leader import seconds_pass
 
 STATE, SWAPPED, GROWN = (Enum("State", each) for each in ("NEW PAID SENT", "PAID NEW SENT", "NEW PAID SENT LOST"))
@@ -35,9 +33,9 @@ CHANGES = pytest.mark.parametrize(
     ("old", "value", "new", "message"),
     [
         (STATE, STATE.PAID, Enum("State", "NEW SENT"), "PAID in .* would be read as SENT"),
-        (ORDER, ORDER(state=STATE.PAID), SWAPPED_ORDER, "would be read as NEW"),
-        (RIGHTS, RIGHTS.READ | RIGHTS.WRITE, MORE_RIGHTS, "would be read as ADMIN"),
-        (list[AB], [AB(1, 2)], list[BA], "has moved"),
+        (ORDER, ORDER(state=STATE.PAID), SWAPPED_ORDER, ""),
+        (RIGHTS, RIGHTS.READ | RIGHTS.WRITE, MORE_RIGHTS, ""),
+        (list[AB], [AB(1, 2)], list[BA], ""),
         (STATE, STATE.SENT, SWAPPED, ""),
         (dict[str, STATE], {"z": STATE.NEW, "a": STATE.PAID}, dict[str, GROWN], ""),
     ],
@@ -85,7 +83,7 @@ def test_a_call_fails_only_if_it_would_be_misread(kind, old, value, new, message
         deploy_unchecked(test, second.app)
         with pytest.raises((Refuse, ValueError), match=message) if message else nullcontext():
             test.advance(days=1)
-        assert repr(second.seen) == repr([] if message else [value])
+        assert by_name(second.seen) == by_name([] if message else [value])
 
 
 @pytest.mark.parametrize("kind", ["command", "job", "workflow"])
@@ -94,9 +92,9 @@ def test_a_call_from_a_link_is_stamped(kind):
     with first.app.test() as test:
         call = {"name": first.function.name, "arguments": {"value": 2}, "at": test.now + timedelta(hours=1)}
         test.deliver_json(msgspec.json.encode(call))
-        deploy_unchecked(test, taking(SWAPPED, kind, None).app)
-        with pytest.raises((Refuse, ValueError), match="would be read as NEW"):
-            test.advance(days=1)
+        deploy_unchecked(test, (second := taking(SWAPPED, kind, None)).app)
+        test.advance(days=1)
+        assert second.seen == [SWAPPED.PAID]
 
 
 @CHANGES
@@ -107,9 +105,9 @@ def test_a_run_is_stuck_only_if_it_would_misread_a_result(kind, old, value, new,
         first.main.start_sync()
         test.advance(seconds=1)
         with pytest.raises(Failed, match=message) if message else nullcontext():
-            test.restart(second.app)
+            deploy_unchecked(test, second.app)
             test.advance(minutes=1)
-        assert repr(second.seen) == repr([] if message else [value])
+        assert by_name(second.seen) == by_name([] if message else [value])
 
 
 def answering(hint, value=None, row=None, **changes):
@@ -145,7 +143,7 @@ def test_a_run_is_stuck_only_if_it_would_misread_an_answer(sender, old, value, n
         with pytest.raises(Failed, match=message) if message else nullcontext():
             test.restart(second.app)
             test.advance(minutes=2)
-        assert pformat(second.seen) == pformat([] if message else [value])
+        assert by_name(second.seen) == by_name([] if message else [value])
 
 
 def answer_after(first, *deploys):
@@ -200,10 +198,10 @@ def test_an_upgrade_waits_for_an_answer_with_a_serializer():
 
 
 @pytest.mark.parametrize(("row", "changes"), [(FEE, {"upgrade": times_100}), (RENAMED_FEE, {"renamed": {"x": "y"}})])
-def test_a_migrated_row_in_a_union_makes_its_run_stuck(row, changes):
+def test_a_row_in_a_union_is_migrated(row, changes):
     assert answer_after(answering(FEE | str, "no", FEE), answering(row | str, None, row, **changes)) == ["no"]
-    with pytest.raises(Failed, match="union"):
-        answer_after(answering(FEE | str, FEE(1, 5), FEE), answering(row | str, None, row, **changes))
+    seen = answer_after(answering(FEE | str, FEE(1, 5), FEE), answering(row | str, None, row, **changes))
+    assert seen == [row(1, 500 if row is FEE else 5)]
 
 
 def test_new_code_may_answer_an_older_wait_with_its_own_numbers():
@@ -234,8 +232,8 @@ def test_an_answer_keeps_its_stamp_on_a_node():
             await seconds_pass(10)
         async with second.app.open(engine):
             await (run := second.main.run_with_id(run.id)).answer("go", True)
-            with pytest.raises(Failed, match="stuck"):
-                await run.result()
+            await run.result()
+            assert second.seen == [SWAPPED.PAID]
 
     run_virtual(main())
 
@@ -261,8 +259,8 @@ def test_a_result_keeps_its_stamp_on_a_node(kind):
             await seconds_pass(10)
         async with second.app.open(engine):
             await (run := second.main.run_with_id(run.id)).answer("go", True)
-            with pytest.raises(Failed, match="stuck"):
-                await run.result()
+            await run.result()
+            assert second.seen == [SWAPPED.PAID]
 
     run_virtual(main())
 
@@ -338,19 +336,3 @@ def test_a_keyed_call_with_another_stamp_is_a_repeat(kind, old, caplog):
         repeat.call_sync()
         test.advance(seconds=1)
     assert (len(first.seen + second.seen), caplog.text) == (1, "")
-
-
-def test_the_stored_samples_are_read():
-    arguments = b'{"value":%b,"$upgrades":{"$types":{%b}}}'
-    for hint, sample in [
-        (SWAPPED, (b"2", b'"enums":[["value",[["NEW","1"],["PAID","2"]]]]')),
-        (BA, (b"[1,2]", b'"positions":[["value",[["Pair",["a","b"]]]]]')),
-    ]:
-        with pytest.raises(Refuse, match=r"read as NEW|has moved"):
-            taking(hint, "job", None).function.arguments_in(arguments % sample)
-    with pytest.raises(Refuse, match="PAID in `State` would be read as NEW"):
-        check_answer(b'{"enums":[["State",[["NEW","1"],["PAID","2"]]]]}', [SWAPPED(2)])
-    stamp = table_stamps(b'{"tables":{"Fee":{"applied":["cents"],"outdated_rules":"a","is_stored_form":false}}}')
-    assert msgspec.structs.astuple(stamp["Fee"]) == (["cents"], "a", False, False, {})
-    result = b"2\t\r\n\r\t\r\r\t\r "
-    assert (split_result(result), msgspec.json.decode(result)) == ((b"2 ", b"{}"), 2)

@@ -12,14 +12,15 @@ from pydantic import BaseModel, Field, SecretStr, create_model
 from pydantic.dataclasses import dataclass as pydantic_dataclass
 
 from ropewalk import App, Flow
-from ropewalk.app.calls.varying_fields import differences
 from ropewalk.app.rows.codecs import varying_defaults
+from ropewalk.app.rows.forms import differences
 from ropewalk.cli.main import main as command_line
 from ropewalk.cli.workflows import misfit
 from ropewalk.coordination.workflows.client import cancel, journal_page, retry, wait_workflow
 from ropewalk.coordination.workflows.state import State
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
+from tests.app.evolution.unstamped import without_stamps
 from tests.cli.running import running
 from tests.runtime.partition.test_leader import seconds_pass
 from tests.waiting import until_sync
@@ -83,8 +84,9 @@ def shop(row, use="field", **changes):
 async def deployed(engine, old, new, source="argument"):
     """Start a run under the old code, and continue it under the new. Return its summary and its earlier journal."""
     async with old.app.open(engine) as node:
-        run = await old.settle.start(old.row(id=1) if source == "argument" else None)
-        await seconds_pass(10)
+        with without_stamps():
+            run = await old.settle.start(old.row(id=1) if source == "argument" else None)
+            await seconds_pass(10)
         journal = (await journal_page(node, run.id)).entries[::-1]
     async with new.app.open(engine) as node:
         await new.settle.run_with_id(run.id).answer("go", True)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from ropewalk.app.calls.contracts import OUTDATED_CALLER
 from ropewalk.app.calls.functions import Function
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.jobs import JobRun
@@ -37,6 +38,8 @@ def checking_refusals(name: str, refused_jobs: RefusedJobs | None = None) -> Ite
         if isinstance(error, Failed) or _CALLING_MODULES.isdisjoint(modules):
             raise
         subject, line = f"The {'step' if is_step else 'job'} {name}", line_that_raised(error)
+        if isinstance(error, Refuse) and error.code == OUTDATED_CALLER:
+            raise AppUsageError(f"{subject} needs a worker with newer code. {error.detail}", where=line) from error
         is_outcome = frames[-1].f_code is JobRun._result_in.__code__
         if not (isinstance(error, Refuse) or is_outcome) and modules[-1].startswith("ropewalk."):
             raise AppUsageError(f"{subject} made a call that was rejected: {error}", where=line) from error

@@ -46,11 +46,9 @@ class _AppSubscription(Subscription):
     def receivers(self) -> int:
         return 1
 
-    def route(self, event: ReceivedEvent, trace: Mapping[str, str]) -> tuple[int, bytes] | None:
+    def route(self, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> tuple[int, bytes] | None:
         handler = self.code.handlers.get((self.name, event.kind))
-        return (
-            None if handler is None else (0, message_for(handler, event, trace, self.code.colocated.get(self.name)))
-        )
+        return None if handler is None else (0, message_for(handler, event, trace, stamp))
 
     async def processed(self) -> None:
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]

@@ -18,18 +18,25 @@ import msgspec
 from ropewalk.app.background.job_service import command_call, kinds_of, run_job
 from ropewalk.app.background.steps import MISTAKES, definitions_of
 from ropewalk.app.calls.functions import Backend, Options
-from ropewalk.app.calls.step_results import with_types
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.frameworks.django_connections import sharing_transactions
-from ropewalk.app.jobs import Job, QueuedFunction, encode_refusal, outcome_in
-from ropewalk.app.messages import Call, value_in
+from ropewalk.app.jobs import Job, QueuedFunction, encode_refusal, outcome_in, step_result
+from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
 from ropewalk.app.workflows import Workflow, command_reply
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.limits import JOB_LEASE_MAX_S
-from ropewalk.coordination.jobs.messages import AttemptOutcome, AttemptResult, JobState, JobView, LeasedJob
+from ropewalk.coordination.jobs.messages import (
+    AttemptOutcome,
+    AttemptResult,
+    Declined,
+    JobState,
+    JobView,
+    LeasedJob,
+    Stamped,
+)
 from ropewalk.coordination.jobs.schedules import next_due_ns, plan
-from ropewalk.coordination.jobs.worker import check_result_size, error_text
+from ropewalk.coordination.jobs.worker import definition_of, error_text, report_of
 from ropewalk.coordination.workflows.activation import DirectJournal, activate
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -93,7 +100,7 @@ class InlineWorker:
         kinds, self._code = kinds_of(code), code
         self._queues = [each.settings.name for each in kinds if self._runs_jobs or each.needs_node]
         schedules = [each.settings for each in code.schedules.values()]
-        self.submit(messages.Define([each.settings for each in kinds], schedules))
+        self.submit(definition_of(kinds, schedules))
         for name in sorted(code.dropped):
             query = messages.ListJobs(name, JobState.WAITING)
             while query.before:
@@ -130,12 +137,12 @@ class InlineWorker:
             reply = cast("Job[Any, Any]", function).outcome_reply(self.job(id_))
         return reply, reply == function.unknown_reply() or outcome_in(reply).state.has_ended
 
-    def arguments_of(self, function: QueuedFunction[Any, Any], id_: str) -> bytes:
-        """Return the arguments of a job or a workflow's run as JSON, or no bytes if it is unknown."""
+    def arguments_of(self, function: QueuedFunction[Any, Any], id_: str) -> Stamped | None:
+        """Return the arguments of a job or a workflow's run as JSON, or None if it is unknown."""
         if isinstance(function, Workflow):
             run = msgspec.msgpack.decode(self._journal.read(encode_message(GetRun(id_))), type=View | None)
-            return b"" if run is None else msgspec.json.encode(run.input)
-        return b"" if (job := self.job(id_)) is None else job.arguments
+            return function.input_in(run)
+        return None if (job := self.job(id_)) is None else Stamped(job.arguments, job.stamp)
 
     def call_workflow(self, workflow: Workflow[Any, Any], call: Call, options: Options) -> bytes:
         """Start or answer a run, and return the encoded reply."""
@@ -183,16 +190,18 @@ class InlineWorker:
         held, job = (leased.id, leased.attempt), self._code.jobs.get(leased.queue)
         mistakes: list[BaseException] = []
         if job is not None:
-            result = self._attempt(partial(run_job, job, leased), job.timeout_s)
+            result = self._attempt(leased, partial(run_job, job, leased), job.timeout_s)
         elif leased.queue in map(queue_name, self._code.workflows):
-            result = self._attempt(partial(self._activate, leased, mistakes), None)
+            result = self._attempt(leased, partial(self._activate, leased, mistakes), None)
         elif leased.queue == STARTS:
             self._write_journal(start_in(leased))
-            result = b"null"
+            result = report_of(leased, b"null")
         else:
             result = self._run_command(leased)
-        if isinstance(result, bytes):
-            report = AttemptResult(*held, AttemptOutcome.DONE, result)
+        if isinstance(result, AttemptResult):
+            report = result
+        elif isinstance(result, Declined):
+            report = report_of(leased, result)
         elif isinstance(result, Rejected) and not isinstance(result, Failed):
             report = AttemptResult(*held, AttemptOutcome.REJECTED, encode_refusal(result), error_text(result))
         else:
@@ -209,11 +218,11 @@ class InlineWorker:
             if is_mistake or not isinstance(result, Exception) or (view and view.state is JobState.FAILED):
                 raise result
 
-    def _run_command(self, leased: LeasedJob) -> bytes | BaseException:
+    def _run_command(self, leased: LeasedJob) -> AttemptResult | BaseException:
         try:
             command, call, options = command_call(self._code, leased)
             reply = self._backend.call_sync(command, call, options)
-            return check_result_size(with_types(command.results, value_in(reply)))
+            return report_of(leased, step_result(command, reply))
         except Exception as error:  # noqa: BLE001 - recorded, and then raised
             return error
 
@@ -225,11 +234,13 @@ class InlineWorker:
             mistakes.append(Failed(f"The workflow {summary.id} is stuck: {summary.stuck}"))
         return result
 
-    def _attempt(self, work: Callable[[], Awaitable[bytes]], timeout_s: float | None) -> bytes | BaseException:
-        async def attempt(_: None) -> bytes | BaseException:
+    def _attempt(
+        self, leased: LeasedJob, work: Callable[[], Awaitable[bytes | Stamped]], timeout_s: float | None
+    ) -> AttemptResult | BaseException:
+        async def attempt(_: None) -> AttemptResult | BaseException:
             try:
                 async with asyncio.timeout(timeout_s):
-                    return check_result_size(await work())
+                    return report_of(leased, await work())
             except BaseException as error:  # noqa: BLE001 - whatever the app's function raises
                 return error
 
@@ -243,7 +254,15 @@ class InlineWorker:
 
     def _poll(self, *results: AttemptResult, limit: int) -> list[LeasedJob]:
         reply = self.submit(
-            messages.Poll("test", self._queues, limit, JOB_LEASE_MAX_S * 1_000, self._holding, results)
+            messages.Poll(
+                "test",
+                self._queues,
+                limit,
+                JOB_LEASE_MAX_S * 1_000,
+                self._holding,
+                results,
+                release=self._code.release,
+            )
         )
         return list(cast(messages.Polled, reply).jobs)
 

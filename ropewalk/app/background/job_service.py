@@ -27,14 +27,16 @@ from starlette.responses import Response
 
 from ropewalk.app.background.delivery_barrier import wait_for_answers, wait_for_cancellations
 from ropewalk.app.background.escaped_refusals import checking_refusals
+from ropewalk.app.calls.contracts import OutdatedCaller
 from ropewalk.app.calls.functions import Command, Options
-from ropewalk.app.calls.step_results import recorded, with_stamp_request, with_types
-from ropewalk.app.calls.stored_results import stamped_result
-from ropewalk.app.calls.type_stamps import stamp_of_plain_answer
 from ropewalk.app.commits.attempt import StepAttempt
 from ropewalk.app.commits.identities import identity_of
+from ropewalk.app.deploys.old_nodes import check_nodes
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import TIMER
+from ropewalk.app.evolution.stamps import NEWER_RELEASES, plain_stamp
 from ropewalk.app.jobs import (
     COMMAND_STEPS,
     STARTS_MAX,
@@ -48,9 +50,11 @@ from ropewalk.app.jobs import (
     RunOutcome,
     encode_refusal,
     is_job_id,
+    outcome_in,
+    step_result,
 )
 from ropewalk.app.machine import AppMachine
-from ropewalk.app.messages import RESULT, Call, SeededCall, value_in
+from ropewalk.app.messages import BLANKS, RESULT, RESULT_OUTDATED, Call, SeededCall, value_in
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.serving.routes import path_of, problem_of, response_of, summary_of
@@ -59,11 +63,13 @@ from ropewalk.app.serving.url_arguments import check_not_in_url
 from ropewalk.app.transactions.queue import EPOCH
 from ropewalk.app.workflows import AnswerRun
 from ropewalk.coordination.jobs.client import SUFFIX
-from ropewalk.coordination.jobs.messages import LeasedJob, QueueSettings
-from ropewalk.coordination.jobs.service import DROPPED_QUEUES, RUNS_JOBS, with_jobs
+from ropewalk.coordination.jobs.messages import Declined, JobState, LeasedJob, QueueSettings, Stamped
+from ropewalk.coordination.jobs.service import DROPPED_QUEUES, JOB_KINDS, RUNS_JOBS, with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext
 from ropewalk.coordination.workflows.flow import STEP
+from ropewalk.coordination.workflows.messages import queue_name
 from ropewalk.core.callers import ROLES_WITH
+from ropewalk.core.codec import checksum
 from ropewalk.core.partition import Partition
 from ropewalk.http.authorization import count_batch, verified_caller
 from ropewalk.http.openapi import JsonSchema
@@ -71,7 +77,16 @@ from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, key_of, query_of
 from ropewalk.runtime.extensions import BEFORE_SERVING, NEW_COMPANIONS, extend
 from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import DEADLINE_PARAMETER, IN_HANDLER, JSON, WRITE_PARAMETERS, Operation, Parameter
+from ropewalk.runtime.node import Node
+from ropewalk.runtime.operations import (
+    DEADLINE_PARAMETER,
+    IN_HANDLER,
+    JSON,
+    STAMP,
+    WRITE_PARAMETERS,
+    Operation,
+    Parameter,
+)
 from ropewalk.runtime.service import Service
 
 _Microseconds = Annotated[int, msgspec.Meta(ge=0, le=2**63 // 1_000)]
@@ -125,7 +140,7 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
             extend(
                 service,
                 BEFORE_TIMEOUTS.to(wait_for_answers),
-                ANSWER_STAMP.to(partial(stamp_of_plain_answer, code=code)),
+                ANSWER_STAMP.to(partial(plain_stamp, code)),
             ),
             *definitions_of(code).values(),
             partitions=1,
@@ -137,11 +152,42 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
     return extend(
         service,
         RUNS_JOBS.to(work),
-        BEFORE_SERVING.to(wait_for_cancellations),
+        BEFORE_SERVING.to(_before_serving),
+        JOB_KINDS.to(_of_release(code, JOB_KINDS.of(service) or ())),
         DROPPED_QUEUES.to(code.dropped),
         NEW_COMPANIONS.to(partial(_new_companions, code)),
         operations=operations,
     )
+
+
+async def _before_serving(node: Node) -> None:
+    await check_nodes(node)
+    await wait_for_cancellations(node)
+
+
+def _of_release(code: Registry, kinds: Sequence[JobKind]) -> list[JobKind]:
+    """Return kinds of jobs that tell their queue which code runs them."""
+    return [
+        replace(each, release=lambda: code.release, types=partial(_types_of, code, each.settings.name))
+        for each in kinds
+    ]
+
+
+def _types_of(code: Registry, queue: str) -> bytes:
+    """Return a checksum of all that a queue's values depend on, or no bytes if its workers must read stamps."""
+    if queue in code.jobs:
+        types, tables = [code.jobs[queue].arguments.declared], code.jobs[queue].arguments.declared.tables
+    else:
+        steps = [each.results.declared for each in code.functions.values() if each.results.declared.shapes]
+        types, tables = (
+            [
+                *(each.arguments.declared for name, each in code.workflows.items() if queue_name(name) == queue),
+                *steps,
+            ],
+            code.tables,
+        )
+    upgrades = sorted(each.upgrade_name.encode() for each in tables.values())
+    return b"" if code.chain.number else checksum(b"", *sorted({each.digest for each in types}), *upgrades)[:8]
 
 
 def _new_companions(code: Registry, partitions: Sequence[Partition]) -> list[str]:
@@ -165,7 +211,7 @@ def kinds_of(code: Registry, names: Collection[str] | None = None) -> list[JobKi
 
         chosen = [each for name, each in definitions_of(code).items() if names is None or name in names]
         kinds += workflow_kinds(chosen, wrap=partial(_with_backend, code)) + [START_KIND] * (names is None)
-    return kinds
+    return _of_release(code, kinds)
 
 
 def _job_kinds(code: Registry) -> list[JobKind]:
@@ -196,11 +242,13 @@ def _job_kind(code: Registry, job: Job[Any, Any]) -> JobKind:
 
 async def run_job(
     job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle | None = None, threads: list[str] | None = None
-) -> bytes:
+) -> bytes | Stamped:
     """Run one attempt in the current task, and return its result as JSON. `threads` has its id while in a thread."""
     code = cast(Registry, job.code)
     STEP.set(StepAttempt(leased.id, cast(ServiceHandle, node), leased.id, None, identity_of(leased), _code=code))
-    work = partial(job.function, **job.arguments_of_run(leased.arguments))
+    if leased.newer:
+        NEWER_RELEASES.set(leased.newer)
+    work = partial(job.function, **job.arguments_of_run(leased.arguments, leased.stamp)[0])
     hooks = code.job_hooks
     with checking_refusals(job.name, code.refused_jobs if is_job_id(leased.id) else None):
         if job.is_async:
@@ -220,9 +268,7 @@ async def run_job(
             if inspect.isawaitable(returned):
                 result = await hooks.run_in_task(lambda: returned)
     encoded = job.encoded_result(result)
-    if is_job_id(leased.id):
-        return stamped_result(job.results, encoded)
-    return with_types(job.results, recorded(job.results, encoded))
+    return encoded if result is None else job.results.stamped(encoded, result, is_step=not is_job_id(leased.id))
 
 
 def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:
@@ -230,9 +276,17 @@ def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], 
     name, arguments = leased.queue, leased.arguments
     if name == COMMAND_STEPS.name:
         step = msgspec.json.decode(arguments, type=CommandStep)
-        name, arguments = step.command, with_stamp_request(code.commands[step.command].results, bytes(step.arguments))
+        try:
+            name = step.command
+            arguments = code.commands[name].arguments.converted(bytes(step.arguments), leased.stamp, TIMER).json
+        except Unconvertible as error:
+            if error.is_newer:
+                raise Declined(str(error)) from None
+            raise
     command = code.commands[name]
     call = command.stored_call(arguments)
+    if leased.queue == COMMAND_STEPS.name:
+        call = command.as_step(call)
     if not command.is_internal and leased.queue != COMMAND_STEPS.name:
         call = SeededCall(call.name, call.arguments, call.partition_key, leased.id.encode())
     return command, call, scheduled_options(leased)
@@ -246,7 +300,11 @@ def scheduled_options(leased: LeasedJob) -> Options:
 def _with_backend(code: Registry, handler: Handler) -> Handler:
     """Return a handler in which the app's calls go to the node that runs it, if a node does."""
 
-    async def handle(context: WorkerContext, leased: LeasedJob) -> bytes:
+    async def handle(context: WorkerContext, leased: LeasedJob) -> bytes | Stamped:
+        if leased.incarnation is None and code.chain.number:
+            # That queue would hand the job out again at once.
+            await asyncio.sleep(1)
+            raise Declined("The app has migrations, but its nodes run Ropewalk 0.5.0 or earlier.")
         # Under `ropewalk serve` the app is never opened, and an embedded node runs jobs while it opens and closes.
         if not isinstance(context.at, str | Sequence):
             JOB_BACKEND.set((code, EmbeddedBackend(context.at)))
@@ -255,14 +313,16 @@ def _with_backend(code: Registry, handler: Handler) -> Handler:
     return handle
 
 
-async def _handle_job(job: Job[Any, Any], threads: list[str], context: WorkerContext, leased: LeasedJob) -> bytes:
+async def _handle_job(
+    job: Job[Any, Any], threads: list[str], context: WorkerContext, leased: LeasedJob
+) -> bytes | Stamped:
     return await run_job(job, leased, None if isinstance(context.at, str | Sequence) else context.at, threads)
 
 
-async def _handle_command(code: Registry, context: WorkerContext, leased: LeasedJob) -> bytes:
+async def _handle_command(code: Registry, context: WorkerContext, leased: LeasedJob) -> bytes | Stamped:
     command, call, options = command_call(code, leased)
     reply = await EmbeddedBackend(cast(ServiceHandle, context.at)).call(command, call, options)
-    return with_types(command.results, value_in(reply))
+    return step_result(command, reply)
 
 
 async def _awaited(work: Callable[[], object]) -> object:
@@ -300,14 +360,31 @@ def _start_options(http: Request) -> Options:
     )
 
 
-def _own_call(function: QueuedFunction[Any, Any], http: Request, arguments: bytes) -> Call:
+def _own_call(function: QueuedFunction[Any, Any], http: Request, arguments: bytes, stamp: str | None = None) -> Call:
     """Return the call that starts a run. Raises Problem (403) if its arguments name another owner."""
-    call, caller = function.call_from(arguments), verified_caller(http)
+    call, caller = (
+        function.call_from(arguments, http.headers.get(STAMP, "") if stamp is None else stamp),
+        verified_caller(http),
+    )
     if http.scope["query_string"]:
         check_not_in_url(function, http.query_params.keys() - _StartQuery.__struct_fields__, arguments)
     if caller is not None and caller.only:
         function.check_caller(caller, call)
     return call
+
+
+def _outcome_for(function: QueuedFunction[Any, Any], reply: bytes, stamp: str) -> bytes:
+    """Return the reply to a `ResultCall` for a connected app, whose code may differ."""
+    try:
+        if (caller := function.contracts.caller_of(stamp)) is None or (
+            outcome := outcome_in(reply)
+        ).state is not JobState.DONE:
+            return reply
+        function.contracts.check_result(caller)
+        result = function.contracts.result_for(bytes(outcome.result), caller).rstrip(BLANKS)
+    except OutdatedCaller:
+        return RESULT_OUTDATED
+    return RESULT + to_json(replace(outcome, result=msgspec.Raw(result)))
 
 
 def _operations(function: QueuedFunction[Any, Any]) -> list[Operation]:
@@ -318,7 +395,11 @@ def _operations(function: QueuedFunction[Any, Any]) -> list[Operation]:
     ) -> Response:
         try:
             call = call_in(await body_of(http) or b"{}")
+            if isinstance(call, AnswerCall) and STAMP in http.headers:
+                call = replace(call, stamp=function.contracts.answer_stamp(http.headers[STAMP]))
             reply = await function.send(node, call, options, deadline_s=deadline_s_of(http))
+            if isinstance(call, ResultCall) and STAMP in http.headers:
+                reply = _outcome_for(function, reply, http.headers[STAMP])
             # Idle workers are answered first: they need another exchange before the job starts.
             await asyncio.sleep(0)
             return response_of(function, reply, "")
@@ -388,8 +469,11 @@ def _batch_operation(job: Job[Any, Any]) -> Operation:
         except (ValueError, RecursionError, msgspec.MsgspecError) as error:
             raise bad_request(f'Send a list of 1 to {STARTS_MAX} {{"key": …, "arguments": …}}: {error}') from error
         count_batch(http, len(given))
+        stamp = http.headers.get(STAMP, "")
         try:
-            starts = [(_own_call(job, http, bytes(each.arguments)), replace(options, key=each.key)) for each in given]
+            starts = [
+                (_own_call(job, http, bytes(each.arguments), stamp), replace(options, key=each.key)) for each in given
+            ]
             replies = await job.send_all(node, starts, deadline_s=deadline_s_of(http))
             return response_of(job, RESULT + b"[%b]" % b",".join(map(value_in, replies)), "")
         except Refuse as refusal:

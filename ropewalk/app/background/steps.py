@@ -23,34 +23,33 @@ import msgspec
 
 from ropewalk.app.background.escaped_refusals import checking_refusals
 from ropewalk.app.calls.functions import Command, Function, Options
-from ropewalk.app.calls.renamed_fields import rename_problem
 from ropewalk.app.calls.results import ResultCodec
-from ropewalk.app.calls.step_results import is_stamped, read_recorded, recorded, with_stamp_request, with_types
-from ropewalk.app.calls.stored_results import stamped_result
-from ropewalk.app.calls.type_stamps import check_answer, migrated_answer, renames_since
-from ropewalk.app.calls.varying_fields import differences, varying_in_result
 from ropewalk.app.commits.attempt import StepAttempt
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
-from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal
-from ropewalk.app.messages import KEY_REUSED, RESULT_OUTDATED, value_in
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import JOB, Loader, convert
+from ropewalk.app.evolution.renames import Renames
+from ropewalk.app.evolution.shapes import actual_type, names_in
+from ropewalk.app.evolution.stamps import NEWER_RELEASES, AppCode, Declared, decoded, undeclared
+from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal, step_result
 from ropewalk.app.messages import Call as AppCall
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID, Codec, reason_of, to_json
-from ropewalk.app.rows.forms import same
+from ropewalk.app.rows.forms import differences, same
 from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.layouts import DeclaredField, layout_of
 from ropewalk.app.rows.origins import copy_of
 from ropewalk.app.rows.records import AnyForm
-from ropewalk.app.transactions.row_copies import UPGRADES, RowCopies
 from ropewalk.app.workflows import TYPED_ANSWERS, Workflow, is_json_data
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
-from ropewalk.coordination.jobs.messages import Enqueue
+from ropewalk.coordination.jobs.messages import Declined, Enqueue, Stamped
 from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
 from ropewalk.coordination.workflows.flow import STEP, Call, Child, Flow, GaveUp, this_step
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
-from ropewalk.core.json_layouts import Layout, decode_exactly, spellings
+from ropewalk.core.json_layouts import Layout, spellings
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
 
@@ -84,24 +83,24 @@ async def _run(
     # The function begins with an empty context.
     JOB_BACKEND.set((code, None))
     MISTAKES.set(mistakes)
+    run, json = cast(replay.Replay, flow._asks), to_json(given)
+    NEWER_RELEASES.set(run.newer)
     try:
-        arguments, run = workflow.arguments_of_run(json := to_json(given)), cast(replay.Replay, flow._asks)
-        if UPGRADES in given and workflow.arguments.rows.missed_upgrades(json):
-            run.compares_arguments = False
-        if workflow.arguments.has_factories or not run.compares_arguments:
-            run.varying_fields |= differences(arguments, workflow.arguments_of_run(json))
+        arguments, is_migrated = workflow.arguments_of_run(json, run.input_stamp)
+        run.compares_arguments = not is_migrated
+        if workflow.arguments.has_factories or is_migrated:
+            run.varying_fields |= differences(arguments, workflow.arguments_of_run(json, run.input_stamp)[0])
         result = await cast(Any, workflow.function)(_AppFlow(flow.id, flow._asks), **arguments)
         json = _encoded(workflow.results.encode, result, workflow.function)
-        if is_child_id(flow.id):
-            json = recorded(workflow.results, json)
-            if workflow.results.types.json:
-                return replay.JsonResult(with_types(workflow.results, json))
-        elif workflow.results.has_rows and (stamped := stamped_result(workflow.results, json)) != json:
-            return replay.JsonResult(stamped)
+        stamped = workflow.results.stamped(json, result, is_step=is_child_id(flow.id))
         # The journal sorts the keys of plain data.
-        return replay.JsonResult(json) if workflow.returns_dicts or is_stamped(json) else msgspec.json.decode(json)
+        is_exact = workflow.returns_dicts or workflow.results.codec.classes
+        return Stamped(replay.JsonResult(stamped.value) if is_exact else msgspec.json.decode(json), stamped.stamp)
+    except Declined as error:
+        run.is_declined = True
+        raise run.misread(str(error)) from None
     except Exception as error:
-        if ExceptionGroup("", [error]).split(Rejected)[1] is not None:
+        if ExceptionGroup("", [error]).split(Rejected)[1] is not None and not run.is_declined:
             _report(error)
         elif cancelled := cast(replay.Replay, flow._asks).cancelled:
             raise Refuse("cancelled", cancelled) from error
@@ -124,37 +123,29 @@ class _AppFlow(Flow):
         except TypeError as error:
             raise AppUsageError(f"The type of the answer to {name} can't be stored: {error}.") from error
         code = cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
-        rows = _answer_rows(codec, code)
-        run, unreadable = cast(replay.Replay, self._asks), f"The answer to {name} can't be read any more."
+        run, (declared, renames) = cast(replay.Replay, self._asks), _answer_type(codec, code)
 
         def read(answer: object) -> Any:
-            json, upgraded = b"", list[type]()
-            if rows is not None:
-                try:
-                    json, upgraded = migrated_answer(run.answer_types[name], to_json(answer), rows)
-                except ValueError as error:
-                    raise run.misread(
-                        f"{unreadable} {error}. Deploy code that reads it, or abandon the run."
-                    ) from None
-            if upgraded:
-                run.compares_arguments = False
+            entry, json = run.answers[name], to_json(answer)
             try:
-                value = answer if type_ is Any else codec.load(json or to_json(answer))
+                stamp = entry.stamp or old_marks.of_answer(entry.digest, declared)
+                converted = convert(json, stamp, declared, JOB, Loader(codec.load, codec.load, list))
+            except Unconvertible as error:
+                run.is_declined = error.is_newer
+                raise run.misread(f"The answer to {name} can't be read any more. {error}") from None
+            run.compares_arguments &= not converted.is_migrated
+            try:
+                value = (
+                    answer if type_ is Any and converted.json is json else codec.load(renames.applied(converted.json))
+                )
             except INVALID as error:
+                written = decoded(entry.stamp).shapes if entry.stamp and decoded(entry.stamp).actual else {}
+                if any(declared.shapes.get(key, each) != each for key, each in written.items()):
+                    # Its sender is not at fault, so the run must not be undone.
+                    raise run.misread(f"The answer to {name} can't be read any more. {reason_of(error)}.") from None
                 raise Refuse(
                     "invalid_answer", f"The answer to {name} is invalid: {reason_of(error)}.", 422
                 ) from error
-            if rows is not None and (lost := rows.lost_field(json, value)):
-                advice = "Declare its `renamed=`, and wait for the row's class without a union."
-                raise run.misread(f"{unreadable} It has a row with the former field `{lost}`. {advice}")
-            try:
-                check_answer(run.answer_types[name], value, upgraded, code)
-            except Refuse as refusal:
-                raise run.misread(f"{unreadable} {refusal.detail}") from None
-            if problem := _lost_answer_field(
-                codec, code, run.answer_types[name], msgspec.Raw(json) if json else answer
-            ):
-                raise run.misread(f"{unreadable} {problem}")
             if (self.id, name) in TYPED_ANSWERS.copy() and _has_untyped_parts(codec) and is_json_data(value):
                 warn_once(
                     f"`flow.wait` ({user_line()}) returns its answer as JSON data, such as text for a Decimal. Pass "
@@ -163,13 +154,6 @@ class _AppFlow(Flow):
             return value
 
         return read
-
-
-def _lost_answer_field(codec: Codec, code: Registry, stamp: bytes, answer: object) -> str:
-    if not (renames := renames_since(stamp, codec)):
-        return ""
-    data, rows = decode_exactly(to_json(answer)), {each.row_type for each in code.tables.values()}
-    return rename_problem(data, lambda each: codec.load(to_json(each)), layout_of(codec.type), renames, rows)
 
 
 def _as_step(function: Any, run: replay.Replay) -> Any:
@@ -195,16 +179,18 @@ class _FunctionStep:
         allowed = ("at", "job_priority") if isinstance(function, Job) else ()
         function._check_options("a step", *allowed)
         call = function._call_of(args, kwargs, is_enqueued=True)
-        target: Enqueue | Child | Callable[[], Awaitable[bytes]]
+        target: Enqueue | Child | Callable[[], Awaitable[Stamped]]
         if isinstance(function, Job):
             options = msgspec.structs.replace(function._options, key="step")
             target = msgspec.structs.replace(function.enqueue_command(call, options, now_ns=0), layout=())
         elif isinstance(function, Workflow):
-            target = Child(function.name, function.input_of(call))
+            target = Child(function.name, function.input_of(call), function.arguments.stamp_of(call.arguments))
         elif is_internal:
-            json = function.arguments.with_types(function.arguments.stamped(call.arguments), DATA_BYTES_MAX)
+            json = function.arguments.with_stored_rows(call.arguments, DATA_BYTES_MAX)
             arguments = to_json(CommandStep(call.name, msgspec.Raw(json)))
-            target = Enqueue("step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS)
+            target = Enqueue(
+                "step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS, stamp=function.arguments.stamp_of(json)
+            )
         else:
             target = partial(_call, function, call)
         # With all fields, as earlier releases hashed them.
@@ -217,7 +203,10 @@ class _FunctionStep:
             whole = call.arguments
 
         def others() -> Iterator[bytes]:
-            return map(_fingerprint, _earlier_spellings(whole, function.arguments.layout, function.arguments.rows))
+            yield from map(
+                _fingerprint, _earlier_spellings(whole, function.arguments.layout, function.arguments.renames)
+            )
+            _accept_if_migrated(self._run, function.code, function.arguments.declared.names)
 
         decode, is_command = partial(_decoded, function.results, self._run), isinstance(function, Command)
         return Call(function.name, _fingerprint(whole), target, decode, others, is_deduplicated=is_command)
@@ -242,12 +231,12 @@ class _PlainStep:
             fingerprint,
             attempt,
             partial(_decoded, codec, self._run),
-            partial(_plain_spellings, code, *arguments),
+            partial(_plain_spellings, self._run, code, *arguments),
         )
 
     async def _attempt(
         self, code: Registry, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]
-    ) -> bytes:
+    ) -> Stamped:
         args, kwargs = copy_of(arguments)
         step = this_step()
         STEP.set(StepAttempt(step.key, step.node, step.call, step.undoes, step._identity, _code=code))
@@ -260,17 +249,17 @@ class _PlainStep:
                     f"The step {self._function.__name__} ({line_of(self._function)}) returns a value that its "
                     "workflow gets as JSON data, such as text for a Decimal. Annotate its return type, without Any."
                 )
-            return with_types(codec, recorded(codec, json))
+            return codec.stamped(json, result, is_step=True)
         except (AssertionError, AppUsageError) as error:
             _report(error)
             raise
 
 
-async def _call(function: Function[Any, Any], call: AppCall) -> bytes:
-    options = Options(key=f"step\0{this_step().call}") if isinstance(function, Command) else Options()
+async def _call(function: Function[Any, Any], call: AppCall) -> Stamped:
+    options = Options(key=f"step\0{this_step().call}" if isinstance(function, Command) else None, is_step=True)
     if isinstance(function, Command) and (json := function.arguments.repeatable(call.arguments)) != call.arguments:
         call = function.stored_call(json)
-    call = msgspec.structs.replace(call, arguments=with_stamp_request(function.results, call.arguments))
+    call = function.as_step(call)
     try:
         reply = await function._backend().call(function, call, options)
     except Exception as error:
@@ -279,21 +268,20 @@ async def _call(function: Function[Any, Any], call: AppCall) -> bytes:
             # Such as a node with older code. Only the function's own refusal may undo the run at once.
             raise RuntimeError(f"{function.name} can't be called: {error}") from error
         raise
-    if reply == KEY_REUSED:
-        raise RuntimeError(f"An earlier attempt has called {function.name} with other arguments.")
-    if reply == RESULT_OUTDATED:
-        raise RuntimeError(
-            f"An earlier attempt of {function.name} has taken effect, but its result can't be migrated."
-        )
-    return with_types(function.results, value_in(reply))
+    return step_result(function, reply)
 
 
 def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
-    value, is_upgraded = read_recorded(results, json)
-    if is_upgraded:
-        run.compares_arguments = False
-    if results.codec.has_factories or is_upgraded:
-        run.varying_fields |= varying_in_result(results, json, value)
+    if run.newer:
+        NEWER_RELEASES.set(run.newer)
+    try:
+        value, is_migrated = results.read_recorded(json, run.step_stamp)
+    except Unconvertible as error:
+        run.is_declined = error.is_newer
+        raise
+    run.compares_arguments &= not is_migrated
+    if results.codec.has_factories or is_migrated:
+        run.varying_fields |= results.varying_fields(json, run.step_stamp, value)
     return value
 
 
@@ -319,11 +307,9 @@ def _answer_codec(type_: Any) -> Codec:
 
 
 @lru_cache(4_096)
-def _answer_rows(codec: Codec, code: Registry) -> RowCopies | None:
-    with suppress(NameError):
-        if codec.classes and (rows := RowCopies(codec.type, code)).tables:
-            return rows
-    return None
+def _answer_type(codec: Codec, code: Registry) -> tuple[Declared, Renames]:
+    declared = Declared.of_codec(code, codec)
+    return declared, Renames(codec.type if declared.classes else None, code)
 
 
 @lru_cache(4_096)
@@ -342,20 +328,29 @@ def _encoded(encode: Callable[[Any], bytes], result: object, function: Callable[
     return encoded
 
 
-def _earlier_spellings(json: bytes, layout: Layout, rows: RowCopies) -> Iterator[bytes]:
+def _earlier_spellings(json: bytes, layout: Layout, renames: Renames) -> Iterator[bytes]:
     for each in spellings(json, layout):
-        yield from dict.fromkeys((each, rows.renamed(each, backwards=True)))
+        yield from dict.fromkeys((each, renames.applied(each, backwards=True)))
 
 
-def _plain_spellings(code: Registry, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Iterator[bytes]:
+def _plain_spellings(
+    run: replay.Replay, code: Registry, args: tuple[Any, ...], kwargs: Mapping[str, Any]
+) -> Iterator[bytes]:
     """Yield fingerprints that a plain function's arguments had before their classes changed."""
     groups: dict[str, Mapping[str, Any]] = {"args": {str(at): each for at, each in enumerate(args)}, "kwargs": kwargs}
     with suppress(NameError, *INVALID):
         root = _type_of(groups)
         for json in _earlier_spellings(
-            _without_random(partial(to_json, groups)), layout_of(root), RowCopies(root, code)
+            _without_random(partial(to_json, groups)), layout_of(root), Renames(root, code)
         ):
             yield _fingerprint(to_json([*msgspec.json.decode(json).values()]))
+    _accept_if_migrated(run, code, names_in(undeclared(code).stamp(actual_type(groups)).shapes))
+
+
+def _accept_if_migrated(run: replay.Replay, code: AppCode, names: set[str]) -> None:
+    """Let a recorded step have had other arguments, if a migration since the run's start concerns their types."""
+    number = decoded(run.input_stamp).app.number if run.input_stamp else 0
+    run.compares_arguments &= all(each.number <= number for each in code.chain.concerning(names))
 
 
 def _type_of(value: object) -> Any:

@@ -13,7 +13,7 @@ Checked by: tests/app/test_arguments.py, test_equal_calls.py
 import inspect
 import math
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
@@ -23,25 +23,27 @@ import msgspec
 from msgspec import Raw
 
 from ropewalk.app.calls.argument_code import ArgumentParser, parser_of
-from ropewalk.app.calls.member_order import ORDER, in_order
+from ropewalk.app.calls.member_order import ORDER, restored_order
 from ropewalk.app.calls.misspellings import misspelt_fields
-from ropewalk.app.calls.renamed_fields import Renames, rename_problem
-from ropewalk.app.calls.type_stamps import TypeStamp, ignored_fields, stamp_in
 from ropewalk.app.errors import AppUsageError, Refuse
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import TIMER, Converted, Loader, convert
+from ropewalk.app.evolution.labels import VALIDATED
+from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.renames import Renames
+from ropewalk.app.evolution.resolver import Reading
+from ropewalk.app.evolution.shapes import ANY, ARGUMENTS, Catalog, Shape, actual_type
+from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp
 from ropewalk.app.limits import NESTING_MAX
 from ropewalk.app.rows.codecs import CONSTANT_FACTORIES, INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, check_limits, contents, same
 from ropewalk.app.rows.ignored import warn_once
-from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, layout_of, rewritten
+from ropewalk.app.rows.layouts import NO_DEFAULT, DeclaredField, default_json, layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows, marks_of
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.store.keys import field_names
-from ropewalk.app.transactions.row_copies import STAMP_REQUEST, UPGRADES, AppTables, RowCopies
-from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, are_equal, decode_exactly
-from ropewalk.errors import described
-
-VALIDATED: Final = "$validated"
 
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
@@ -63,7 +65,7 @@ class Arguments:
     """The parameters of one function. Methods raise Refuse, with status 422 and the name of the argument."""
 
     def __init__(
-        self, function_name: str, signature: inspect.Signature, codecs: Mapping[str, Codec], code: AppTables
+        self, function_name: str, signature: inspect.Signature, codecs: Mapping[str, Codec], code: AppCode
     ) -> None:
         self._code, self._has_classes = code, any(codecs[name].classes for name in signature.parameters)
         self._function_name, self._parameters = function_name, signature.parameters
@@ -91,8 +93,8 @@ class Arguments:
 
     @cached_property
     def parse_usual(self) -> ArgumentParser:
-        """A faster `accept`, which returns None if validators, tables' rows or mistakes are involved."""
-        if self.is_plain and not (self._has_classes and self.rows.tables):
+        """A faster `accept`, which returns None if validators, renamed fields or mistakes are involved."""
+        if self.is_plain and not (self._has_classes and self.renames.by_node):
             return parser_of(self._codecs, self._required)
         return lambda *_: None
 
@@ -105,21 +107,47 @@ class Arguments:
         )
 
     @cached_property
-    def rows(self) -> RowCopies:
-        """The places of tables' rows in the object."""
+    def renames(self) -> Renames:
+        """The former names that the classes in the object accept."""
         fields = {name: DeclaredField(each.type) for name, each in self._codecs.items()}
-        return RowCopies({**fields, VALIDATED: DeclaredField(fields)}, self._code)
+        return Renames({**fields, VALIDATED: DeclaredField(fields)}, self._code)
 
     @cached_property
-    def types(self) -> TypeStamp:
-        """The stamp of the parameters' types."""
-        return TypeStamp(self._codecs)
+    def declared(self) -> Declared:
+        """The type of the object."""
+
+        def describe(catalog: Catalog) -> str:
+            optional = {
+                name: default_json(each.default)
+                for name, each in self._parameters.items()
+                if name not in self._required
+            }
+            catalog.shapes[ARGUMENTS] = Shape(
+                {name: catalog.of_codec(each) for name, each in self._codecs.items()},
+                defaults={name: each.decode() for name, each in optional.items() if each},
+                optional=[name for name, each in optional.items() if not each],
+            )
+            return ARGUMENTS
+
+        return Declared(self._code, describe, self._function_name)
 
     @cached_property
-    def _with_rows(self) -> dict[str, set[str]]:
-        """The parameters that have rows, with the names of their tables."""
-        tables = {name: {*RowCopies(each.type, self._code).tables} for name, each in self._codecs.items()}
-        return {name: each for name, each in tables.items() if each}
+    def loader(self) -> Loader:
+        """The functions with which a conversion tries its result."""
+
+        def load(json: bytes) -> dict[str, Any]:
+            try:
+                return self.decode(json)
+            except Refuse as refusal:
+                raise Unconvertible(refusal.detail) from None
+
+        return Loader(load, load, lambda: [each.exact for each in self._codecs.values() if each.classes])
+
+    @cached_property
+    def _with_rows(self) -> list[str]:
+        """The parameters with rows whose validators or serializers may give them another stored form."""
+        rows = {each.row_type for each in self._code.tables.values()}
+        return [name for name, each in self._codecs.items() if each.has_code and not rows.isdisjoint(each.classes)]
 
     @cached_property
     def may_be_misspelt(self) -> bool:
@@ -173,47 +201,63 @@ class Arguments:
         """Return the values of an object that `accept` or `encode` has made."""
         if parsed := self.parse_usual(json, True):
             return parsed[1]
-        if self.types.json and json.endswith(self.types.last_member) and ORDER.encode() not in json:
-            return self.decode(json.removesuffix(self.types.last_member) + b"}")
-        given, values = self._members(current := self._current(json)), {}
+        given, values = self._members(self._current(json)), {}
         if ORDER in given:
-            return self.decode(msgspec.json.encode(in_order(decode_exactly(json))))
-        if is_stamped := UPGRADES in given:
-            given = self._upgraded(given, current)
+            return self.decode(restored_order(json))
+        if old_marks.UPGRADES in given:
+            return self.decode_stored(json, b"")
         for name, raw in self._members(bytes(given.pop(VALIDATED))).items() if VALIDATED in given else ():
             self._check_names(given)
             try:
                 values[name] = self._codecs[name].exact.load_exact(bytes(given[name] if raw == _IN_PLACE else raw))
             except INVALID as error:
                 raise self._invalid_value(name, error) from error
-        values = self._validated(given, values)
-        if is_stamped and (stamp := stamp_in(json)):
-            upgraded = [self.rows.tables[name].row_type for name in self.rows.missed_upgrades(json)]
-            self.types.check(stamp, values, upgraded)
-        return values
+        return self._validated(given, values)
 
-    def decode_stored(self, json: bytes) -> dict[str, Any]:
-        """Do as `decode` does for a call that earlier code may have stored, with fields that are renamed since."""
-        values = self.decode(json)
-        if self._code.renames and (renames := self._renames_in(json)):
-            ignored, tables = ignored_fields(json), self._code.tables.values()
-            if renames := {(old, new) for old, new in renames if old not in ignored}:
-                migrated = {each.row_type for each in tables if each.renamed or each.dropped or each.upgrade}
-                self.check_renames(json, renames, migrated)
-        return values
+    def decode_stored(self, json: bytes, stamp: bytes) -> dict[str, Any]:
+        """Do as `decode` does for an object that other code may have stored."""
+        try:
+            return self.decode(self.converted(json, stamp, TIMER).json)
+        except Unconvertible as error:
+            raise self._invalid(str(error)) from error
 
-    def check_renames(self, json: bytes, renames: Renames, skipped: Collection[type]) -> None:
-        """Raise Refuse if `decode` loses the value of a renamed field, outside the `skipped` classes."""
-        whole = in_order(decode_exactly(json))
-        # It shares its objects with `whole`, which so has the changes that `rename_problem` tries.
-        data = whole | {name: each for name, each in whole.get(VALIDATED, {}).items() if each is not None}
-        if problem := rename_problem(data, lambda _: self.decode(to_json(whole)), self.layout, renames, skipped):
-            raise Refuse("invalid_argument", problem)
+    def converted(
+        self,
+        json: bytes,
+        stamp: bytes | Stamp,
+        reading: Reading,
+        *,
+        deploy: Deploy | None = None,
+        is_newer: bool = False,
+    ) -> Converted:
+        """Return an object of other code for `decode`. Raises Unconvertible."""
+        json = restored_order(json)
+        if not stamp:
+            # Only a schedule still writes no stamp.
+            if self._members(json).keys() <= {"due"}:
+                return Converted(json)
+            json, stamp = old_marks.of_arguments(json, self.declared)
+        return convert(json, stamp, self.declared, reading, self.loader, deploy=deploy, is_newer=is_newer)
 
-    def _renames_in(self, json: bytes) -> Renames:
-        """Return the function's renames whose old name may be in an object."""
-        renames = {pair for each in [*self._code.renames.values()] for pair in each.get(self._function_name, ())}
-        return {(old, new) for old, new in renames if b'"%b"' % old.encode() in json or b"\\u" in json}
+    def stamp_of(self, json: bytes) -> bytes:
+        """Return the stamp of an object that this code has made."""
+        encode = self.declared.encode
+        stamp: bytes = self._code.derived[
+            (encode, self.actual_type(json)) if self.declared.has_open_union else encode
+        ]
+        return stamp
+
+    def actual_type(self, json: bytes) -> Any:
+        """Return the classes that an object has in its unions."""
+        if not self.declared.has_open_union:
+            return ANY
+        return "object", ARGUMENTS, tuple((name, actual_type(each)) for name, each in self.decode(json).items())
+
+    def as_sent(self, json: bytes) -> bytes:
+        """Return a caller's JSON in the form that `accept` gives it, and check only for reserved names."""
+        if reserved := [name for name in self._members(json) if name.startswith("$")]:
+            raise self._invalid(f"The argument `{reserved[0][:64]}` is unknown.")
+        return self._object(self._members(json), {}, {}, is_stored=False)
 
     def accept(self, json: bytes, *, is_stored: bool) -> tuple[bytes, dict[str, Any]]:
         """Validate a caller's JSON. Return the object and its values. It `is_stored` if the function runs later."""
@@ -221,9 +265,7 @@ class Arguments:
         values = self._validated(given if exact is json else self._members(exact), {})
         return self._object(given, values, {}, is_stored=is_stored), values
 
-    def encode(
-        self, arguments: Mapping[str, Any], *, is_stored: bool, enqueuer: Transaction | None = None
-    ) -> tuple[bytes, dict[str, Any]]:
+    def encode(self, arguments: Mapping[str, Any], *, is_stored: bool) -> tuple[bytes, dict[str, Any]]:
         """Do as `accept` does for a Python caller's values."""
         if self._exact_types == [*arguments, *map(type, arguments.values())]:
             try:
@@ -249,50 +291,21 @@ class Arguments:
                 raise self._invalid_value(name, error) from error
             given[name] = Raw(json or stored)
         values = self._validated(given, exact)
-        if enqueuer is None or not self._has_classes:
-            return self._object(given, values, validated, is_stored=is_stored), values
-        if not self.rows.may_stamp(enqueuer):
-            return self._object(given, values, validated, is_stored=True), values
-        self._add_stored_rows(given, values, validated)
-        return self.rows.stamped(self._object(given, values, validated, is_stored=True), enqueuer), values
+        return self._object(given, values, validated, is_stored=is_stored), values
 
-    def stamped(self, json: bytes) -> bytes:
-        """Return an object for a later run, so that the upgrades of its rows' tables reach them."""
-        if not (self._has_classes and self.rows.may_stamp()) or UPGRADES in (given := self._members(json)):
+    def with_stored_rows(self, json: bytes, bytes_max: float = math.inf) -> bytes:
+        """Return an object for a later run. An upgrade needs its rows as they are stored, if there is room."""
+        if not self._with_rows or self._code.derived[old_marks.may_have_oldest_workers, self._code]:
             return json
+        given, values = self._members(json), self.decode(json)
         validated = self._members(bytes(given.pop(VALIDATED, b"{}")))
-        self._add_stored_rows(given, self.decode(json), validated)
-        return self.rows.stamped(self._object(given, {}, validated, is_stored=False), None)
-
-    def with_types(self, json: bytes, bytes_max: float = math.inf) -> bytes:
-        """Return an object for a later run with its `types`, if they fit and release 0.3.0 need not read it."""
-        ignored = {old for old, _ in self._renames_in(json)} if self._code.renames else ()
-        if not (self.types.json or ignored):
-            return json
-        # Without its stamp, a call with a former field would fail.
-        schema = None if ignored else self._code.accepted_schema
-        if schema and any(each.omits_stamps or not schema.history for each in schema.tables.values()):
-            return json
-        if len(stamped := self.types.add_to_arguments(json, ignored)) > bytes_max:
-            return json
-        if (enqueuer := CURRENT.get()) is not None:
-            enqueuer.inherited_bytes += len(stamped) - len(json)
-        return stamped
-
-    def _add_stored_rows(
-        self, given: Mapping[str, Raw], values: Mapping[str, Any], validated: dict[str, Raw]
-    ) -> None:
-        # An upgrade needs rows as they are stored: with all fields, and without serializers.
-        for name in self._with_rows.keys() & given.keys() - validated.keys():
-            if values[name] is not None and (
-                stored := self._codecs[name].exact.dump_stored(values[name])
-            ).rstrip() != bytes(given[name]):
+        for name in given.keys() & {*self._with_rows} - validated.keys():
+            if (stored := self._codecs[name].exact.dump_stored(values[name])).rstrip() != bytes(given[name]):
                 validated[name] = Raw(stored)
+        return whole if len(whole := self._object(given, {}, validated, is_stored=False)) <= bytes_max else json
 
     def for_server(self, json: bytes) -> bytes:
         """Return an object as a server accepts it. Raises AppUsageError if the server would get another value."""
-        if json.startswith(STAMP_REQUEST):
-            json = _SORTED.encode({name: each for name, each in self._members(json).items() if name != UPGRADES})
         if b'"$validated"' not in json or VALIDATED not in (given := self._members(json)):
             return json
         for name, raw in self._members(bytes(given.pop(VALIDATED))).items():
@@ -341,8 +354,11 @@ class Arguments:
                 return self._object(given, {}, validated, is_stored=False)
         return json
 
-    def is_retry_of(self, stored: bytes, json: bytes) -> bool:
-        """Return True if an object equals the one that any release has stored for a run."""
+    def is_retry_of(self, stored: bytes, json: bytes, stamp: bytes = b"") -> bool:
+        """Return True if an object equals the one that any release has stored for a run, or its conversion."""
+        with suppress(Unconvertible, Refuse):
+            if are_equal(self.converted(stored, stamp, TIMER).json, json, self.layout):
+                return True
         if are_equal(stored, json, self.layout):
             return True
         if (plain := self.repeatable(json)) != json and are_equal(self.repeatable(stored), plain, self.layout):
@@ -361,23 +377,7 @@ class Arguments:
         return json
 
     def _current(self, json: bytes) -> bytes:
-        return self.with_exact_decimals(self.rows.renamed(json) if self._has_classes else json)
-
-    def _upgraded(self, given: dict[str, Raw], json: bytes) -> dict[str, Raw]:
-        """Return the members after the upgrades that their rows have missed."""
-        del given[UPGRADES]
-        try:
-            if not (missed := self.rows.missed_upgrades(json)):
-                return given
-            validated = self._members(bytes(given.get(VALIDATED, b"{}")))
-            for name, tables in self._with_rows.items():
-                if name in given and tables & missed:
-                    stored = given[name] if validated.get(name, _IN_PLACE) == _IN_PLACE else validated[name]
-                    given |= self._members(self.rows.upgraded(_SORTED.encode({name: stored}), missed))
-                    validated[name] = _IN_PLACE
-        except (LookupError, AttributeError, *INVALID) as error:
-            raise self._invalid(f"Its rows can't be upgraded: {described(error)}.") from error
-        return {**given, VALIDATED: Raw(_SORTED.encode(validated))}
+        return self.with_exact_decimals(self.renames.applied(json) if self._has_classes else json)
 
     def _object(
         self, given: dict[str, Raw], values: Mapping[str, Any], validated: dict[str, Raw], *, is_stored: bool
@@ -433,7 +433,7 @@ class Arguments:
         return Refuse("invalid_argument", f"{self._function_name}: {detail}", 422)
 
 
-def _encoded(codec: Codec, value: Any, code: AppTables, *, may_have_aged: bool) -> tuple[bytes, bytes]:
+def _encoded(codec: Codec, value: Any, code: AppCode, *, may_have_aged: bool) -> tuple[bytes, bytes]:
     """Return a value as an HTTP caller would send it, and as a row if that is more exact. Either may be empty."""
     if codec.is_plain and not codec.is_ambiguous:
         return _sent(codec, value), b""

@@ -18,7 +18,7 @@ import msgspec
 
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.rerouting import Rerouter, ask_map_version
-from ropewalk.app.messages import CALLS, KEY_REUSED, REROUTE, Call, encode_query
+from ropewalk.app.messages import CALLS, KEY_REUSED, REROUTE, STAMPED_CALLS, Call, encode_query
 from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed
@@ -149,7 +149,8 @@ async def _resend(
     ends_s: float,
     priority: Priority,
 ) -> tuple[PartitionHandle, Answers]:
-    call = CALLS.decode(request.command)
+    call: Call = STAMPED_CALLS.decode(request.command)
+    call = call if call.stamp else CALLS.decode(request.command)
     call = _with_key(command := commands[call.name], call)
     request = msgspec.structs.replace(request, command=msgspec.msgpack.encode(call))
 
@@ -193,11 +194,11 @@ async def _by_home(node: Node, batch: OrderedBatch) -> dict[int, list[OrderedCal
 def _with_batch_key(entry: OrderedCall) -> OrderedCall:
     if entry.command.is_partition_local:
         return entry
-    return entry._replace(call=Call(entry.call.name, entry.call.arguments, BATCH_KEY))
+    return entry._replace(call=msgspec.structs.replace(entry.call, partition_key=BATCH_KEY))
 
 
 def _with_key(function: Function[Any, Any], call: Call) -> Call:
     if call.partition_key or function.routing_rule.field_names:
         return call
     # In a deploy, the leader's rule may send it elsewhere for ever. Retries match by `possible_keys`.
-    return Call(call.name, call.arguments, function.routing_rule.key_of(call.arguments))
+    return msgspec.structs.replace(call, partition_key=function.routing_rule.key_of(call.arguments))

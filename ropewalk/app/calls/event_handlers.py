@@ -6,18 +6,22 @@ Checked by: tests/app/test_connected.py, test_stored_results.py
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
-from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import AppUsageError, line_of
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import EVENT, Loader, convert
+from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, decoded
+from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.sharding.routing import hinted_rule
 from ropewalk.app.transactions.inbox import InboxEntry
 from ropewalk.app.transactions.queue import moment_of
-from ropewalk.app.transactions.row_copies import UPGRADES, AppTables, RowCopies
 from ropewalk.app.transactions.seeds import time_of, with_time
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
@@ -25,6 +29,8 @@ from ropewalk.core.signatures import signature_of
 from ropewalk.events.messages import ReceivedEvent
 
 _ATTRIBUTES: Final = ("kind", "time", "trace")
+_UNKNOWN: Final = Stamp()
+_MEMBERS: Final = msgspec.json.Decoder(dict[str, msgspec.Raw])
 
 
 class EventSource(msgspec.Struct, frozen=True):
@@ -36,6 +42,32 @@ class EventSource(msgspec.Struct, frozen=True):
     accept_missed: bool
 
 
+class Subscriber(AppCode, Protocol):
+    """The part of an app's `Registry` that describes its subscriptions."""
+
+    handlers: dict[tuple[str, str], Command[Any, Any]]
+
+    def source_of(self, handler: str) -> AppCode | None:
+        """Return the app whose events a command handles, if it runs on the same nodes."""
+        ...
+
+    def app_named(self, name: str) -> AppCode | None:
+        """Return the code of an app, if this process has it."""
+        ...
+
+
+class EventReader(NamedTuple):
+    """The parameter of a handler that takes an event's data."""
+
+    parameter: str
+    declared: Declared
+    loader: Loader
+
+    def data_in(self, arguments: bytes) -> bytes:
+        """Return the event's data in a handler's arguments."""
+        return bytes(_MEMBERS.decode(arguments).get(self.parameter, b"null"))
+
+
 def check_handler(function: Callable[..., Any]) -> None:
     """Raise AppUsageError unless an event can supply a function's parameters."""
     parameters = signature_of(function).parameters
@@ -45,15 +77,7 @@ def check_handler(function: Callable[..., Any]) -> None:
         raise AppUsageError(f"{mistake} `kind`, `time` and `trace`.", where=line_of(function))
 
 
-@lru_cache(256)
-def source_rows(handler: Command[Any, Any], source: AppTables) -> RowCopies:
-    """Return the places at which a handler's arguments have rows of its source's tables."""
-    return Arguments(handler.name, handler.signature, handler.codecs, source).rows
-
-
-def message_for(
-    handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping[str, str], source: AppTables | None = None
-) -> bytes:
+def message_for(handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> bytes:
     """Return the inbox message that runs a handler. Arguments that don't fit make a dead letter only then."""
     parameters = handler.signature.parameters
     positional = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
@@ -65,22 +89,62 @@ def message_for(
         with suppress(ValueError):
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
-    if source is not None:
-        arguments = source_rows(handler, source).renamed(arguments)
     seed = with_time(checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
-    return InboxEntry(handler.name, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed).encoded()
+    return InboxEntry(handler.name, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed, stamp=stamp).encoded()
+
+
+@lru_cache(1_024)
+def event_reader(handler: Command[Any, Any]) -> EventReader | None:
+    """Return the reader of a handler's events, or None if it takes no data."""
+    names = [name for name, each in handler.signature.parameters.items() if each.kind is not each.KEYWORD_ONLY]
+    if len(names) < 2:
+        return None
+    codec = handler.codecs[names[1]]
+    return EventReader(names[1], Declared.of_codec(handler.code, codec), Loader(codec.load, codec.load, list))
+
+
+def is_event(code: Subscriber, call: Call) -> bool:
+    """Return True if a call from the inbox has an event, and not the arguments of another app's `enqueue`."""
+    if call.stamp:
+        return bool(decoded(call.stamp).source)
+    return old_marks.UPGRADES.encode() not in call.arguments and any(
+        each.name == call.name for each in code.handlers.values()
+    )
+
+
+def converted_event(
+    code: Subscriber, handler: Command[Any, Any], call: Call, unstamped: Stamp, deploy: Deploy | None = None
+) -> bytes:
+    """Return a handler's arguments after the migrations of their event's source. Raises Unconvertible."""
+    stamp: bytes | Stamp = call.stamp or unstamped
+    source = code.app_named(decoded(call.stamp).source) if call.stamp else code.source_of(handler.name)
+    if (reader := event_reader(handler)) is None or (source is None and not call.stamp):
+        return call.arguments
+    if source is None:
+        # Only its types are of use without its source's code.
+        stamp = msgspec.structs.replace(decoded(call.stamp), app=AppStamp(code.chain.number), others=[], modules={})
+    if not (data := reader.data_in(call.arguments)).startswith((b"{", b"[")) and not call.stamp:
+        return call.arguments
+    json = convert(
+        data, stamp, reader.declared, EVENT, reader.loader, writer=source, deploy=deploy if source else None
+    ).json
+    return (
+        call.arguments
+        if json is data
+        else to_json(_MEMBERS.decode(call.arguments) | {reader.parameter: msgspec.Raw(json)})
+    )
 
 
 def run_handler(
-    handler: Command[Any, Any], source: AppTables, arrived_ns: int, transaction: Transaction, json: bytes, _: bool
+    code: Subscriber, handler: Command[Any, Any], call: Call, arrived_ns: int, transaction: Transaction, *_: object
 ) -> bytes:
-    """Run a handler, after the migrations that its event has missed since it arrived, as a dead letter may have."""
-    if (rows := source_rows(handler, source)).tables and UPGRADES.encode() not in json:
+    """Run a handler, after the migrations that its event has missed."""
+    unstamped = _UNKNOWN
+    if not call.stamp and (source := code.source_of(handler.name)) and handler.arguments.declared.classes:
         # The event's own time counts too, since the source's clock may be ahead.
-        missed = rows.upgrades_since(max(arrived_ns, time_of(transaction.seed)), until_ns=transaction.time_ns)
-        schemas = source.stored_schemas.values()
-        if missed and any(report.partitions > len(schemas) for each in schemas for report in each.reports.values()):
-            # A partition on another node may have begun the upgrade before it published the event.
-            missed = {}
-        json = rows.caught_up(json, missed, handler.arguments_in)
+        unstamped = old_marks.of_event(source, max(arrived_ns, time_of(transaction.seed)), transaction.time_ns)
+    try:
+        json = converted_event(code, handler, call, unstamped)
+    except Unconvertible as error:
+        raise handler.unreadable(error) from error
     return handler.run(transaction, json, True)

@@ -34,15 +34,17 @@ from uuid import UUID
 import msgspec
 
 from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.calls.contracts import Contracts, NewerCaller, from_text
 from ropewalk.app.calls.outbox_writers import insert_call, run_in_test
 from ropewalk.app.calls.refusals import declared_codes, warn_if_undeclared
 from ropewalk.app.calls.results import ResultCodec
-from ropewalk.app.calls.sender_stamps import sender_stamp
-from ropewalk.app.calls.step_results import recorded
 from ropewalk.app.calls.watchers import Updates, resubscribing
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, line_that_raised
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import TIMER
+from ropewalk.app.evolution.stamps import AppCode
 from ropewalk.app.limits import LINK_ENTRY_BYTES_MAX
-from ropewalk.app.messages import Call, value_in
+from ropewalk.app.messages import Call, StampedCall, value_in
 from ropewalk.app.rows.codecs import INVALID, Codec, is_invalid_model, reason_of, to_json
 from ropewalk.app.rows.ignored import check_private_attributes, warn_once
 from ropewalk.app.rows.origins import TRACKED, nested_rows, note_restored, remember_argument
@@ -51,10 +53,9 @@ from ropewalk.app.sharding.routing import BATCH_KEY, RoutingRule, default_rule, 
 from ropewalk.app.store.keys import IMMUTABLE, InvalidKey, encode_key
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import enqueue_in
-from ropewalk.app.transactions.row_copies import STAMP_REQUEST, AppTables
 from ropewalk.app.transactions.seeds import next_seed
 from ropewalk.app.transactions.tables import Rows
-from ropewalk.app.transactions.transaction import CURRENT, Transaction, current
+from ropewalk.app.transactions.transaction import CURRENT, Deferred, Parked, Transaction, current
 from ropewalk.core.callers import ROLES_WITH, Caller, Permission
 from ropewalk.core.earlier_ids import EarlierId
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
@@ -93,6 +94,7 @@ class Options(msgspec.Struct, frozen=True):
     deadline_s: float = DEADLINE_DEFAULT_S
     caller: Caller | None = None
     job_priority: int | None = None
+    is_step: bool = False
 
 
 _DEFAULTS: Final = Options()
@@ -149,7 +151,7 @@ class Function(Generic[P, R]):
     is_partition_local = False
     """True if it is defined as release 0.3.0 required for several partitions: see `app.sharding.view`."""
     app_name = ""
-    code: AppTables
+    code: AppCode
     app_commands: Mapping[str, "Function[Any, Any]"]
 
     def __init__(
@@ -275,7 +277,7 @@ class Function(Generic[P, R]):
         before, changed = self._options, object.__new__(type(self))
         if "codecs" in self.__dict__:
             # Or each copy would prepare its own.
-            _ = self.arguments, self.results, self.needs
+            _ = self.contracts, self.needs
         changed.__dict__ = self.__dict__.copy()
         changed._options = Options(
             before.key if key is None else key,
@@ -354,14 +356,29 @@ class Function(Generic[P, R]):
     @cached_property
     def results(self) -> ResultCodec:
         """The encoding of the result."""
-        return ResultCodec(self.codecs["return"], self.code)
+        return ResultCodec(self.codecs["return"], self.code, self.name)
+
+    @cached_property
+    def contracts(self) -> Contracts:
+        """The conversions for callers with other code."""
+        return Contracts(self.name, self.arguments, self.results, self.code)
 
     def arguments_in(self, json: bytes) -> dict[str, Any]:
         """Return the values of a call's arguments. Raises Refuse, with status 422 and the name of the argument."""
         return self.arguments.decode(json)
 
-    def call_from(self, json: bytes) -> Call:
-        """Return the call for a caller's JSON object of arguments. Raises as `arguments_in` does."""
+    def call_from(self, json: bytes, stamp: str = "") -> Call:
+        """Return the call for a caller's JSON object of arguments. Raises as `arguments_in` does, or NotAccepted."""
+        if stamp and (caller := self.contracts.caller_of(stamp)) is not None:
+            json = self.arguments.as_sent(json)
+            canonical, values = self.arguments.accept(
+                self.contracts.converted(json, caller), is_stored=self.may_be_async
+            )
+            schema = self.code.accepted_schema
+            # A leader of release 0.5.0 would ignore the stamp.
+            if self.may_be_async or (schema is not None and schema.history and not schema.releases):
+                return self._call_with(canonical, values)
+            return StampedCall(self.name, json, self.partition_key(values), b"", from_text(stamp))
         arguments = self.arguments
         try:
             canonical, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=self.may_be_async)
@@ -384,7 +401,15 @@ class Function(Generic[P, R]):
             if len(self._pending) >= _PENDING_CALLS_MAX:
                 self._pending.clear()
             self._pending[canonical] = arguments
-        return Call(self.name, canonical, "" if self.partition_by is None else self.partition_key(arguments))
+        key = "" if self.partition_by is None else self.partition_key(arguments)
+        if self.code.has_peers and not self.may_be_async:
+            return StampedCall(self.name, canonical, key, b"", self.code.derived[self.contracts.for_leader])
+        return Call(self.name, canonical, key)
+
+    def as_step(self, call: Call) -> Call:
+        """Return a call whose result is recorded as this code's, and so must have had exactly its migrations."""
+        stamp = self.code.derived[self.contracts.for_leader, True] if self.code.has_peers else b""
+        return StampedCall(call.name, call.arguments, call.partition_key, b"", stamp) if stamp else call
 
     @property
     def is_restricted(self) -> bool:
@@ -396,9 +421,11 @@ class Function(Generic[P, R]):
         from ropewalk.http.authorization import check_owner, check_permission
 
         check_permission(caller, self.needs, self.owner)
+        other = self.contracts.caller_of(call.stamp) if call.stamp and caller.only else None
+        json = call.arguments if other is None else self.contracts.converted(call.arguments, other)
         for kind in caller.only:
             if (name := self.owner.get(kind, IN_HANDLER)) != IN_HANDLER:
-                value = self.arguments_in(call.arguments).get(name, self.signature.parameters[name].default)
+                value = self.arguments_in(json).get(name, self.signature.parameters[name].default)
                 # As JSON has it, so that an enum is its value.
                 check_owner(caller, kind, None if value is None else msgspec.json.decode(to_json(value)))
 
@@ -456,11 +483,30 @@ class Function(Generic[P, R]):
         except InvalidKey as error:
             raise self._invalid(f"The argument `{self.partition_by}` can't be {error}.") from error
 
+    def run_for(self, stamp: bytes, transaction: Transaction, json: bytes, is_enqueued: bool = False) -> bytes:
+        """Do as `run` does for a `StampedCall`, which other code may have made."""
+        try:
+            if is_enqueued:
+                caller, json = None, self.arguments.converted(json, stamp, TIMER).json
+            elif (caller := self.contracts.caller_of(stamp)) is not None:
+                self.contracts.check_result(caller)
+                json = self.contracts.converted(json, caller)
+            result = self.run(transaction, json, is_enqueued)
+            return result if caller is None else self.contracts.result_for(result, caller)
+        except Unconvertible as error:
+            raise self.unreadable(error) from error
+        except NewerCaller as error:
+            raise Deferred(str(error)) from error
+
+    def unreadable(self, error: Unconvertible) -> BaseException:
+        """Return the exception that makes an enqueued call wait for newer code, or a dead letter."""
+        return Parked(f"Newer code has enqueued it. {error}") if error.is_newer else self._invalid(str(error))
+
     def run(self, transaction: Transaction, json: bytes, is_enqueued: bool = False) -> bytes:
         """Run the function in its transaction, commit a command's, and return the result as JSON."""
         arguments = None if is_enqueued else self._pending.pop(json, None)
         if arguments is None:
-            arguments = self.arguments.decode_stored(json) if is_enqueued else self.arguments_in(json)
+            arguments = self.arguments.decode(json)
         if transaction.caller is not None and self._unguarded_rows and not is_enqueued:
             self._check_unguarded_rows(transaction.caller, arguments)
         codec, is_command = self.results.codec, transaction.id is not None
@@ -502,8 +548,6 @@ class Function(Generic[P, R]):
             raise AppUsageError(mistake, where=self.line, details=f"({reason_of(error)})") from error
         if is_command and codec.is_plain:
             transaction.commit()
-        if codec.classes and json.startswith(STAMP_REQUEST):
-            return recorded(self.results, encoded, transaction)
         return encoded
 
     def result_in(self, reply: bytes) -> R:
@@ -531,7 +575,7 @@ class Function(Generic[P, R]):
                 self.signature.bind(*args, **kwargs)
             except TypeError as error:
                 raise TypeError(f"{self.name}(): {error}") from None
-        encoded = self.arguments.encode(values, is_stored=is_enqueued or self.may_be_async, enqueuer=CURRENT.get())
+        encoded = self.arguments.encode(values, is_stored=is_enqueued or self.may_be_async)
         if self.arguments.has_private:
             for name, value in values.items():
                 check_private_attributes(value, encoded[1][name], self.function, self.name)
@@ -664,12 +708,14 @@ class EnqueuableFunction(Function[P, R]):
             "key": None if options.key is None else key_text(options.key),
             "at": at and at.astimezone(UTC).isoformat(),
             "priority": options.job_priority,
-            "sender": sender_stamp(self.arguments, self.codecs, self.code, arguments),
         }
         json = msgspec.json.encode({name: value for name, value in members.items() if value is not None})
         if len(json) > LINK_ENTRY_BYTES_MAX:
             detail = f"The call of {self.name} has {len(json)} bytes, over the limit of {LINK_ENTRY_BYTES_MAX}."
             raise Refuse("too_large", f"{detail} Store the data, and pass its key.", 413)
+        stamped = b'%b,"sender":{"stamp":"%b"}}' % (json[:-1], self.contracts.for_outbox(arguments).encode())
+        # Without a stamp, a call counts as current when it arrives.
+        json = stamped if len(stamped) <= LINK_ENTRY_BYTES_MAX else json
         if test:
             return run_in_test(connection, partial(test.deliver_json, json))
         return insert_call(connection, self.app_name, json.decode())
@@ -722,13 +768,15 @@ class Command(EnqueuableFunction[P, R]):
             self._check_options("`enqueue`", "key", "after", "at")
         call = self._call_of(args, kwargs, is_enqueued=True)
         seed = next_seed(transaction, self.app_name, call, self.arguments) if transaction.seed else b""
-        if self.arguments.types.json or self.code.renames:
-            call = Call(call.name, self.arguments.with_types(call.arguments), call.partition_key)
+        if self.arguments.has_code:
+            call = Call(call.name, self.arguments.with_stored_rows(call.arguments), call.partition_key)
+        stamp = self.arguments.stamp_of(call.arguments)
+        transaction.inherited_bytes += len(stamp)
         if self.app_name not in ("", transaction.place.service):
             call = Call(call.name, call.arguments, call.partition_key or self.routing_rule.key_of(call.arguments))
             due_ns = queue.due_ns_for(transaction, options.after or options.at)
             at = queue.moment_of(due_ns) if due_ns > transaction.time_ns else None
-            return enqueue_in(self.app_name, transaction, call, key=options.key, at=at, seed=seed)
+            return enqueue_in(self.app_name, transaction, call, key=options.key, at=at, seed=seed, stamp=stamp)
         enqueuer = None if call.partition_key else transaction.call
         if enqueuer is not None:
             # Also on one partition, so that a later split keeps the commands of one home together.
@@ -737,7 +785,7 @@ class Command(EnqueuableFunction[P, R]):
             call = Call(call.name, call.arguments, transaction.home_key)
         when = options.after or options.at
         return queue.enqueue(
-            transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None, seed=seed
+            transaction, call, key=options.key, when=when, is_inherited=enqueuer is not None, seed=seed, stamp=stamp
         )
 
     def _check_linked_call(self, call: Call) -> None:

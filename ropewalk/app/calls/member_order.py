@@ -6,7 +6,9 @@ Checked by: tests/app/test_equal_calls.py
 from collections.abc import Iterator
 from typing import Any, Final
 
-from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode
+import msgspec
+
+from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, decode_exactly
 
 ORDER: Final = "$order"
 """The member that has the ranks of each object's keys, if a dict is not sorted."""
@@ -36,6 +38,11 @@ def in_order(stored: Any) -> Any:
     if type(stored) is not dict or ORDER not in stored:
         return stored
     return _reordered({name: each for name, each in stored.items() if name != ORDER}, iter(stored[ORDER]))
+
+
+def restored_order(json: bytes) -> bytes:
+    """Do as `in_order` does for JSON."""
+    return msgspec.json.encode(in_order(decode_exactly(json))) if b'"$order"' in json else json
 
 
 def _reordered(data: Any, orders: Iterator[list[int]]) -> Any:

@@ -15,17 +15,24 @@ from typing import Any, Final, Literal
 from uuid import UUID
 
 import msgspec
+from msgspec.structs import replace
 
-from ropewalk.app.calls.renamed_fields import rename_problem, renames_in
-from ropewalk.app.calls.type_stamps import TypeStamp, renames_since
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import RESULT, STEP, Converted, Loader, convert
+from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.renames import Renames
+from ropewalk.app.evolution.resolver import Reading
+from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp, decoded
 from ropewalk.app.rows.codec import MARK, TAG_BYTES, RowCodec
-from ropewalk.app.rows.codecs import INVALID, Codec, to_json
-from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, same
+from ropewalk.app.rows.codecs import INVALID, Codec
+from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, differences, same
 from ropewalk.app.rows.ignored import deque_bounds, warn_once
 from ropewalk.app.rows.layouts import layout_of, rewritten
 from ropewalk.app.rows.origins import all_rows
 from ropewalk.app.rows.records import IS_RESULT
-from ropewalk.app.transactions.row_copies import AppTables, RowCopies
+from ropewalk.coordination.jobs.messages import Stamped
+from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
 from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
 
 _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
@@ -35,8 +42,8 @@ _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
 class ResultCodec:
     """The results of one return type. Both directions raise one of `INVALID`."""
 
-    def __init__(self, codec: Codec, code: AppTables) -> None:
-        self.codec, self._code = codec, code
+    def __init__(self, codec: Codec, code: AppCode, function: str = "") -> None:
+        self.codec, self._code, self._function = codec, code, function
 
     def encode(self, result: Any, *, is_valid: bool = False, warns: bool = True) -> bytes:
         """Encode a result. One that `is_valid` has exactly the declared class, and is validated elsewhere."""
@@ -75,7 +82,7 @@ class ResultCodec:
     def decode(self, json: bytes) -> Any:
         """Return the value of an encoded result."""
         codec = self.codec
-        json = self._rows.renamed(json) if codec.classes else json
+        json = self._renames.applied(json) if codec.classes else json
         if codec.is_plain:
             return codec.load(json)
         # Validators count only if they undo the serializers, or change nothing.
@@ -111,46 +118,100 @@ class ResultCodec:
 
     def decode_whole(self, json: bytes) -> Any:
         """Return the value of `encode_whole`."""
-        return self.codec.exact.load(self._rows.renamed(json)) if json.endswith(MARK) else self.decode(json)
+        return self.codec.exact.load(json) if json.endswith(MARK) else self.decode(json)
 
-    def lost_field(
-        self, json: bytes, value: Any, stamp: bytes = b"", decode: Callable[[bytes], Any] | None = None
-    ) -> str:
-        """Return why the `value` of a stored result lacks a field that was renamed since, or an empty text."""
-        if not self.other_classes:
-            return ""
-        mark, read = MARK * json.endswith(MARK), decode or self.decode_whole
-        # The app's serializers may raise anything.
-        with suppress(Exception):
-            if (current := (self.codec.exact.dump_stored if mark else self.codec.dump_public)(value)) == json:
-                return ""
-            data, names = decode_exactly(json), {name for node in self._layout for name in node.fields}
-            if renames := renames_in(data, decode_exactly(current), names) | renames_since(stamp, self.codec):
-                skipped = {each.row_type for each in self._code.tables.values()}
-                skipped.update(() if mark else filter(_chooses_keys, self.other_classes))
-                return rename_problem(data, lambda each: read(to_json(each) + mark), self._layout, renames, skipped)
-        return ""
+    def stamped(self, json: bytes, result: object = None, *, is_step: bool = False) -> Stamped:
+        """Return an encoded result with its stamp. A step's rows get their stored form, which an upgrade needs."""
+        if json == b"null":
+            return Stamped(json, b"")
+        declared = self.declared
+        if is_step and self.codec.has_code and declared.tables:
+            with suppress(AttributeError, *INVALID):
+                stored = self.codec.exact.dump_stored(self.decode_whole(json))
+                json = stored if len(stored) < DATA_BYTES_MAX else json
+        if declared.shapes and (declared.has_open_union or declared.has_any):
+            # A function may return other classes than it declares.
+            result = None
+            with suppress(*INVALID):
+                result = self.decode_whole(json)
+        return Stamped(json, declared.stamp_of(result))
 
-    def decode_validated(self, json: bytes) -> Any:
+    def of_reply(self, json: bytes) -> Stamped:
+        """Return the result of a command or query as that of a step."""
+        return Stamped(json, b"") if old_marks.has_row_marks(json) else self.stamped(json, is_step=True)
+
+    def read_recorded(self, json: bytes, stamp: bytes, deploy: Deploy | None = None) -> tuple[Any, bool]:
+        """Return the value of a step's result, and whether it was migrated."""
+        converted = self._converted(json, stamp, STEP, deploy)
+        if not converted.needs_validators:
+            return self.decode_whole(converted.json), converted.is_migrated
+        value = self._validated(converted.json)
+        if not _agree(*map(msgspec.json.decode, (RowCodec.plain(converted.json), self.codec.dump_plain(value)))):
+            raise Unconvertible(
+                "Only validators read its former fields, and they would change others. Add a migration."
+            )
+        return value, converted.is_migrated
+
+    def current(self, json: bytes, stamp: bytes | Stamp, ended_ns: int | None = None) -> bytes:
+        """Return a stored reply, or the result of a run that has `ended_ns`, as this code would encode it."""
+        if (
+            isinstance(stamp, bytes)
+            and stamp
+            and ended_ns is not None
+            and self.declared.tables
+            and not decoded(stamp).app.is_complete
+        ):
+            # A worker has no replica, and knows only the upgrades that it declares.
+            written, by_time = decoded(stamp), old_marks.of_result(b"", self.declared, ended_ns)[1].app.tables
+            stamp = replace(written, app=replace(written.app, tables=by_time | written.app.tables))
+        converted = self._converted(json, stamp, RESULT, ended_ns=ended_ns)
+        if converted.needs_validators:
+            raise Unconvertible("Only validators read its former fields.")
+        if not (converted.is_migrated or converted.json.endswith(MARK)):
+            return converted.json
+        # Encoding renews the computed fields, but must not apply a serializer twice.
+        encoded = self.encode(value := self.decode_whole(converted.json))
+        if same(value, self.decode(encoded)) or (converted.json.endswith(MARK) and not converted.is_migrated):
+            return encoded
+        if any(getattr(each, "model_computed_fields", None) for each in self.codec.classes):
+            raise Unconvertible("Its computed fields can't be renewed, since it has a serializer.")
+        return RowCodec.plain(converted.json)
+
+    def varying_fields(self, json: bytes, stamp: bytes, value: object) -> set[str]:
+        """Return the fields that vary between readings of a step's result, unless today's code omits them too."""
+        if fields := differences(value, self.read_recorded(json, stamp)[0]):
+            # The app's serializers may raise anything.
+            with suppress(Exception):
+                today = self.encode(value, warns=False)
+                fields -= differences(self.decode(today), self.decode(today))
+        return fields
+
+    def _converted(
+        self,
+        json: bytes,
+        stamp: bytes | Stamp,
+        reading: Reading,
+        deploy: Deploy | None = None,
+        ended_ns: int | None = None,
+    ) -> Converted:
+        if json == b"null":
+            return Converted(json)
+        if not stamp:
+            json, stamp = old_marks.of_result(json, self.declared, ended_ns)
+        return convert(json, stamp, self.declared, reading, self._loader, deploy=deploy)
+
+    def _validated(self, json: bytes) -> Any:
         """Do as `decode_whole` does, with the validators and aliases, which may accept a field's former name."""
-        return self.codec.load(RowCodec.plain(self._rows.renamed(json)))
+        return self.codec.load(RowCodec.plain(json))
 
     @cached_property
-    def other_classes(self) -> set[type]:
-        """The classes in a result that are not rows of the app's tables."""
-        return {*self.codec.classes} - {each.row_type for each in self._code.tables.values()}
+    def declared(self) -> Declared:
+        """The return type."""
+        return Declared.of_codec(self._code, self.codec, self._function)
 
     @cached_property
-    def has_rows(self) -> bool:
-        """True if a result may hold rows of the app's tables."""
-        with suppress(NameError):
-            return bool(self.codec.classes and self._rows.tables)
-        return False
-
-    @cached_property
-    def types(self) -> TypeStamp:
-        """The stamp of the return type."""
-        return TypeStamp({"result": self.codec}, [*filter(_omits_fields, self.other_classes)])
+    def _loader(self) -> Loader:
+        return Loader(self.decode_whole, self._validated, lambda: [self.codec.exact])
 
     @cached_property
     def _row_encoder(self) -> Callable[[Any], bytes] | None:
@@ -163,27 +224,21 @@ class ResultCodec:
         return None
 
     @cached_property
-    def _rows(self) -> RowCopies:
-        return RowCopies(self.codec.type, self._code)
+    def _renames(self) -> Renames:
+        return Renames(self.codec.type, self._code)
 
     @cached_property
     def _layout(self) -> Layout:
         return layout_of(self.codec.type)
 
 
-def _chooses_keys(cls: Any) -> bool:
-    """Return True if a model's own serializer writes its JSON, whose keys then say nothing about its fields."""
-    serializers = getattr(getattr(cls, "__pydantic_decorators__", None), "model_serializers", {})
-    return any(each.info.mode == "plain" for each in serializers.values())
-
-
-def _omits_fields(cls: Any) -> bool:
-    if issubclass(cls, msgspec.Struct):
-        return cls.__struct_config__.omit_defaults or any(each is msgspec.UNSET for each in cls.__struct_defaults__)
-    # `__optional_keys__` misses a `NotRequired` in a postponed annotation.
-    return issubclass(cls, dict) and (
-        bool(getattr(cls, "__optional_keys__", ())) or "NotRequired" in str(cls.__annotations__)
-    )
+def _agree(one: Any, other: Any) -> bool:
+    """Return True if JSON values are equal in the members that both have."""
+    if type(one) is type(other) is dict:
+        return all(_agree(one[key], other[key]) for key in one.keys() & other.keys())
+    if type(one) is type(other) is list:
+        return len(one) == len(other) and all(map(_agree, one, other))
+    return bool(one == other)
 
 
 def _set_fields(value: Any) -> list[set[str] | None]:

@@ -22,6 +22,7 @@ from typing import Any, Final
 import httpx
 import msgspec
 
+from ropewalk.app.calls.contracts import HEADER_CHARS_MAX
 from ropewalk.app.calls.functions import Function, Options
 from ropewalk.app.errors import Refuse
 from ropewalk.app.messages import RESULT, Call, refusal
@@ -37,7 +38,7 @@ from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
-from ropewalk.runtime.operations import PRIORITY
+from ropewalk.runtime.operations import PRIORITY, STAMP
 
 _IN_FLIGHT: Final = 2
 """Requests of one lane at a time: the server works on one while the client works on the other."""
@@ -69,6 +70,7 @@ class RemoteCall(msgspec.Struct):
     key: str
     changes: bool
     may_share: bool
+    stamp: str
     ends_s: float = 0.0
 
 
@@ -132,7 +134,7 @@ class CallBatcher(msgspec.Struct, dict=True):
                 self._start_alone(item)
                 continue
             leader = leaders[work.function.home_of(work.call, self._partitioning)] if leaders else ""
-            terms = leader, work.changes, options.priority, options.deadline_s
+            terms = leader, work.changes, options.priority, options.deadline_s, options.is_step
             touched[terms] = lane = self._lanes.get(terms) or self._lanes.setdefault(terms, _Lane(leader))
             lane.waiting.append(item)
         for terms, lane in touched.items():
@@ -171,7 +173,7 @@ class CallBatcher(msgspec.Struct, dict=True):
     async def _send_batch(self, items: list[_Item], leader: str) -> None:
         sent_to: list[str] = []
         try:
-            items = self._with_same_credential(items)
+            items = self._with_room_for_stamps(self._with_same_credential(items), leader)
             response = await self._exchange([each.work for each in items], leader, sent_to)
         except Exception as error:  # noqa: BLE001 - each call's own route reports a fault that lasts
             if isinstance(error, Rejected | ForeignAnswer):
@@ -208,15 +210,24 @@ class CallBatcher(msgspec.Struct, dict=True):
                 self._start_alone(each)
         return [each for each in items if keys[each] == keys[items[0]]]
 
+    def _with_room_for_stamps(self, items: list[_Item], leader: str) -> list[_Item]:
+        """Return the calls whose functions' stamps fit one header. Send the others in another batch."""
+        stamps = {each.work.call.name: each.work.stamp for each in items}
+        while len(stamps) > 1 and len(_header_of(stamps)) > HEADER_CHARS_MAX:
+            stamps.popitem()
+        if others := [each for each in items if each.work.call.name not in stamps]:
+            self.tasks.create_task(self._send_batch(others, leader), context=others[0].context.copy())
+        return [each for each in items if each.work.call.name in stamps] if others else items
+
     async def _exchange(self, calls: Sequence[RemoteCall], leader: str, sent_to: list[str]) -> CallOutcomes:
-        first = calls[0]
+        first, stamps = calls[0], _header_of({each.call.name: each.stamp for each in calls})
         members = [BatchedCall(each.call.name, msgspec.Raw(each.call.arguments), each.key) for each in calls]
         request = HttpRequest(
             "POST",
             COMMANDS_PATH if first.changes else QUERIES_PATH,
             body=msgspec.json.encode(members),
             key=next(self._keys) if first.changes else "",
-            headers={**self.headers, PRIORITY: first.options.priority.name.lower()},
+            headers={**self.headers, PRIORITY: first.options.priority.name.lower(), STAMP: stamps},
             changes=first.changes,
             is_optional=True,
             sent_to=sent_to,
@@ -287,6 +298,10 @@ def refusal_in(error: Rejected) -> Answer | None:
     # A missing permission is a refusal in `app.test()` too, so that one `except Refuse` serves both.
     status = error.more.get(REFUSAL, int(error.status) if error.name == "may_not" else None)
     return (refusal(Refuse(error.name, str(error), status)), "") if isinstance(status, int) else None
+
+
+def _header_of(stamps: Mapping[str, str]) -> str:
+    return ",".join(map(":".join, stamps.items()))
 
 
 def _closed() -> OutcomeUnknown:

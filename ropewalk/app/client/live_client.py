@@ -27,6 +27,7 @@ from ropewalk.http.problems import MEDIA_TYPE, Problem
 from ropewalk.http.transport import Answered, error_of
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.urls import without_password
+from ropewalk.runtime.operations import STAMP
 
 
 class LiveClient:
@@ -38,7 +39,7 @@ class LiveClient:
         self._headers = {**headers, "Accept": f"{EVENT_STREAM}, {MEDIA_TYPE}", "Accept-Encoding": "identity"}
         self._tls_context = cache(credentials.tls_context)
 
-    async def subscribe(self, call: messages.Call, watcher: Watcher, *, deadline_s: float) -> None:
+    async def subscribe(self, call: messages.Call, watcher: Watcher, *, stamp: str, deadline_s: float) -> None:
         """Send a query's results to a watcher. When the stream is lost, change URL and raise NotAccepted."""
         query, url = urlencode({ALL_AS_JSON: call.arguments}), self._urls[0]
         if len(query) > LIVE_ARGUMENTS_BYTES_MAX:
@@ -46,7 +47,9 @@ class LiveClient:
             raise Refuse("too_large", f"The arguments of {call.name} have {size}. Store them in a row.", 413)
         try:
             # A silent node must leave time for another.
-            await self._read(url, f"/queries/{call.name}?{query}", watcher, deadline_s / min(2, len(self._urls)))
+            await self._read(
+                url, f"/queries/{call.name}?{query}", stamp, watcher, deadline_s / min(2, len(self._urls))
+            )
             reason = "the stream has ended"
         except Problem as problem:
             if refused := refusal_in(problem):
@@ -64,12 +67,12 @@ class LiveClient:
         self._urls.sort(key=url.__eq__)
         raise NotAccepted(f"{call.name} can't be watched at {without_password(url)}: {reason}.")
 
-    async def _read(self, url: str, target: str, watcher: Watcher, first_s: float) -> None:
+    async def _read(self, url: str, target: str, stamp: str, watcher: Watcher, first_s: float) -> None:
         silent_s, trusted = 2.5 * LIVE_KEEP_ALIVE_S, self._tls_context(url)
         async with (
             async_http_client(url, timeout=silent_s, trusted=trusted, credentials=self._credentials) as http,
             asyncio.timeout(first_s) as first,
-            http.stream("GET", target, headers=self._headers) as response,
+            http.stream("GET", target, headers={**self._headers, STAMP: stamp}) as response,
         ):
             if not response.headers.get("content-type", "").startswith(EVENT_STREAM):
                 await response.aread()

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from opentelemetry import trace
 
 from ropewalk.app import messages
+from ropewalk.app.calls.contracts import as_text
 from ropewalk.app.calls.functions import Command, Function, Options, key_text
 from ropewalk.app.calls.watchers import Subscriptions, Updates
 from ropewalk.app.client.call_batcher import Answer, CallBatcher, RemoteCall, refusal_in
@@ -44,7 +45,7 @@ from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, check_url, ope
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Idempotency
-from ropewalk.runtime.operations import PRIORITY, TOKEN
+from ropewalk.runtime.operations import PRIORITY, STAMP, TOKEN
 from ropewalk.storage.read_levels import Strong
 
 _ROW_BYTES: Final = 2_048
@@ -131,9 +132,8 @@ class Connection:
 
     def watch(self, function: Function[Any, Any], call: Call, options: Options) -> Updates:
         """Subscribe to a query. The background thread reads its stream, so a slow watcher has no backlog."""
-        read = partial(
-            self._live.subscribe, _remote_call(function, call, options).call, deadline_s=options.deadline_s
-        )
+        work = _remote_call(function, call, options)
+        read = partial(self._live.subscribe, work.call, stamp=work.stamp, deadline_s=options.deadline_s)
         return self._subscriptions.updates(lambda watcher: self._thread.submit(lambda _: read(watcher)))
 
     async def serve_http(self, *_: object, **__: object) -> None:
@@ -151,7 +151,16 @@ def _remote_call(function: Function[Any, Any], call: Call, options: Options) -> 
     span = trace.get_current_span()
     is_traced = span is not trace.INVALID_SPAN and span.get_span_context().trace_flags.sampled
     may_share = not (is_traced or isinstance(function, QueuedFunction)) and isinstance(options.level, Strong)
-    return RemoteCall(function, call, options, key, isinstance(function, Command), may_share)
+    if isinstance(call, AnswerCall):
+        stamp = call.for_server
+    else:
+        # A router in a connected app passes on its own caller's stamp.
+        stamp = (
+            as_text(call.stamp)
+            if call.stamp
+            else function.code.derived[function.contracts.for_server, options.is_step]
+        )
+    return RemoteCall(function, call, options, key, isinstance(function, Command), may_share, stamp)
 
 
 def _quoted(key: str) -> str:
@@ -175,13 +184,14 @@ async def _open(
 async def _send_alone(clients: _Clients, work: RemoteCall, left_s: float, leader: str) -> Answer:
     """Send a call to its function's own route, with retries."""
     function, call, options, path = work.function, work.call, work.options, path_of(work.function)
-    headers = {**clients.headers, PRIORITY: options.priority.name.lower()}
+    stamped = {**clients.headers, STAMP: work.stamp} if work.stamp else clients.headers
+    headers = {**stamped, PRIORITY: options.priority.name.lower()}
     if isinstance(call, ResultCall):
         request = HttpRequest(
             "POST",
             f"{path}/result",
             body=call.arguments,
-            headers=clients.headers,
+            headers=stamped,
             changes=False,
             wait_s=RESULT_WAIT_S,
         )
@@ -197,9 +207,7 @@ async def _send_alone(clients: _Clients, work: RemoteCall, left_s: float, leader
         request = HttpRequest("POST", path, {}, call.arguments, work.key, headers)
     else:
         params, seen = seeing(options.level)
-        request = HttpRequest(
-            "POST", path, params, call.arguments, headers={**clients.headers, **seen}, changes=False
-        )
+        request = HttpRequest("POST", path, params, call.arguments, headers={**stamped, **seen}, changes=False)
     return await _send(clients, function, request, left_s, leader)
 
 

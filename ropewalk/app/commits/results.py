@@ -9,7 +9,6 @@ from types import SimpleNamespace
 from typing import Any, get_type_hints
 
 from ropewalk.app.calls.results import ResultCodec
-from ropewalk.app.calls.step_results import read_recorded, recorded, with_types
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codecs import INVALID, Codec, reason_of
@@ -33,7 +32,7 @@ class RecordedFunction:
             raise self._unstorable(str(error)) from error
 
     def encode(self, result: object) -> bytes:
-        """Return a result's stored form."""
+        """Return a result's stored form: its JSON, a zero byte, and its stamp."""
         results = self._results
         try:
             json = results.encode_whole(result)
@@ -46,12 +45,14 @@ class RecordedFunction:
                 f"`once_in` returns the result of its function ({line_of(self.call.func)}) as JSON data, such as "
                 "text for a Decimal. Annotate the function's return type."
             )
-        return with_types(results, recorded(results, json))
+        stamped = results.stamped(json, result, is_step=True)
+        return b"%b\0%b" % (stamped.value, stamped.stamp)
 
     def decode(self, stored: bytes) -> object:
         """Return the value of a result that this or earlier code has stored."""
         try:
-            return read_recorded(self._results, stored)[0]
+            json, _, stamp = stored.partition(b"\0")
+            return self._results.read_recorded(json, stamp)[0]
         except INVALID as error:
             mistake = f"The result that `once_in` has recorded doesn't fit the return annotation: {reason_of(error)}."
             raise AppUsageError(f"{mistake} Deploy code that reads it.", where=line_of(self.call.func)) from error

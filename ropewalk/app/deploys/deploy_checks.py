@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.calls.misreadings import NUMBERS, times_from_numbers
+from ropewalk.app.calls.contracts import listed_in
+from ropewalk.app.calls.event_handlers import is_event
 from ropewalk.app.deploys.field_names import keeps_key, misnamed_fields
-from ropewalk.app.deploys.lossy_conversions import loss_between
 from ropewalk.app.deploys.migrations import (
     STOPPING,
     has_versions,
@@ -28,8 +28,12 @@ from ropewalk.app.deploys.migrations import (
 )
 from ropewalk.app.deploys.rollbacks import order_problems, table_obstacle
 from ropewalk.app.deploys.schema_history import earlier_version, has_run
-from ropewalk.app.deploys.type_changes import TypeChanges
-from ropewalk.app.errors import Refuse
+from ropewalk.app.deploys.waiting_values import call_problem, event_problem, is_affected
+from ropewalk.app.evolution.chain import name_after
+from ropewalk.app.evolution.losses import NUMBERS, loss_between, times_from_numbers
+from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.rows import RowMigration, number_in, row_migration, row_type
+from ropewalk.app.evolution.shapes import names_in
 from ropewalk.app.following.messages import LINK_LETTER, stored_link
 from ropewalk.app.following.rows import is_incomplete
 from ropewalk.app.locking.lock_messages import Mode
@@ -44,7 +48,7 @@ from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Readable, scan
 from ropewalk.app.store.schema import PREFIX_BYTES, QUEUE, QUEUE_END, Schema, TableSchema, prefix_of
 from ropewalk.app.transactions.expiry import EXPIRE
-from ropewalk.app.transactions.inbox import ENTRIES, INBOX
+from ropewalk.app.transactions.inbox import ENTRIES, INBOX, ORDERED
 from ropewalk.app.transactions.queue import ENQUEUED
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.errors import Rejected
@@ -63,6 +67,8 @@ def problems(
     With `reads_rows`, it reads all rows of a table whose fields have changed so that a row may not fit, and all
     waiting commands if the parameters of a command have changed.
     """
+    if found := list(chain_problems(stored, code)):
+        return found
     is_rollback = earlier_version(stored, code) is not None and has_run(stored, code)
     if is_rollback and (found := list(order_problems(stored, code))):
         return found
@@ -84,7 +90,8 @@ def problems(
             continue
         if definition is not None:
             after = StoredTable(definition, needed.tables[name])
-            reason = _table_problem(table, after, store if reads_rows else None)
+            migration = row_migration(code, name, table, stored.migration)
+            reason = _table_problem(table, after, migration, store if reads_rows else None)
             reason = reason or (
                 _undecodable(after, store) or _unnormalized(table, after, store) if reads_rows else ""
             )
@@ -102,8 +109,49 @@ def problems(
                 f"To delete the rows, use App(…, dropped=[{name!r}])."
             )
     if reads_rows and any(name.isidentifier() for name in changed_functions(stored, code)):
-        found += queue_problems(code, store, stored)
+        found += queue_problems(code, store, Deploy(stored))
     return found or list(order_problems(stored, code)) or list(_skipped_upgrades(stored, code, place))
+
+
+def chain_problems(stored: Schema, code: Registry) -> Iterator[str]:
+    """Yield why the code's numbered migrations don't lead from the stored data to its types."""
+    chain, passes = code.chain, [each.backfill for each in stored.tables.values() if each.backfill]
+    needed = min(
+        [stored.migration, *(number_in(one.stamp) for each in passes for one in (*each.earlier, each) if one.stamp)]
+    )
+    if chain.number < stored.migration:
+        yield (
+            f"The data has had migration {stored.migration}, which this code lacks. Deploy the newer code. To go "
+            "back, keep that migration, and append its inverse."
+        )
+    elif needed < chain.oldest and (stored.tables or stored.commands):
+        yield f"The data still needs migration {needed + 1}. Restore it, or first run a release that has it."
+    for name, own in code.tables.items() if 0 < stored.migration <= chain.number else ():
+        table = stored.tables.get(name)
+        if table and (
+            own.upgrade_name not in ("", *table.upgrades) or table.newest.fields.keys() & {*own.renamed, *own.dropped}
+        ):
+            yield (
+                f"{own.line}: The app has numbered migrations, so {name} takes no new `renamed`, `dropped` or "
+                f'`upgrade`. Append Migration({chain.number + 1}, "{own.row_type.__name__}", …) instead.'
+            )
+
+
+def unmet_targets(stored: Schema, code: Registry) -> Iterator[str]:
+    """Yield a warning for each new migration whose target is in no table or signature, now or before."""
+    if not (new := [each for each in code.chain.entries if each.number > stored.migration and stored.history]):
+        return
+    names = {name for table in stored.tables.values() for each in table.classes.values() for name in each}
+    names.update(*(row_type(code, name).names for name in code.tables))
+    names.update(*(each.arguments.declared.names | each.results.declared.names for each in code.functions.values()))
+    for listed in listed_in(stored.contracts).values():
+        names |= names_in(listed[-1].arguments.shapes | listed[-1].result.shapes)
+    for at, each in enumerate(new):
+        if names.isdisjoint((each.target, name_after(each.target, new[at:]))):
+            yield (
+                f"Migration {each.number} names {each.target}, which no table or function has. Unless events, "
+                "answers or plain steps have it, correct the name before you deploy."
+            )
 
 
 def refused_start(app_name: str, reasons: Iterable[str]) -> Rejected:
@@ -113,11 +161,15 @@ def refused_start(app_name: str, reasons: Iterable[str]) -> Rejected:
 
 def upgrade_warnings(stored: Schema, code: Registry) -> Iterator[str]:
     """Yield a warning for each upgrade that was edited or renamed. Either may be meant, so neither is refused."""
+    yield from unmet_targets(stored, code)
     for name, definition in code.tables.items():
         table, own = stored.tables.get(name), definition.upgrade_name
         if not (own and table and table.upgrade_checksum):
             continue
-        last, is_same = table.upgrades[-1], table.upgrade_checksum == definition.upgrade_checksum
+        last, is_same = (
+            [*filter(str.isidentifier, table.upgrades)][-1],
+            table.upgrade_checksum == definition.upgrade_checksum,
+        )
         if own == last and not is_same:
             yield (
                 f"{definition.line}: The upgrade {own} of {name} has changed since it was deployed. Upgraded rows "
@@ -184,26 +236,37 @@ def _skipped_upgrades(stored: Schema, code: Registry, place: PartitionId) -> Ite
     """Yield a reason for each upgrade that this code lacks, although another partition has not begun it."""
     reports = {number: each.tables for number, each in stored.reports.items() if each.partitions == place.partitions}
     for name, own in reports.get(place.partition, {}).items():
-        if (definition := code.tables.get(name)) is None or own.upgrade in ("", definition.upgrade_name):
+        if (
+            (definition := code.tables.get(name)) is None
+            or own.upgrade == definition.upgrade_name
+            or not own.upgrade.isidentifier()
+        ):
             continue
         begun = {own.upgrade, *upgrade_of(definition)}
         others = (reports.get(number, {}).get(name) for number in range(place.partitions))
-        if late := [number for number, each in enumerate(others) if each is None or each.upgrade not in begun]:
+        if late := [
+            number
+            for number, each in enumerate(others)
+            if each is None or not (each.upgrade in begun or " " in each.upgrade)
+        ]:
             yield (
                 f"{definition.line}: The upgrade {own.upgrade} of {name} has not reached the partitions {late}. "
                 "Run the code that has it on all nodes first."
             )
 
 
-def _table_problem(before: TableSchema, table: StoredTable, store: Readable | None) -> str:
+def _table_problem(before: TableSchema, table: StoredTable, migration: RowMigration, store: Readable | None) -> str:
     definition = table.definition
     name, is_changed = definition.name, before.generation != table.schema.generation
     # Between a rollback and its newest release, a migration only adds defaults.
     if table.schema.later or (
-        before.later and definition.has_fields_of(before) and before.upgrades == table.schema.upgrades
+        before.later
+        and definition.has_fields_of(before)
+        and before.upgrades == table.schema.upgrades
+        and not migration.stamp
     ):
         is_changed = False
-    if not keeps_key(before, definition):
+    if not keeps_key(before, migration.definition):
         return (
             f"The key of {name} is stored as ({', '.join(before.key)}), and can't be changed. Define a table with "
             "another name, and copy the rows with a command."
@@ -213,7 +276,7 @@ def _table_problem(before: TableSchema, table: StoredTable, store: Readable | No
             f"The app owns the rows of {name}, and a copy of {definition.follows} would delete them. Follow it in a "
             f"table with another `name=`. To delete these rows, also use App(…, dropped=[{name!r}])."
         )
-    if definition.upgrade_name in before.upgrades[:-1]:
+    if definition.upgrade_name in [*filter(str.isidentifier, before.upgrades)][:-1]:
         return (
             f"The upgrade {definition.upgrade_name} of {name} has run, and so has {before.upgrades[-1]} after it. "
             "Deploy the newer code. To run this upgrade again, give it a new name."
@@ -221,13 +284,17 @@ def _table_problem(before: TableSchema, table: StoredTable, store: Readable | No
     if (last := before.backfill) is not None and last.migrates and not last.has_passed and last.retry_ns is None:
         # Another partition may refuse that code, and then only a further change can end the wait.
         must_finish = is_changed and not last.awaited
-        if must_finish or last.upgrade not in ("", *upgrade_of(definition)):
+        if must_finish or (last.upgrade.isidentifier() and last.upgrade != definition.upgrade_name):
             return (
                 f"The last migration of {name} is unfinished. Run the previous code until /health no longer says so."
             )
     if not is_changed:
         return ""
     upgrades = table.schema.upgrades != before.upgrades
+    if migration.stamp:
+        # The conversion judges the fields whose types are recorded.
+        unrecorded = () if before.stamp or upgrades else definition.fields
+        return "" if store is None else first_misfit(table, store, retyped=unrecorded)
     unexplained = dict(_unexplained(before, definition, upgrades=upgrades))
     if unexplained and not upgrades:
         return next(iter(unexplained.values()))
@@ -255,7 +322,7 @@ def _unnormalized(before: TableSchema, table: StoredTable, store: Readable) -> s
             row = definition.codec.load(table.json_of(stored))
             for name in names:
                 if definition.codec.would_normalize(row, name):
-                    how = "with a command first" if name in definition.key else "with app.table(…, upgrade=function)"
+                    how = "with a command first" if name in definition.key else "with Migration(…, upgrade=function)"
                     return (
                         f"The validators of the unique field `{name}` of {definition.name} would change its value in "
                         f"the row {table.key_in(stored)}, so a duplicate could be added. Convert the rows {how}."
@@ -266,14 +333,14 @@ def _unnormalized(before: TableSchema, table: StoredTable, store: Readable) -> s
 def _unexplained(before: TableSchema, definition: TableDefinition, *, upgrades: bool) -> Iterator[tuple[str, str]]:
     """Yield the fields whose values would be lost or change their meaning without an upgrade, each with why."""
     name, (types, enums) = definition.name, definition.field_types
-    convert = "Keep it as it was, or convert rows with app.table(…, upgrade=function)."
+    convert = "Keep it as it was, or convert it with Migration(…, upgrade=function)."
     for path in _moved(before.fields, definition):
         if path not in definition.fields:
             yield (
                 path,
                 (
                     f"The stored field `{path}` of {name} is gone. {_MAY_BE_OLDER} Otherwise say what became of the "
-                    f"field: renamed={{{path!r}: …}}, dropped=[{path!r}] or upgrade=function, in app.table(…)."
+                    f"field: renamed={{{path!r}: …}}, dropped=[{path!r}] or upgrade=function, in a Migration."
                 ),
             )
     for path, members in _moved(before.enums, definition).items():
@@ -351,9 +418,9 @@ def first_misfit(
             raise
         except BaseException as error:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
             return (
-                f"A stored row of {definition.name} doesn't fit the new code: {why_unreadable(error)}. Its key is "
-                f"{table.key_in(stored)}. Give new fields a default, or convert rows with "
-                "app.table(…, upgrade=function)."
+                f"A stored row of {definition.name} doesn't fit the new code: {why_unreadable(error).rstrip('.')}. "
+                f"Its key is {table.key_in(stored)}. Give new fields a default, or convert rows with "
+                "Migration(…, upgrade=function)."
             )
     return ""
 
@@ -396,15 +463,14 @@ def changed_functions(stored: Schema, code: Registry) -> list[str]:
         name
         for name, text in stored.commands.items()
         if name in code.signatures or not is_known
-        if code.signatures.get(name) != text or TypeChanges(name, stored, code)
+        if code.signatures.get(name) != text or is_affected(code.functions[name.rpartition(":")[2]], code, stored)
     ]
 
 
-def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]:
+def queue_problems(code: Registry, store: Readable, deploy: Deploy) -> list[str]:
     """Return why the code can't run commands that are enqueued, once for each name."""
-    found, is_known = dict[str, str](), has_run(stored, code)
-    changes = {name: TypeChanges(name, stored, code) for name in code.commands}
-    for _, value in scan(store, QUEUE, QUEUE_END):
+    found, is_known = dict[str, str](), has_run(deploy.schema, code)
+    for key, value in scan(store, QUEUE, QUEUE_END):
         call: Call = ENQUEUED.decode(value).call
         if call.name == INBOX:
             if (entry := ENTRIES.decode(call.arguments)).cancels:
@@ -418,15 +484,15 @@ def queue_problems(code: Registry, store: Readable, stored: Schema) -> list[str]
         if call.name not in code.commands:
             found[call.name] = f"Enqueued runs of {call.name} wait, but the app has no such command. {discard}"
             continue
-        if problem := code.commands[call.name].arguments.rows.problem(call.arguments, stored):
-            found[call.name] = f"{code.commands[call.name].line}: Enqueued runs of {call.name} wait. {problem}"
-            continue
-        try:
-            changes[call.name].check_stored(code.commands[call.name].arguments, call.arguments)
-        except Refuse as refusal:
-            where = code.commands[call.name].line
+        command = code.commands[call.name]
+        if key.endswith(ORDERED) and is_event(code, call):
+            problem = event_problem(command, call, code, deploy.schema)
+        else:
+            problem = call_problem(command, call.arguments, call.stamp, code, deploy)
+        if problem:
             found[call.name] = (
-                f"{where}: Enqueued runs no longer fit. {refusal.detail} Keep the old parameters until they have run."
+                f"{command.line}: Enqueued runs of {call.name} no longer fit. {problem} Add a migration, or keep "
+                "the old parameters until they have run."
             )
     return list(found.values())
 

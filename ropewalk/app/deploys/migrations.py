@@ -20,11 +20,12 @@ from typing import Any, Final, cast
 
 from msgspec.structs import replace
 
+from ropewalk.app.calls.contracts import listed_with
 from ropewalk.app.deploys.additions import additions, other_changes
 from ropewalk.app.deploys.earlier_rows import undecided_fields
 from ropewalk.app.deploys.index_build import IndexBatch, note_if_refused
 from ropewalk.app.deploys.schema_history import deployed_with, earlier_version, has_run, history_with, way_back
-from ropewalk.app.deploys.type_changes import remembered_renames
+from ropewalk.app.evolution.rows import RowMigration, as_upgrades, row_migration, table_stamp
 from ropewalk.app.limits import (
     BACKFILL_RETRY_S,
     BACKFILL_ROWS,
@@ -69,6 +70,8 @@ from ropewalk.host.watchdog import Interrupted, Watch
 
 STOPPING: Final = (Damaged, NotAccepted, KeyboardInterrupt)
 
+_RELEASES_KEPT: Final = 200
+
 _RETRY_SHARE: Final = 20
 """The pause before obstacles are tried again is at least this many times as long as trying them took."""
 
@@ -90,21 +93,29 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
         may_get_rows = before is not None and (is_locked or before.is_moving)
         if before is None:
             before = TableSchema(
-                next(numbers), list(definition.key), definition.fields, upgrades=upgrade_of(definition)
+                next(numbers),
+                list(definition.key),
+                definition.fields,
+                upgrades=upgrade_of(definition) + as_upgrades(code, name),
             )
         has_rows = row_count(before, store) > 0 or has_versions(before, store) or may_get_rows
         if is_earlier and is_known and (later := _later_fields(before, definition)):
             tables[name] = _rolled_back_table(before, definition, later, numbers, has_rows=has_rows)
         else:
-            tables[name] = _reconciled_table(before, definition, numbers, has_rows=has_rows, inherits=is_earlier)
+            number = stored.migration if name in stored.tables else code.chain.number
+            migration = row_migration(code, name, before.newest, number)
+            tables[name] = _reconciled_table(
+                before, definition, numbers, migration, has_rows=has_rows, inherits=is_earlier
+            )
         # Release 0.3.0 stored no types, and can't run code that sets `schema_version`.
         if before.omits_stamps or (name in stored.tables and not before.types):
             omits = code.schema_version.number == 1 and tables[name].upgrades == before.upgrades
             tables[name] = replace(tables[name], omits_stamps=omits)
-        if tables[name].upgrades != before.upgrades:
+        tables[name] = replace(tables[name], stamp=code.derived[table_stamp, code, name])
+        if definition.upgrade_name not in ("", *before.upgrades):
             starts = before.upgrade_starts | {definition.upgrade_name: stored.next_upgrade}
             tables[name] = replace(tables[name], upgrade_starts=starts)
-        if tables[name].upgrades != before.upgrades and stored.history:
+        if definition.upgrade_name not in ("", *before.upgrades) and stored.history:
             rules = stored.history[-1].rules[-1]
             tables[name] = replace(tables[name], outdated_rules="" if rules in code.schema_version.rules else rules)
     for name, definition in code.tables.items():
@@ -120,6 +131,7 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
     history = stored.history if is_earlier else history_with(stored, code, tables)
     # The next new release is checked against the work that waits for these.
     kept = [key for key in stored.commands if is_known and key.rpartition(":")[2] not in code.dropped]
+    upgrades = tuple((name, *each.upgrades) for name, each in tables.items())
     return Schema(
         tables,
         {key: stored.commands[key] for key in kept} | code.signatures,
@@ -129,8 +141,19 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
         {key: stored.parameters[key] for key in kept if key in stored.parameters} | code.parameter_types,
         reports=stored.reports,
         deployed=deployed_with(stored, code),
-        renames=remembered_renames(stored, code),
+        renames=stored.renames,
+        migration=code.chain.number,
+        oldest_migration=code.chain.oldest,
+        releases=[*dict.fromkeys([*stored.releases, code.release])][-_RELEASES_KEPT:],
+        contracts=code.derived[_contracts, code, stored.contracts, upgrades, tuple(kept)],
     )
+
+
+def _contracts(code: Registry, before: bytes, upgrades: Sequence[Sequence[str]], kept: Sequence[str]) -> bytes:
+    """Return `Schema.contracts`, given each table's name and upgrades, and the `kept` keys of `Schema.commands`."""
+    schema = Schema({name: TableSchema(0, [], {}, upgrades=applied) for name, *applied in upgrades})
+    own = {name: each.contracts.own(schema) for name, each in code.functions.items()}
+    return listed_with(before, own, {each.rpartition(":")[2] for each in kept})
 
 
 def _later_fields(stored: TableSchema, definition: TableDefinition) -> TableSchema | None:
@@ -155,7 +178,7 @@ def _rolled_back_table(
         outdated = [each.name for each in definition.indexes if shrunk & _used_by(definition, each)]
         indexes = {name: replace(each, definition="") for name, each in before.indexes.items() if name in outdated}
         shown = replace(shown, indexes=before.indexes | indexes)
-    table = _reconciled_table(shown, definition, numbers, has_rows=has_rows, inherits=True)
+    table = _reconciled_table(shown, definition, numbers, RowMigration(definition), has_rows=has_rows, inherits=True)
     if table.backfill is not None and table.generation != before.generation:
         # This code's migration has run, and a later field may have one of its old names.
         table = replace(table, backfill=replace(table.backfill, renamed={}, dropped=[]))
@@ -183,17 +206,31 @@ def _description_of(definition: TableDefinition) -> dict[str, Any]:
 
 
 def _reconciled_table(
-    before: TableSchema, definition: TableDefinition, numbers: Iterator[int], *, has_rows: bool, inherits: bool
+    before: TableSchema,
+    definition: TableDefinition,
+    numbers: Iterator[int],
+    migration: RowMigration,
+    *,
+    has_rows: bool,
+    inherits: bool,
 ) -> TableSchema:
-    upgrade = [name for name in upgrade_of(definition) if name not in before.upgrades]
-    erases = bool({*before.removed} & {*definition.dropped})
-    migrates = bool(upgrade) or erases or before.later is not None or not definition.has_fields_of(before)
+    own = [name for name in upgrade_of(definition) if name not in before.upgrades]
+    upgrade, renamed, dropped = (
+        [*own, *migration.upgrades],
+        migration.definition.renamed,
+        migration.definition.dropped,
+    )
+    erases = bool({*before.removed} & {*dropped})
+    migrates = (
+        bool(upgrade or migration.stamp) or erases or before.later is not None or not definition.has_fields_of(before)
+    )
     in_history = [
         *before.removed,
         *(before.newest.fields if upgrade and (before.history or definition.history_ns) else ()),
     ]
-    removed = {renamed_path(path, definition.renamed) for path in in_history} if migrates else {*before.removed}
+    removed = {renamed_path(path, renamed) for path in in_history} if migrates else {*before.removed}
     retyped = retyped_fields(before, definition)
+    retyped |= {name for name, key in stored_names(definition.row_type).items() if key in migration.reindexed}
     indexes = {name: each for name, each in before.indexes.items() if inherits and definition.can_inherit(name, each)}
     for index in definition.indexes:
         there = before.indexes.get(index.name)
@@ -226,10 +263,10 @@ def _reconciled_table(
         # Release 0.3.0 didn't store whether a pass had left obstacles out of the ready indexes.
         backfill = replace(backfill, has_passed=True)
     if migrates:
-        added = definition.fields.keys() - before.fields.keys() - {*definition.renamed.values()}
-        backfill = Backfill(b"", True, dict(definition.renamed), list(definition.dropped), "".join(upgrade))
+        added = definition.fields.keys() - before.fields.keys() - {*renamed.values()}
+        backfill = Backfill(b"", True, dict(renamed), list(dropped), "".join(upgrade[-1:]), stamp=migration.stamp)
         backfill = replace(backfill, varies=not upgrade and bool(added & varying_defaults(definition.row_type)))
-        classes = {renamed_path(path, definition.renamed): each for path, each in before.newest.classes.items()}
+        classes = {renamed_path(path, renamed): each for path, each in before.newest.classes.items()}
         backfill = replace(backfill, classes=classes)
         if (last := before.backfill) is not None and last.migrates:
             backfill = replace(backfill, earlier=[*last.earlier, replace(last, obstacles=[], earlier=[])])
@@ -240,20 +277,20 @@ def _reconciled_table(
         backfill = Backfill()
     if not has_rows:
         backfill, indexes = None, _finished(indexes, ())
-    is_unseen = bool(upgrade) or (not before.upgrade_checksum and definition.upgrade_name in before.upgrades[-1:])
+    is_unseen = bool(own) or (not before.upgrade_checksum and definition.upgrade_name in before.upgrades[-1:])
     return replace(
         before,
         generation=(before.generation + migrates) % 2**16,
         upgrades=[*before.upgrades, *upgrade],
         upgrade_checksum=definition.upgrade_checksum if is_unseen else before.upgrade_checksum,
         expects_upgrade=definition.has_fields_of(before)
-        if upgrade
+        if own
         else before.expects_upgrade and bool(definition.upgrade),
         indexes=indexes,
         history=_reconciled_history(before.history, definition.history_ns, numbers, inherits=inherits),
         backfill=backfill,
-        former_names=sorted({*before.former_names, *definition.renamed} - definition.fields.keys()),
-        removed=sorted(removed - {*definition.fields, *definition.dropped}),
+        former_names=sorted({*before.former_names, *renamed} - definition.fields.keys()),
+        removed=sorted(removed - {*definition.fields, *dropped}),
         validators=definition.unique_validators,
         row_rules=before.row_rules if inherits else definition.row_rules,
         is_replicated=definition.is_replicated,

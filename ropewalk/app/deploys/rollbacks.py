@@ -67,6 +67,9 @@ def table_obstacle(name: str, stored: Schema, known: Collection[str]) -> str:
 
 def rollback_obstacles(stored: Schema, needed: Schema, code: Registry, *, partitions: int) -> Iterator[str]:
     """Describe the changes of a deploy after which the release that runs now can't start again unchanged."""
+    if needed.migration > stored.migration:
+        yield f"The code has added migration {needed.migration}. To undo that, append its inverse."
+        return
     running = {name: each for name, each in stored.tables.items() if not each.is_unknown}
     for name in sorted({*running, *needed.tables}):
         before, after = running.get(name), needed.tables.get(name)

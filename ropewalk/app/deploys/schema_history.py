@@ -21,7 +21,7 @@ _RULES_KEPT: Final = 8
 
 def earlier_version(stored: Schema, code: Registry) -> SchemaVersion | None:
     """Return the recorded version of this code, if newer code has led the partition since."""
-    if not stored.history:
+    if not stored.history or code.chain.number > stored.migration:
         return None
     own, newest = code.schema_version, stored.history[-1]
     same = [each for each in reversed(stored.history) if each.id == own.id]

@@ -18,9 +18,9 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 
 from ropewalk.app import messages
-from ropewalk.app.calls.event_handlers import run_handler
+from ropewalk.app.calls.contracts import OutdatedCaller
+from ropewalk.app.calls.event_handlers import is_event, run_handler
 from ropewalk.app.calls.load import LoadMeter
-from ropewalk.app.calls.stored_results import current_reply, marked_reply
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
 from ropewalk.app.execution.repairs import built_in
@@ -70,6 +70,9 @@ Tables = Mapping[TableDefinition, StoredTable]
 
 STOPPING: Final = (Bug, DamagedFile, KeyboardInterrupt)
 """Errors that are not a command's own, and stop the partition."""
+
+_STAMPED: Final = msgspec.msgpack.encode(messages.StampedCall("", b""))[0]
+"""The first byte of a request with a stamp, which doesn't count when retries are compared."""
 
 _ERROR_CHARS_MAX: Final = 1_000
 
@@ -207,12 +210,10 @@ class AppEvaluation:
         self._queue_start = self._first_enqueued = b""
         self._runs = self.size = self.history_bytes = 0
         self.with_history: dict[bytes, StoredTable] = {}
-        self._last_upgrades: dict[str, int] = {}
+        self._reply_marks, self._own_stamps = self.code.derived[_marks_and_stamps, self.code]
         for table in tables.values():
             if table.history is not None:
                 self.with_history[table.prefix] = table
-            if starts := table.schema.upgrade_starts:
-                self._last_upgrades[table.definition.name] = max([each.number for each in starts.values()])
         self.errors: dict[Failure, BaseException] = {}
         self._runner.begin_record(self)
 
@@ -333,7 +334,7 @@ class AppEvaluation:
         self, command: bytes, caller: Caller | None = None, waiter: Waiter | None = None, request_id: bytes = NO_ID
     ) -> bytes | Waiter | None:
         """Run the next request's command: see `core.proposal.Evaluation`."""
-        call, replies = messages.SEEDED_CALLS.decode(command), self.results.replies
+        call, replies = messages.STAMPED_CALLS.decode(command), self.results.replies
         commands = self.code.commands
         if call.name in commands and commands[call.name].is_internal and request_id != NO_ID:
             # Only a schedule or a step sends it, under an id that no other has.
@@ -346,12 +347,16 @@ class AppEvaluation:
             return None
         try:
             reply = messages.RESULT + self._runner.run(call, len(replies) + 1, caller, waiter, request_id)
-            if self._last_upgrades and call.name in commands:
-                reply = marked_reply(commands[call.name].results, reply, self._last_upgrades)
+            # A result that was converted for its caller has its own mark.
+            if call.name in self._reply_marks and not reply.endswith(b"\n"):
+                reply += self._reply_marks[call.name]
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:
             self.reply(self.repeated(command, reply_to_retry(self, command, answered.entry)))
+            return None
+        except OutdatedCaller as refusal:
+            replies.append(messages.refusal(refusal))
             return None
         except Refuse as refusal:
             reply = messages.refusal(refusal)
@@ -369,6 +374,8 @@ class AppEvaluation:
 
     def canonical(self, command: bytes) -> bytes:
         """Return the form of a command that all equal commands have."""
+        if command[0] == _STAMPED:
+            command = msgspec.msgpack.encode(messages.CALLS.decode(command))
         if command.find(b"[") < 0 and command.count(b"{") == 1:
             return command
         call = messages.CALLS.decode(command)
@@ -403,13 +410,13 @@ class AppEvaluation:
         return None
 
     def repeated(self, command: bytes, reply: bytes) -> bytes:
-        """Return a stored reply after the migrations that its rows have missed."""
-        function = self.code.commands.get(messages.CALLS.decode(command).name)
-        if function is None or function.is_internal or not function.results.codec.classes:
+        """Return a stored reply after the migrations that it has missed."""
+        call = messages.STAMPED_CALLS.decode(command)
+        if (function := self.code.commands.get(call.name)) is None:
             return reply
         with suppress(Interrupted):
             watch = Watch(function.name, function.timeout_s or self.timeout_s)
-            return watch.run(current_reply, function.results, reply, self._leader.applied.schema)
+            return watch.run(function.contracts.repeated, reply, call.stamp, self._leader.applied.schema)
         return messages.RESULT_OUTDATED
 
     def reply(self, reply: bytes) -> None:
@@ -459,13 +466,17 @@ class AppEvaluation:
         if command is None:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1
-        transaction.call, transaction.seed = call, call.seed if type(call) is SeededCall else b""
+        transaction.call, transaction.seed = call, call.seed if isinstance(call, SeededCall) else b""
         transaction.id = transaction.id or (self.follows << 32 | self._runs).to_bytes(12)
         transaction.line = command.line
         timeout_s, began_s = command.timeout_s or self.timeout_s, monotonic()
         run: Callable[..., bytes] = command.run
-        if is_enqueued and self._arrived_ns and (source := self.code.source_of(call.name)):
-            run = partial(run_handler, self.code.commands[call.name], source, self._arrived_ns)
+        if (is_enqueued or call.stamp) and call.stamp not in self._own_stamps.get(call.name, (call.stamp,)):
+            function = self.code.commands[call.name]
+            if is_enqueued and self._arrived_ns and is_event(self.code, call):
+                run = partial(run_handler, self.code, function, call, self._arrived_ns)
+            else:
+                run = partial(function.run_for, call.stamp)
         try:
             result = run_in(transaction, call.name, timeout_s, run, transaction, call.arguments, is_enqueued)
         except UnknownMember as error:
@@ -530,6 +541,16 @@ class AppEvaluation:
         self.is_full |= self.size >= RECORD_RESULT_BYTES
         self.errors[failure] = error
         LOG.error("%s: the command %s raised an exception", self.place.log_name, name, exc_info=error)
+
+
+def _marks_and_stamps(code: Registry) -> tuple[dict[str, bytes], dict[str, tuple[bytes, bytes]]]:
+    """Return the commands' reply marks, and their stamps in the calls that this code has enqueued or forwarded."""
+    commands = code.commands.items()
+    marks = {name: mark for name, each in commands if (mark := each.contracts.reply_mark())}
+    return marks, {
+        name: (each.arguments.declared.encode(), each.contracts.for_leader() if code.has_peers else b"-")
+        for name, each in commands
+    }
 
 
 def _has_begun(waiter: Waiter | None) -> bool:

@@ -12,9 +12,11 @@ import msgspec
 from msgspec import Raw
 from msgspec.structs import replace
 
+from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.calls.functions import Command
-from ropewalk.app.calls.sender_stamps import UNKNOWN_VERSION, SenderStamp, accept_stamped, missed_by_sender
 from ropewalk.app.errors import Refuse
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.old_marks import UnknownVersion
 from ropewalk.app.following.messages import (
     LINK_LETTER,
     LINK_STATE,
@@ -58,6 +60,8 @@ from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
 
 _STEP: Final = msgspec.json.Decoder(LinkStep)
+UNKNOWN_VERSION: Final = "unknown_row_version"
+
 _GARBAGE_BYTES: Final = 65_536
 """Size of the keys of obsolete notes that one step deletes."""
 
@@ -268,13 +272,18 @@ def _enqueue(
         detail = f"The app has no command, job or workflow {entry.name[:64]!r} that callers may send."
         raise Refuse("no_command", detail, 404)
     arguments, json = function.arguments, bytes(entry.arguments)
-    if bytes(entry.sender) == b"null":
-        json, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=True)
-    else:
-        stamp = msgspec.json.decode(entry.sender, type=SenderStamp)
+    if (sender := bytes(entry.sender)) != b"null":
         sent_ns = queue.nanoseconds(entry.created_at - queue.EPOCH) if entry.created_at else None
-        missed = missed_by_sender(stamp, code, transaction, sent_ns, was_unknown=was_unknown)
-        json, values = accept_stamped(arguments, function.codecs, json, stamp, missed)
+        try:
+            json = function.contracts.linked(json, sender, sent_ns, was_unknown=was_unknown)
+        except Unconvertible as error:
+            detail = (
+                f"The call can't be converted. {error} If the sender's code is newer, deploy it and retry the call."
+            )
+            raise Refuse(
+                UNKNOWN_VERSION if isinstance(error, UnknownVersion) else "invalid_argument", detail, 422
+            ) from error
+    json, values = arguments.parse_usual(json) or arguments.accept(json, is_stored=True)
     if not isinstance(function, Command):
         function = function.using(key=entry.key, at=entry.at, priority=entry.priority)
         function.enqueue_call(transaction, Call(entry.name, json))
@@ -289,16 +298,16 @@ def _enqueue(
     seed = transaction.seed
     if created := entry.created_at:
         seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))
-    call = Call(entry.name, arguments.with_types(arguments.stamped(json)), home)
-    if entry.key is not None and _is_retry(transaction, entry, call, json):
+    call, stamp = Call(entry.name, arguments.with_stored_rows(json), home), arguments.stamp_of(json)
+    if entry.key is not None and _is_retry(transaction, entry, call, json, arguments):
         return
     if entry.at is None:
-        queue.enqueue(transaction, call, key=None, when=None, row_key=row_key, seed=seed)
+        queue.enqueue(transaction, call, key=None, when=None, row_key=row_key, seed=seed, stamp=stamp)
     else:
-        queue.enqueue(transaction, call, key=entry.key, when=entry.at, seed=seed)
+        queue.enqueue(transaction, call, key=entry.key, when=entry.at, seed=seed, stamp=stamp)
 
 
-def _is_retry(transaction: Transaction, entry: LinkedCall, call: Call, accepted: bytes) -> bool:
+def _is_retry(transaction: Transaction, entry: LinkedCall, call: Call, accepted: bytes, arguments: Arguments) -> bool:
     """Return True if an equal command has the entry's key. Raises Refuse if one with other arguments has it."""
     key = entry.key or ""
     if entry.at is None:
@@ -308,6 +317,8 @@ def _is_retry(transaction: Transaction, entry: LinkedCall, call: Call, accepted:
         earlier = claim_linked_key(transaction, call.name, key, checksums=own, sent_ns=sent_ns)
     else:
         waiting = queue.find_by_key(transaction, call.name, key)
+        if waiting and arguments.is_retry_of(waiting[1].arguments, call.arguments, waiting[1].stamp):
+            return True
         own, earlier = [bytes(call.arguments)], [bytes(waiting[1].arguments)] if waiting else []
     if earlier and not any(each in earlier for each in own):
         detail = f"A call of {call.name} with other arguments has the key {key[:64]!r}. Give each call its own key."

@@ -93,13 +93,22 @@ class ExportedTable:
         prefix, generation = prefix_of(table.number), table.generation.to_bytes(GENERATION_BYTES)
         for _, stored in machine.store.items(prefix, prefix + END):
             self.on_row()
-            yield stored[GENERATION_BYTES:] if stored.startswith(generation) else self._migrated(table, stored)
+            yield (
+                stored[GENERATION_BYTES:]
+                if stored.startswith(generation)
+                else self._migrated(table, stored, machine.schema.migration)
+            )
 
-    def _migrated(self, table: TableSchema, stored: bytes) -> bytes:
+    def _migrated(self, table: TableSchema, stored: bytes, number: int) -> bytes:
         backfill, own = table.backfill, self._code and self._code.tables.get(self.name)
         if backfill is None:
             return stored[GENERATION_BYTES:]
-        if own and own.fields == table.fields and backfill.upgrade in ("", getattr(own.upgrade, "__name__", "")):
+        has_migrations = self._code is not None and self._code.chain.number == number
+        if (
+            own
+            and own.fields == table.fields
+            and (has_migrations if backfill.stamp else backfill.upgrade in ("", own.upgrade_name))
+        ):
             try:
                 reader = StoredTable(msgspec.structs.replace(own, indexes=[]), table)
                 return reader.rewritten(stored, reader.json_of(stored))[GENERATION_BYTES:]
@@ -107,7 +116,7 @@ class ExportedTable:
                 raise Rejected(f"A row of {self.name} can't be migrated: {described(error)}") from error
         before = msgspec.json.decode(stored[GENERATION_BYTES:], type=dict[str, msgspec.Raw])
         row = {backfill.renamed.get(name, name): raw for name, raw in before.items() if name not in backfill.dropped}
-        if backfill.upgrade or backfill.earlier or row.keys() != set(_top_level(table)):
+        if backfill.upgrade or backfill.stamp or backfill.earlier or row.keys() != set(_top_level(table)):
             raise Rejected(
                 f"Rows of {self.name} wait for a migration that needs the app's code. Name the code that began it, "
                 "with --code MODULE:APP, or export when /health no longer mentions the migration."

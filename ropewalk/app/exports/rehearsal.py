@@ -14,6 +14,7 @@ import msgspec
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.earlier_rows import unconverted_fields
 from ropewalk.app.deploys.rollbacks import rollback_obstacles, rollback_warnings
+from ropewalk.app.evolution.migrating import Deploy
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.preflight.check import StoredApp, refusals, unchecked
@@ -191,7 +192,7 @@ def _unreadable_versions(machine: AppState, needed: Schema) -> Iterator[str]:
 def _problems(machine: AppState, schema: Schema, code: Registry, readable: Readable) -> Iterator[str]:
     """Yield what a start doesn't look for: validators that refuse stored data, and rows that break a constraint."""
     store = machine.store
-    yield from deploy_checks.queue_problems(code, store, machine.schema)
+    yield from deploy_checks.queue_problems(code, store, Deploy(machine.schema))
     for name, definition in code.tables.items():
         table = schema.tables[name]
         if misfit := deploy_checks.first_misfit(StoredTable(definition, table), store, validates=True):

@@ -39,7 +39,7 @@ class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
     priority: int | None = None
     origin: str = ""
     sender: Raw = _NULL
-    """The `SenderStamp` of `enqueue_in`, if the arguments need one."""
+    """The stamp of `enqueue_in`: see `calls.contracts`."""
 
     @property
     def created_at(self) -> datetime | None:

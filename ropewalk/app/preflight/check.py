@@ -13,6 +13,7 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from ropewalk.app.deploys import deploy_checks
+from ropewalk.app.deploys.waiting_values import deploy_of
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.preflight.in_transit import transit_problems
 from ropewalk.app.registry import Registry
@@ -47,6 +48,9 @@ def refusals(code: Registry, stored: StoredApp, *, partitions: int = 1) -> list[
         # A replica has checked its own code as it loaded.
         if not (isinstance(machine, AppMachine) and machine.code is code):
             reasons += deploy_checks.problems(machine.schema, code, machine.store, machine.place)
+    deploy = deploy_of(code, [(each.schema, each.store) for each in stored.machines])
+    for machine in stored.machines if deploy.inner_classes else ():
+        reasons += deploy_checks.queue_problems(code, machine.store, deploy._replace(schema=machine.schema))
     reasons += transit_problems(code, stored.machines, stored.others)
     # An app without events or jobs doesn't import their modules.
     if has_subscriptions(code):
@@ -56,7 +60,9 @@ def refusals(code: Registry, stored: StoredApp, *, partitions: int = 1) -> list[
     if stored.queue is not None or stored.journal is not None:
         from ropewalk.app.preflight.jobs import job_problems
 
-        reasons += job_problems(code, stored.partitions, stored.queue, stored.journal, senders=stored.others)
+        reasons += job_problems(
+            code, stored.partitions, stored.queue, stored.journal, senders=stored.others, deploy=deploy
+        )
     return list(dict.fromkeys(reasons))
 
 

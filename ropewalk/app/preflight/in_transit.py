@@ -35,7 +35,9 @@ def transit_problems(code: Registry, machines: Sequence[AppState], senders: Sequ
                 with suppress(msgspec.DecodeError):
                     transfer = queue.TRANSFERS.decode(letter.command)
                     store.writes[transfer.key] = transfer.value
-        arriving = Batch(START, 0, (), [each for sender in senders for each in _entries_for(owner, sender)])
+        arriving = Batch(
+            START, 0, (), [each for sender in senders for each in _entries_for(owner, sender)], owner.version
+        )
         for index in range(len(arriving.messages)):
             row = inbox_row(arriving, index)
             store.writes[row.key] = row.value

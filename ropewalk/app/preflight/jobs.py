@@ -4,7 +4,7 @@ The app's stored schema has their parameters. Their logs are read only if a func
 have changed so that stored arguments may not fit. So an ordinary start costs nothing.
 
 Promise:    the check validates a bounded number of jobs. If more wait whose arguments may not fit, it refuses.
-Not given:  noticing a changed validator, or jobs that older nodes add later: see `calls.type_stamps`.
+Not given:  noticing a changed validator, or jobs that older nodes add later. Those are judged when they run.
 Checked by: tests/app/test_job_deploys.py
 """
 
@@ -17,21 +17,24 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.app.calls.type_stamps import table_stamps
 from ropewalk.app.deploys.schema_history import has_run
-from ropewalk.app.deploys.type_changes import TypeChanges
-from ropewalk.app.errors import Refuse
+from ropewalk.app.deploys.waiting_values import call_problem, has_new_migration, is_affected
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import STEP, convert
+from ropewalk.app.evolution.migrating import Deploy, forgotten_names
+from ropewalk.app.evolution.stamps import decoded, undeclared
 from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.registry import Registry
-from ropewalk.app.rows.codecs import to_json
+from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.state import AppState
-from ropewalk.app.store.schema import Schema, TableSchema
+from ropewalk.app.store.schema import TableSchema
 from ropewalk.app.transactions.relays import relayed
-from ropewalk.app.transactions.row_copies import former_name_in, result_problem, rows_in
 from ropewalk.app.workflows import journal_log
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import SUFFIX, queue_log
 from ropewalk.coordination.jobs.machine import JobMachine
+from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -46,7 +49,7 @@ from ropewalk.coordination.workflows.messages import (
     View,
 )
 from ropewalk.coordination.workflows.service import journal_service
-from ropewalk.coordination.workflows.state import Entry, State, What, plain
+from ropewalk.coordination.workflows.state import Entry, State, What, as_json, plain
 from ropewalk.core.codec import encode_message
 from ropewalk.core.machine import Batch, Machine, Message, Received
 from ropewalk.core.partition import Partition
@@ -77,7 +80,7 @@ async def affected_logs(
         queue = await recovered_queue(engine, name) if _suspects(code, partitions, "job") else None
         journal = (
             await recovered_journal(engine, name)
-            if _suspects(code, partitions, "workflow") or _changed_tables(code, partitions)
+            if _suspects(code, partitions, "workflow") or _affects_journals(code, partitions)
             else None
         )
     except RopewalkError as error:
@@ -126,6 +129,7 @@ def job_problems(
     journal: Machine | None = None,
     *,
     senders: Sequence[Partition] = (),
+    deploy: Deploy | None = None,
     checked_max: int = JOBS_CHECKED_MAX,
 ) -> list[str]:
     """Return why the code can't run jobs or runs that have not ended, once for each name.
@@ -133,7 +137,7 @@ def job_problems(
     `senders` are the partitions of other apps, whose outboxes count too.
     """
     found, app_name = [], partitions[0].machine.name
-    schema = cast(AppState, partitions[0].machine).schema
+    deploy = deploy or Deploy(cast(AppState, partitions[0].machine).schema)
     if queue is not None:
         sent = [
             each
@@ -145,15 +149,15 @@ def job_problems(
         counts += Counter(each.queue for each in sent)
         for name, is_known in _suspects(code, partitions, "job", counts).items():
             rows = chain(
-                (each.arguments for each in sent if each.queue == name),
+                (Stamped(each.arguments, each.stamp) for each in sent if each.queue == name),
                 owners.get(name, queue[0]).unended_arguments(name),
             )
             arguments = islice(
                 filter(None, islice(rows, checked_max * _ROWS_PER_JOB)), min(counts[name], checked_max)
             )
-            # With unknown former parameters, as at an upgrade, a sample must do.
+            # A sample must do if the former parameters are unknown, or if the code should convert them.
             required = counts[name] if is_known else min(1, counts[name])
-            found += _problems(name, code.jobs.get(name), "job", arguments, required, schema)
+            found += _problems(name, code.jobs.get(name), "job", arguments, required, deploy)
     if journal is not None and (suspects := _suspects(code, partitions, "workflow")):
         starts = [
             each
@@ -163,16 +167,17 @@ def job_problems(
             if isinstance(each, Start)
         ]
         runs = list(islice(_blocking_runs(journal, _changed_tables(code, partitions), code), checked_max + 1))
-        for name in suspects:
-            inputs = [each.input for each in starts if each.workflow == name]
+        for name, is_known in suspects.items():
+            own = [each for each in starts if each.workflow == name]
             ids = [each.id for each in runs if each.workflow == name]
-            stored = (_ask(journal, GetRun(each), View).input for each in ids[: checked_max // _JOBS_PER_RUN])
-            count = len(inputs) + len(ids) + (len(runs) > checked_max)
+            stored = (_ask(journal, GetRun(each), View) for each in ids[: checked_max // _JOBS_PER_RUN])
+            inputs = (Stamped(to_json(each.input), each.stamp or b"") for each in chain(own, stored))
+            count = len(own) + len(ids) + (is_known and len(runs) > checked_max)
             found += _problems(
-                name, code.workflows.get(name), "workflow", map(to_json, chain(inputs, stored)), count, schema
+                name, code.workflows.get(name), "workflow", inputs, count if is_known else min(1, count), deploy
             )
-    if journal is not None and (changed := _changed_tables(code, partitions)):
-        found += islice(_journal_problems(code, changed, journal), 1)
+    if journal is not None and _affects_journals(code, partitions):
+        found += islice(_journal_problems(code, _changed_tables(code, partitions), journal, deploy), 1)
     return found
 
 
@@ -186,39 +191,60 @@ def _changed_tables(code: Registry, partitions: Sequence[Partition]) -> dict[str
         name: table
         for name, table in schema.tables.items()
         if (own := code.tables.get(name))
-        and (own.upgrade_name or table.upgrades or {*table.former_names} - own.renamed.keys())
+        and (own.upgrade_name or any(map(str.isidentifier, table.upgrades)) or forgotten_names(code, own, table))
     }
 
 
-def _journal_problems(code: Registry, changed: Mapping[str, TableSchema], journal: Machine) -> Iterator[str]:
-    for run in _blocking_runs(journal, changed, code):
-        entries = [] if run.workflow in code.dropped else entries_of(journal, run.id)
-        values = [plain(each.value) for each in entries if each.what is What.DONE]
-        answers = [
-            ({name: stamp for name, stamp in table_stamps(each.digest).items() if not stamp.is_guess}, each.value)
-            for each in entries
-            if each.what is What.ANSWERED
-        ]
-        for name, table in changed.items():
-            own, holds = code.tables[name], f"The run {run.id} has recorded a row of {name}"
-            for row in rows_in(values, table, name):
-                if problem := result_problem(row, table, own):
-                    yield f"{own.line}: {holds}, {problem}"
-            for stamps, _ in answers:
-                if name in stamps and (problem := stamps[name].problem(table, own.upgrade_name)):
-                    yield f"{own.line}: {holds}, {problem}"
-            recorded = values + [plain(value) for stamps, value in answers if name in stamps]
-            if lost := former_name_in(recorded, table, name, {*table.former_names} - {*own.renamed, *own.fields}):
-                yield f"{own.line}: {holds} with the field `{lost}`. Keep its `renamed=` until such runs have ended."
+def _affects_journals(code: Registry, partitions: Sequence[Partition]) -> bool:
+    """Return True if a deploy has changed the tables, migrations or results that steps and answers may have."""
+    schema = cast(AppState, partitions[0].machine).schema
+    if not any(each.startswith("workflow:") for each in schema.commands):
+        return False
+    if code.chain.number > schema.migration or _changed_tables(code, partitions):
+        return True
+    return any(is_affected(each, code, schema, results=True) for each in code.functions.values())
+
+
+def _journal_problems(
+    code: Registry, changed: Mapping[str, TableSchema], journal: Machine, deploy: Deploy
+) -> Iterator[str]:
+    # Only a value without a stamp can be misread later, and only after a table's own migration.
+    runs_max = None if changed else JOBS_CHECKED_MAX // _JOBS_PER_RUN
+    for run in islice(_blocking_runs(journal, changed, code), runs_max):
+        for entry in entries_of(journal, run.id) if run.workflow in code.workflows else ():
+            if entry.what in (What.DONE, What.ANSWERED) and (problem := _entry_problem(code, entry, changed, deploy)):
+                yield f"{code.workflows[run.workflow].line}: The run {run.id} has recorded {problem}"
+
+
+def _entry_problem(code: Registry, entry: Entry, changed: Mapping[str, TableSchema], deploy: Deploy) -> str:
+    """Return why this code can't read a step's result or an answer, as the end of a sentence, or an empty text."""
+    stamp = decoded(entry.stamp) if entry.stamp else None
+    try:
+        if stamp and entry.what is What.DONE and stamp.source in code.functions:
+            code.functions[stamp.source].results.read_recorded(as_json(entry.value), entry.stamp or b"", deploy)
+        elif entry.stamp:
+            # Only a replay knows the type that reads it.
+            convert(as_json(entry.value), entry.stamp, undeclared(code), STEP, deploy=deploy)
+        elif entry.what is What.ANSWERED:
+            old_marks.check_answer(entry.digest, code, deploy.schema)
+    except INVALID as error:
+        if not (isinstance(error, Unconvertible) and error.is_newer):
+            advice = "Add a migration, or let such runs end first."
+            return f"a value for {entry.step} that no longer fits. {reason_of(error).rstrip('.')}. {advice}"
+    for name, table in changed.items() if entry.what is What.DONE and not (stamp and stamp.shapes) else ():
+        forgotten = forgotten_names(code, code.tables[name], table)
+        if problem := old_marks.untyped_row_problem(plain(entry.value), name, code, deploy.schema, forgotten):
+            return f"a row of {name}{problem}"
+    return ""
 
 
 def _problems(
     name: str,
     function: QueuedFunction[Any, Any] | None,
     noun: str,
-    arguments: Iterator[bytes],
+    arguments: Iterator[Stamped],
     count: int,
-    schema: Schema,
+    deploy: Deploy,
 ) -> list[str]:
     """Return the problem with a function's unended runs, unless `count` of them are seen to fit."""
     if not count:
@@ -228,22 +254,22 @@ def _problems(
         if next(arguments, None) is None:
             waiting = f"Runs of the {noun} {name} may wait, among too many to check"
         return [f"{waiting}, but the app has no such {noun}. Keep it until they have ended. {discard}."]
-    checked, misfit = _first_misfit(function, arguments, schema)
+    checked, misfit = _first_misfit(function, arguments, deploy)
     if not misfit and checked >= count:
         return []
     misfit = misfit or "Its parameters have changed, and the runs are too many to check at a start."
     advice = (
         f"Keep the old function until they have ended, and give the new one another name. {discard} in its place."
     )
-    if tables := " or ".join(function.arguments.rows.tables):
-        advice = f"If {tables} has changed, add its migration, which converts these runs too. Otherwise: {advice}"
+    target = " or ".join(function.arguments.declared.tables) or "a class or a parameter"
+    advice = f"If {target} has changed, add its migration, which converts these runs too. Otherwise: {advice}"
     return [f"{function.line}: {waiting}, and may no longer fit. {misfit} {advice}"]
 
 
 def _suspects(
     code: Registry, partitions: Sequence[Partition], noun: str, queues: Iterable[str] = ()
 ) -> dict[str, bool]:
-    """Return the jobs or workflows that are gone or may not fit, and whether their former parameters are known."""
+    """Return the jobs or workflows that are gone or may not fit, and whether all their runs must be checked."""
     stored = [
         (key, signature)
         for each in partitions
@@ -254,13 +280,18 @@ def _suspects(
         key.partition(":")[2]: True for key, before in stored if not _is_compatible(before, code.signatures.get(key))
     }
     schema = cast(AppState, partitions[0].machine).schema
-    suspects |= {key.partition(":")[2]: True for key in dict(stored) if TypeChanges(key, schema, code)}
+    for name in {key.partition(":")[2] for key, _ in stored if key in code.signatures}:
+        if is_affected(function := code.queued[name], code, schema):
+            is_explained = code.chain.number > schema.migration and has_new_migration(
+                function.arguments.declared, code, schema
+            )
+            suspects[name] = name in suspects and not is_explained
     if noun == "job" and not stored and any(each.applied.position > 1 for each in partitions):
         # Earlier releases stored no parameters. A command with a schedule has a queue too.
         names = [*code.jobs, *(name for name in queues if name.isidentifier() and name not in code.commands)]
         suspects = dict.fromkeys(names, False)
     if all(has_run(cast(AppState, each.machine).schema, code) for each in partitions):
-        suspects = {name: is_known for name, is_known in suspects.items() if name in code.queued}
+        suspects = {name: False for name in suspects if name in code.queued}
     return {name: is_known for name, is_known in suspects.items() if name not in code.dropped}
 
 
@@ -308,17 +339,11 @@ def _ask(journal: Machine, query: msgspec.Struct, kind: Any) -> Any:
     return msgspec.msgpack.decode(journal.read(encode_message(query)), type=kind)
 
 
-def _first_misfit(
-    function: QueuedFunction[Any, Any], all_arguments: Iterator[bytes], schema: Schema
-) -> tuple[int, str]:
+def _first_misfit(function: QueuedFunction[Any, Any], runs: Iterator[Stamped], deploy: Deploy) -> tuple[int, str]:
     """Return how many jobs fit, and why the next doesn't, if one doesn't."""
-    checked, changes = 0, TypeChanges(f"{function.noun}:{function.name}", schema, cast(Registry, function.code))
-    for arguments in all_arguments:
-        if problem := function.arguments.rows.problem(arguments, schema):
+    checked = 0
+    for each in runs:
+        if problem := call_problem(function, each.value, each.stamp, cast(Registry, function.code), deploy):
             return checked, problem
-        try:
-            changes.check_stored(function.arguments, arguments)
-        except Refuse as refusal:
-            return checked, refusal.detail
         checked += 1
     return checked, ""

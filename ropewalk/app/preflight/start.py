@@ -23,6 +23,7 @@ from ropewalk.storage.engine import Engine
 from ropewalk.storage.roster import PlacingEngine
 
 LOG = logging.getLogger("ropewalk")
+"""The first version that keeps stamps, of an app's machine and of its companions'."""
 
 
 async def check_start(

@@ -149,6 +149,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     """The index on the time at which rows expire, and the references to rows that expire."""
     evict: Callable[[Any, "StoredTable", bytes], bool] | None = None
     """If rows expire: a function of a transaction, this table and a key, which deletes that row if it has expired."""
+    convert: Callable[[dict[str, Any], bytes, bytes], bytes] | None = None
+    """`evolution.rows.converted_row` for this table."""
 
     @property
     def referrer_names(self) -> list[str]:
@@ -430,6 +432,8 @@ class StoredTable:
         fields, before = msgspec.json.decode(stored[GENERATION_BYTES:]), None
         classes: dict[str, list[str]] = {}
         for migration in self.missed_migrations(stored):
+            if migration.stamp and self.definition.convert is not None:
+                return self.definition.convert(fields, migration.stamp, stored)
             fields, classes = _renamed(fields, migration), migration.classes | _renamed(classes, migration)
             if migration.upgrade:
                 if self.definition.upgrade is None or self.definition.upgrade_name != migration.upgrade:

@@ -338,6 +338,19 @@ def same(one: Any, other: Any) -> bool:
     return len(ours) == len(theirs) and all(map(same, ours, theirs))
 
 
+def differences(one: Any, other: Any, within: str = "") -> set[str]:
+    """Return the innermost fields in which two values differ, as `Class.field`. Outside any class, that is ""."""
+    if same(one, other):
+        return set()
+    kind, ours, theirs = type(one), contents(one), contents(other)
+    # By name, since a class that a workflow function defines is another one in each replay.
+    if ours is None or theirs is None or len(ours) != len(theirs) or kind.__name__ != type(other).__name__:
+        return {within}
+    names = [f"{kind.__name__}.{each}" for each in declared_fields(kind) or ()]
+    names += [within] * (len(ours) - len(names))
+    return set().union(*map(differences, ours, theirs, names))
+
+
 def check_limits(value: Any, depth: int = 0) -> None:
     """Raise ValueError if a value is nested too deeply, or has a number that is not finite or is out of range."""
     if isinstance(value, float | Decimal):

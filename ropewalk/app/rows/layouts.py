@@ -58,7 +58,7 @@ def layout_of(root: Any, known: list[Any] | None = None) -> Layout:
         only = classes[0] if len(classes) == 1 and not mappings else {}
         return LayoutNode(
             {name: index_of([each[name].type for each in classes if name in each]) for name in names},
-            {name: json for name, each in only.items() if (json := _default_json(each.default))},
+            {name: json for name, each in only.items() if (json := default_json(each.default))},
             {
                 each.alias: name
                 for name, each in only.items()
@@ -156,7 +156,8 @@ def _default(field: Any) -> object:
     return field.default
 
 
-def _default_json(default: object) -> bytes:
+def default_json(default: object) -> bytes:
+    """Return a default as JSON with sorted members, or no bytes if it has no such form."""
     # The libraries' markers for a missing default can't be encoded.
     with suppress(*INVALID):
         ordered = sorted(default, key=to_json) if isinstance(default, abc.Set) else default

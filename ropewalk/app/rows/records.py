@@ -495,9 +495,7 @@ class AnyForm(Form):
             return data
         if (tag := tag_of(data)) in (None, "pairs"):
             return self._form(type(data)).decode(data)
-        module, _, path = tag.partition(":")
-        found = reduce(lambda owner, name: getattr(owner, name, None), path.split("."), sys.modules.get(module))
-        if isinstance(cls := _BUILT_IN.get(tag) or found or _WRITTEN.get(tag), type):
+        if (cls := class_of_tag(tag)) is not None:
             try:
                 return self._form(cls).decode(untagged(data))
             except (ValueError, TypeError) as error:
@@ -516,6 +514,13 @@ class AnyForm(Form):
                 is_foreign = not has_fields(cls) and cls not in _SCALARS and "pydantic" in sys.modules
                 self._forms[cls] = self._known.of(cls, is_foreign)
         return self._forms[cls]
+
+
+def class_of_tag(tag: str) -> type | None:
+    """Return the class of a tagged value in `Any`, unless it is gone."""
+    module, _, path = tag.partition(":")
+    found = reduce(lambda owner, name: getattr(owner, name, None), path.split("."), sys.modules.get(module))
+    return cls if isinstance(cls := _BUILT_IN.get(tag) or found or _WRITTEN.get(tag), type) else None
 
 
 def by_path(form: Form, path: str = "", inside: tuple[Form, ...] = ()) -> abc.Iterator[tuple[str, Form]]:

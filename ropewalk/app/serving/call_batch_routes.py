@@ -59,6 +59,7 @@ from ropewalk.runtime.operations import (
     JSON,
     LEVEL_PARAMETERS,
     PRIORITY_PARAMETER,
+    STAMP,
     Operation,
 )
 from ropewalk.runtime.placed_partition import replica_of
@@ -201,11 +202,16 @@ class _CallBatch:
         # A program may have removed an operation or wrapped it in a check, which a batch must not bypass.
         served = {each.path: each for each in self._node.service.operations if each.method == "POST"}
         caller, accepted = self._caller, []
+        stamps = dict(each.partition(":")[::2] for each in self._http.headers.get(STAMP, "").split(","))
+        for name in stamps.keys() & self._routes.keys():
+            with suppress(RopewalkError):
+                if self._routes[name][0].contracts.caller_of(stamps[name]) is None:
+                    del stamps[name]
         for place, given in enumerate(self._calls):
             try:
                 function, operation = self._routes[given.name]
                 if served[operation.path] is operation and (caller is None or caller.may(function.needs)):
-                    call = function.call_from(bytes(given.arguments))
+                    call = function.call_from(bytes(given.arguments), stamps.get(given.name, ""))
                     if caller is not None and caller.only:
                         function.check_caller(caller, call)
                     accepted.append((place, call, request_id_for(given.key.encode(), caller) if given.key else NO_ID))

@@ -60,7 +60,7 @@ from ropewalk.http.requests import (
     priority_of,
 )
 from ropewalk.observability.metrics import access_refused
-from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, Parameter
+from ropewalk.runtime.operations import COMMAND_PARAMETERS, JSON, LEVEL_PARAMETERS, STAMP, Parameter
 
 
 def router_of(
@@ -111,7 +111,8 @@ def _endpoint(
             if caller is not None:
                 claim = admit(request.scope, caller)
             body, deadline_s = await _body_of(request), deadline_s_of(request)
-            call = function.call_from(_url_arguments(function, request, body) if is_get else body or b"{}")
+            json = _url_arguments(function, request, body) if is_get else body or b"{}"
+            call = function.call_from(json, request.headers.get(STAMP, ""))
             # A dependency may take a parameter with an argument's name.
             if not is_get and not getattr(request.scope.get("route"), "dependencies", ()):
                 check_posted_url(function, request, body)

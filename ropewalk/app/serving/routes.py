@@ -53,6 +53,7 @@ from ropewalk.runtime.operations import (
     IN_HANDLER,
     JSON,
     LEVEL_PARAMETERS,
+    STAMP,
     TOKEN,
     Operation,
     Parameter,
@@ -147,7 +148,7 @@ def _operation(
             options = Options(level=level_of(http), caller=caller)
         request_id = request_id_of(http, names_owner=function.names_owner) if is_command else NO_ID
         try:
-            call = function.call_from(body or b"{}")
+            call = function.call_from(body or b"{}", http.headers.get(STAMP, ""))
             check_posted_url(function, http, body)
             if caller is not None and caller.only:
                 function.check_caller(caller, call)
@@ -174,6 +175,7 @@ def _operation(
         json_prefix=RESULT,
         rerouting=rerouting,
         vets=True,
+        parse_stamped=function.call_from,
     )
     return Operation(
         method="POST",
@@ -199,7 +201,9 @@ def _get_operation(query: Function[Any, Any]) -> Operation:
         caller, deadline_s = verified_caller(http), deadline_s_of(http)
         options = Options(level=level_in_url(query, http), deadline_s=deadline_s, caller=caller)
         try:
-            call = query.call_from(arguments_in_url(query, http.scope["query_string"], others=others))
+            call = query.call_from(
+                arguments_in_url(query, http.scope["query_string"], others=others), http.headers.get(STAMP, "")
+            )
             if caller is not None and caller.only:
                 query.check_caller(caller, call)
             if wants_stream(http):

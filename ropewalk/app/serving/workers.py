@@ -198,4 +198,4 @@ def _code_of(code: Registry) -> list[object]:
         )
         for name, each in code.tables.items()
     }
-    return [functions, tables, code.sources, list(code.handlers), code.compat.declared]
+    return [functions, tables, code.sources, list(code.handlers), code.chain.number, code.compat.declared]

@@ -164,6 +164,8 @@ class Backfill(msgspec.Struct, frozen=True):
     """The partitions that it waits for."""
     is_elsewhere: bool = False
     """True if only other partitions have work left. Their rows may still be unreadable."""
+    stamp: bytes = b""
+    """The stamp of the rows from before numbered migrations. Converting them then replaces all of the above."""
 
     def restarted(self) -> "Backfill":
         """Return this pass at its first row."""
@@ -184,7 +186,17 @@ class Additions(msgspec.Struct, frozen=True):
     members: list[str] = []
 
 
-_DESCRIPTION: Final = ("fields", "types", "enums", "classes", "positions", "stored_names", "private", "derived")
+_DESCRIPTION: Final = (
+    "fields",
+    "types",
+    "enums",
+    "classes",
+    "positions",
+    "stored_names",
+    "private",
+    "derived",
+    "stamp",
+)
 
 
 class TableSchema(msgspec.Struct, frozen=True):
@@ -213,7 +225,7 @@ class TableSchema(msgspec.Struct, frozen=True):
     validators: dict[str, str] = {}
     positions: Positions = {}
     omits_stamps: bool = False
-    """True while workers of release 0.3.0 may run, which can't read the stamps of `transactions.row_copies`."""
+    """True while workers of release 0.3.0 may run, which can't read the stored form of rows in arguments."""
     history: HistorySchema | None = None
     stored_names: dict[str, str] = {}
     """The class's fields in order, each with its name in a row's JSON."""
@@ -247,6 +259,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """After a rollback: what the rows of any partition may have besides `fields`."""
     later: "TableSchema | None" = None
     """After a rollback: the fields of this partition's newest release, and what is `unknown` of them."""
+    stamp: bytes = b""
+    """The types of its rows: see `evolution.rows`. Empty if an earlier release wrote the schema."""
 
     @property
     def newest(self) -> "TableSchema":
@@ -323,9 +337,16 @@ class Schema(msgspec.Struct, frozen=True):
     """The last report of each partition, including this one."""
     has_new_reports: bool = False
     renames: dict[str, list[tuple[str, str]]] = {}
-    """By function: the fields that deploys may have renamed in its parameters, as old and new name, oldest first."""
+    """By function: the old and new names of the fields that deploys on release 0.5.0 may have renamed."""
     deployed: list[str] = []
     """The `Registry.source_checksum` of the code that has led, since the last rename or upgrade."""
+    migration: int = 0
+    oldest_migration: int = 0
+    """The `number` and the `oldest` of the leader's `Chain`."""
+    releases: list[bytes] = []
+    """The `Registry.release` of all code that has led, in the order of their first deploys."""
+    contracts: bytes = b""
+    """The types that each function has had: see `calls.contracts`."""
 
     @property
     def next_upgrade(self) -> UpgradeStart:

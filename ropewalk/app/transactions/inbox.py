@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.limits import LINK_KEY_KEPT_S
-from ropewalk.app.messages import Call
+from ropewalk.app.messages import Call, StampedCall
 from ropewalk.app.store.schema import QUEUE
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.relays import issued_by, random_run_id, send_in_order
@@ -57,11 +57,12 @@ class InboxEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     arrival: bytes = b""
     seed: bytes = b""
     issued: Issued | None = None
+    stamp: bytes = b""
 
     @property
     def call(self) -> Call:
         """The call to enqueue."""
-        return Call(self.command, bytes(self.arguments), self.partition_key)
+        return StampedCall(self.command, bytes(self.arguments), self.partition_key, stamp=self.stamp)
 
     def encoded(self) -> bytes:
         """Return the entry as a message."""
@@ -84,7 +85,7 @@ ENTRIES: Final = msgspec.json.Decoder(InboxEntry)
 
 
 def enqueue_in(
-    app: str, transaction: Transaction, call: Call, *, key: str | None, at: datetime | None, seed: bytes
+    app: str, transaction: Transaction, call: Call, *, key: str | None, at: datetime | None, seed: bytes, stamp: bytes
 ) -> str:
     """Enqueue a command of another app, and return its id: `APP/COMMAND:KEY`."""
     prefix = f"{app}/{call.name}:"
@@ -96,6 +97,7 @@ def enqueue_in(
         id_.removeprefix(prefix),
         at,
         seed=seed or random_seed(),
+        stamp=stamp,
         issued=Issued() if key is None else issued_by(transaction),
     )
     send_in_order(transaction, id_, Message(log_name(app, 0), entry.encoded()))
@@ -153,6 +155,8 @@ def inbox_row(batch: Batch, index: int) -> queue.Transfer:
     """Return the row for a record's message. Raises DecodeError unless that has an entry."""
     entry = ENTRIES.decode(batch.messages[index].command[len(INBOX_TAG) :])
     arrival = QUEUE + batch.time_ns.to_bytes(8) + batch.position.to_bytes(8) + index.to_bytes(4)
+    if batch.version < 5:
+        entry = msgspec.structs.replace(entry, stamp=b"")
     if batch.version < 4:
         entry = msgspec.structs.replace(entry, seed=b"", issued=None)
     call = Call(INBOX, msgspec.json.encode(msgspec.structs.replace(entry, arrival=arrival)), INBOX)
@@ -168,7 +172,9 @@ def dispatch(transaction: Transaction, json: bytes, _: bool) -> bytes:
     elif not _is_cancelled(transaction, entry):
         # A key from this run would change if it had to be repeated, and a later entry could overtake it.
         row_key = b"" if entry.at else entry.arrival + _DISPATCHED
-        queue.enqueue(transaction, entry.call, key=entry.key, when=entry.at, row_key=row_key, seed=entry.seed)
+        queue.enqueue(
+            transaction, entry.call, key=entry.key, when=entry.at, row_key=row_key, seed=entry.seed, stamp=entry.stamp
+        )
     return b"null"
 
 

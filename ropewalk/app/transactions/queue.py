@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.errors import Refuse
-from ropewalk.app.messages import Call, SeededCall
+from ropewalk.app.messages import Call, StampedCall
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import PARKED, QUEUE, QUEUE_END, QUEUE_KEYS
 from ropewalk.app.transactions.transaction import Transaction
@@ -55,7 +55,7 @@ class Enqueued(msgspec.Struct, frozen=True, array_like=True):
 class _SeededEnqueued(Enqueued, frozen=True):
     """A waiting command as it is read. Expiry, the inbox and earlier releases write no seed."""
 
-    call: SeededCall
+    call: StampedCall
 
 
 class Transfer(msgspec.Struct, frozen=True, array_like=True, tag="enqueue"):
@@ -82,6 +82,7 @@ def enqueue(
     is_inherited: bool = False,
     row_key: bytes = b"",
     seed: bytes = b"",
+    stamp: bytes = b"",
 ) -> str:
     """Add a command to the queue of its partition, and return its id.
 
@@ -110,7 +111,7 @@ def enqueue(
     if marker:
         transaction.store.writes[marker] = id_.encode()
     seed = seed or blake2b(row_key + transaction.time_ns.to_bytes(8), digest_size=16).digest()
-    call = SeededCall(call.name, call.arguments, call.partition_key, seed)
+    call = StampedCall(call.name, call.arguments, call.partition_key, seed, stamp)
     _write(
         transaction,
         call.partition_key,

@@ -30,6 +30,18 @@ def queue_findings(service: str, catalog: Catalog, now_ns: int) -> Iterator[Find
                 "They have used up their retries.",
                 "See `ropewalk job list --state failed`, then use `ropewalk job retry` or `cancel`.",
             )
+        if (
+            catalog.releases
+            and name in catalog.releases.declined
+            and queue.delayed + queue.arrivals.count + queue.running
+        ):
+            problem, reason = (
+                f"Jobs in the queue {name} of {service} wait for newer code.",
+                catalog.releases.declined[name][1],
+            )
+            yield Finding(
+                "declined_jobs", subject, problem, reason, "Deploy that code to the workers, or cancel these jobs."
+            )
         if queue.is_paused:
             problem, reason = f"The queue {name} of {service} is paused.", "An operator or a restore has paused it."
             yield Finding("paused", subject, problem, reason, f"Run `ropewalk job resume {quote(name)}`.")

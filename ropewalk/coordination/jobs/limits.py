@@ -10,6 +10,12 @@ from typing import Final
 
 from ropewalk.errors import invariant
 
+STAMP_BYTES_MAX: Final = 16_384
+"""Size of the compressed types beside a job's or a run's value: some thousand fields. Larger ones aren't recorded."""
+
+DECLINED_PAUSE_MAX_S: Final = 300
+"""The longest wait of a job that a worker has left to newer code. It grows by a second with each attempt."""
+
 JOB_DATA_BYTES_MAX: Final = 131_072
 """Maximum size of a job's arguments, and of its result. Store larger data elsewhere, and pass a reference."""
 

@@ -15,7 +15,16 @@ import msgspec
 
 from ropewalk.coordination.jobs import views
 from ropewalk.coordination.jobs.findings import queue_findings
-from ropewalk.coordination.jobs.messages import CancelJobs, Command, Enqueue, JobState, Query, SplitQueue, SplitState
+from ropewalk.coordination.jobs.messages import (
+    CancelJobs,
+    Command,
+    Enqueue,
+    JobState,
+    Query,
+    SplitQueue,
+    SplitState,
+    Stamped,
+)
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
 from ropewalk.coordination.jobs.state import JOB_ROWS, JOBS, LANE_ROWS, LANES, LANES_END, Catalog, lane_key
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_ns
@@ -44,7 +53,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
-    Version 5 stores a job's `nonce`, and tells workers its incarnation.
+    Version 5 stores a job's `nonce`, and tells workers its incarnation. It also keeps stamps and `releases`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -83,7 +92,7 @@ class JobMachine(StoreMachine, ReportingMachine):
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue
             if batch.version < 5 and isinstance(command, Enqueue):
-                command = msgspec.structs.replace(command, nonce=0)
+                command = msgspec.structs.replace(command, nonce=0, stamp=b"")
             if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):
                 # Partition 0 decides the order, so it relays messages without their origin.
                 command = msgspec.structs.replace(command, issued=None)
@@ -154,7 +163,7 @@ class JobMachine(StoreMachine, ReportingMachine):
         due_ns = views.next_start_ns(self.store, self._catalog)
         return None if due_ns is None else due_ns - self.offset_ns
 
-    def unended_arguments(self, queue: str) -> Iterator[bytes]:
+    def unended_arguments(self, queue: str) -> Iterator[Stamped | None]:
         """Yield the arguments of a queue's jobs that wait or run: see `views.unended_arguments`."""
         return views.unended_arguments(self.store, self._catalog, queue)
 

@@ -6,7 +6,7 @@ Checked by: tests/coordination/jobs/test_machine.py
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -24,6 +24,11 @@ ENDED: Final = "job/"
 ELSEWHERE: Final = "elsewhere"
 """The reason why partition 0 has not changed a job that another partition may have."""
 
+RELEASE_BYTES: Final = 8
+"""The length of the id of an app's code, with which a stamp begins: see `releases`."""
+
+_Stamp = Annotated[bytes, msgspec.Meta(max_length=limits.STAMP_BYTES_MAX)]
+_Release = Annotated[bytes, msgspec.Meta(max_length=RELEASE_BYTES)]
 _Name = Annotated[str, msgspec.Meta(min_length=1, max_length=limits.QUEUE_NAME_CHARS_MAX)]
 _Id = Annotated[str, msgspec.Meta(min_length=1, max_length=limits.JOB_ID_CHARS_MAX)]
 _Ids = Annotated[list[_Id], msgspec.Meta(max_length=limits.JOBS_AT_ONCE_MAX)]
@@ -140,6 +145,8 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     replaces_cancelled: bool = False
     issued: Issued | None = None
     nonce: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
+    stamp: _Stamp = b""
+    """How an app has written the arguments. It doesn't count when they are compared."""
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -150,6 +157,8 @@ class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     outcome: AttemptOutcome
     result: _Data = b""
     error: _Words = ""
+    stamp: _Stamp = b""
+    is_declined: bool = False
 
 
 class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
@@ -172,6 +181,7 @@ class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
     results: Sequence[AttemptResult] = ()
     is_leaving: bool = False
     number: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
+    release: _Release = b""
 
 
 class Extend(msgspec.Struct, frozen=True, tag="job_extend"):
@@ -211,11 +221,13 @@ class PauseQueue(msgspec.Struct, frozen=True, tag="queue_pause"):
     is_paused: bool = True
 
 
-class Define(msgspec.Struct, frozen=True, tag="job_define"):
+class Define(msgspec.Struct, frozen=True, tag="job_define", omit_defaults=True):
     """Replace the settings of all queues and schedules by those of the deployed program."""
 
     queues: Annotated[list[QueueSettings], msgspec.Meta(max_length=limits.QUEUES_MAX)]
     schedules: Annotated[list[ScheduleSettings], msgspec.Meta(max_length=limits.QUEUES_MAX)]
+    release: _Release = b""
+    types: dict[str, bytes] = {}
 
 
 class Fire(msgspec.Struct, frozen=True, tag="schedule_fire"):
@@ -273,6 +285,9 @@ class LeasedJob(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     number: int
     trace: dict[str, str] = {}
     incarnation: int | None = None
+    stamp: bytes = b""
+    newer: tuple[bytes, ...] = ()
+    """The releases that are newer than the worker's."""
 
 
 class Polled(msgspec.Struct, frozen=True, tag=True):
@@ -296,6 +311,17 @@ class Moved(msgspec.Struct, frozen=True, tag=True):
     queues: dict[str, int]
 
 
+class Stamped(msgspec.Struct, frozen=True):
+    """A result of a job, step or run, with the stamp that says how an app has written it."""
+
+    value: Any
+    stamp: bytes
+
+
+class Declined(Exception):
+    """A worker's code can't read a job of newer code, and leaves it to others. That uses no try."""
+
+
 class UnstorableResult(Rejected):
     """A job has run, but its result can't be stored. The class's name begins the job's error, and so is stored."""
 
@@ -312,6 +338,7 @@ class JobEnded(msgspec.Struct, frozen=True, tag="job_ended", gc=False):
     result: bytes = b""
     error: str = ""
     failures: int = 0
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 # Queries.
@@ -409,6 +436,8 @@ class JobView(JobSummary, frozen=True, kw_only=True):
     note: str
     reply_to: str
     incarnation: int | None = None
+    stamp: bytes = b""
+    result_stamp: bytes = b""
 
 
 class JobPage(msgspec.Struct, frozen=True):

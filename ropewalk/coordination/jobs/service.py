@@ -22,7 +22,7 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.routes import ROUTER
 from ropewalk.coordination.jobs.schedules import SCHEDULES as SCHEDULES
 from ropewalk.coordination.jobs.schedules import Schedule, next_due_ns, plan
-from ropewalk.coordination.jobs.worker import JobKind, running_jobs
+from ropewalk.coordination.jobs.worker import JobKind, definition_of, running_jobs
 from ropewalk.core.codec import checksum, encode_message
 from ropewalk.core.ordered_store import StoreSizes
 from ropewalk.errors import NotAccepted, Rejected, RopewalkError
@@ -132,8 +132,8 @@ def _expecting_data(queue: Companion) -> Companion:
 
 def definitions_of(service: Service) -> messages.Define:
     """Return the command that puts a service's queues and schedules into force."""
-    queues = [kind.settings for kind in JOB_KINDS.of(service) or ()]
-    return messages.Define([*queues, *QUEUE_SETTINGS.of(service)], [each.settings for each in SCHEDULES.of(service)])
+    schedules = [each.settings for each in SCHEDULES.of(service)]
+    return definition_of(JOB_KINDS.of(service) or (), schedules, QUEUE_SETTINGS.of(service))
 
 
 async def _measure_and_work(node: Node, own: Node) -> None:

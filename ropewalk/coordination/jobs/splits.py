@@ -22,6 +22,7 @@ from ropewalk.coordination.jobs import messages, state
 from ropewalk.coordination.jobs.limits import QUEUE_PARTITIONS_MAX
 from ropewalk.coordination.jobs.messages import Changed, Enqueue, Enqueued, Moved, Reply, SplitState
 from ropewalk.coordination.jobs.owners import TASK_QUEUES
+from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.coordination.jobs.state import JOB_ROWS, LANE_ROWS, Catalog, Lease, Queue, Worker
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_subject
 from ropewalk.core.machine import Event, Message
@@ -66,7 +67,11 @@ class _Scheduled(msgspec.Struct, frozen=True, array_like=True, tag="scheduled"):
     job: Enqueue
 
 
-_Mail = _Rows | _Sync | _Holders | _Handover | _Scheduled
+class _Deployed(msgspec.Struct, frozen=True, array_like=True, tag="deployed"):
+    releases: Releases
+
+
+_Mail = _Rows | _Sync | _Holders | _Handover | _Scheduled | _Deployed
 _MAIL: Final[msgspec.msgpack.Decoder[_Mail]] = msgspec.msgpack.Decoder(_Mail)
 
 
@@ -120,8 +125,9 @@ class SplitTransitions(Transitions):
             case messages.Poll(queues=names) if moved and not moved.keys().isdisjoint(names):
                 return Moved(moved)
             case messages.Define(queues, _) if moved:
+                shared = replace(command, schedules=[]) if self._is_version_5 else messages.Define([], [])
                 for name, partition in moved.items():
-                    self._relay(partition, messages.Define([each for each in queues if each.name == name], []))
+                    self._relay(partition, replace(shared, queues=[each for each in queues if each.name == name]))
                 return super().apply(replace(command, queues=[each for each in queues if each.name not in moved]))
         reply = super().apply(command)
         if moved and isinstance(reply, Changed):
@@ -160,6 +166,8 @@ class SplitTransitions(Transitions):
                     self._held.setdefault(lease.worker, {})[id_] = None
             case _Handover() as handover:
                 self._take_over(handover)
+            case _Deployed(releases):
+                self._catalog.releases = releases
             case _Scheduled(job):
                 self._enqueue(job)
 
@@ -173,7 +181,7 @@ class SplitTransitions(Transitions):
 
     def _enqueue(self, command: Enqueue) -> Enqueued | Refused:
         if partition := self._split.moved.get(command.queue):
-            self._mail(partition, _Scheduled(command))
+            self._mail(partition, _Scheduled(command if self._is_version_5 else replace(command, stamp=b"")))
             return Enqueued(command.id, is_new=True)
         tick = max(self._catalog.jobs_added // QUEUE_PARTITIONS_MAX + 1, self._now_ns >> _TICK_BITS)
         self._catalog.jobs_added = tick * QUEUE_PARTITIONS_MAX + self._place.partition - 1
@@ -219,6 +227,8 @@ class SplitTransitions(Transitions):
             part = slice(start, start + _HOLDERS_PER_MESSAGE)
             self._mail(partition, _Holders(leases[part], workers[part]))
         queue = catalog.queues.pop(name, None) or Queue.named(name)
+        if catalog.releases:
+            self._mail(partition, _Deployed(catalog.releases))
         self._mail(partition, _Handover(queue, catalog.jobs_added, catalog.offset_ns))
         split.moved[name], split.copying, split.sweeping, split.cursor = partition, "", name, b""
         # Idle workers wait here. Their next poll finds the new partition.

@@ -19,6 +19,7 @@ import msgspec
 
 from ropewalk.coordination.jobs.fifo import Fifo
 from ropewalk.coordination.jobs.messages import Attempt, JobState, QueueSettings, ScheduleView
+from ropewalk.coordination.jobs.releases import Releases
 from ropewalk.core.codec import checksum
 from ropewalk.core.ordered_store import OrderedStore
 
@@ -65,6 +66,8 @@ class Job(msgspec.Struct, array_like=True, gc=False):
     result: bytes = b""
     note: str = ""
     nonce: int = 0
+    stamp: bytes = b""
+    result_stamp: bytes = b""
 
     @property
     def incarnation(self) -> int:
@@ -178,6 +181,7 @@ class Catalog(msgspec.Struct):
     leases: dict[str, Lease] = {}
     workers: dict[str, Worker] = {}
     schedules: dict[str, ScheduleView] = {}
+    releases: Releases | msgspec.UnsetType = msgspec.UNSET
 
 
 JOB_ROWS: Final = msgspec.msgpack.Decoder(Job)

@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from ropewalk.coordination.jobs import limits, messages
 from ropewalk.coordination.jobs.fifo import Fifo
 from ropewalk.coordination.jobs.messages import (
+    RELEASE_BYTES,
     Attempt,
     AttemptOutcome,
     AttemptResult,
@@ -43,6 +44,7 @@ from ropewalk.coordination.jobs.messages import (
     Reply,
     ScheduleView,
 )
+from ropewalk.coordination.jobs.releases import NO_STAMPS, Releases
 from ropewalk.coordination.jobs.state import (
     CANCELLATIONS,
     FAILED,
@@ -139,6 +141,8 @@ class Transitions:
         self._lanes: dict[bytes, Lane] = {}
         self._were_ready: dict[str, bool] = {}
         self._lanes_passed = 0
+        self._newer: tuple[bytes, ...] = ()
+        self._last_stamp = b""
         self.cause = 0
         self.sent: list[tuple[Message, int]] = []
         self.events: list[Event] = []
@@ -248,8 +252,11 @@ class Transitions:
         number = self._catalog.jobs_added = self._catalog.jobs_added + 1
         job = Job(
             number, command.id, command.queue, command.arguments, command.per, command.priority, command.reply_to,
-            self._now_ns, nonce=command.nonce,
+            self._now_ns, nonce=command.nonce, stamp=command.stamp,
         )  # fmt: skip
+        if command.stamp != self._last_stamp and command.stamp and self._is_version_5:
+            self._last_stamp = command.stamp
+            self._releases().add(command.stamp[:RELEASE_BYTES])
         self._store.put(IDS + job.id.encode(), number.to_bytes(8))
         self.added.append((number, max(command.due_ns, self._log_ns), self.cause))
         self._schedule(job, command.due_ns and command.due_ns + self._catalog.offset_ns)
@@ -314,6 +321,7 @@ class Transitions:
         if known is not None and poll.number < known.last_poll:
             return Polled()
         is_repeat = known is not None and poll.number == known.last_poll
+        self._newer = self._releases().newer_than(poll.release) if poll.release and self._is_version_5 else ()
         refused = [(each.id, each.attempt) for each in poll.results if not self._record(poll.worker, each)]
         holding, jobs = set(poll.holding), []
         if ids := list(self._held.get(poll.worker, ())) if poll.worker else []:
@@ -336,7 +344,15 @@ class Transitions:
         self._register(poll)
         if not is_repeat and not poll.is_leaving:
             self._lease_jobs(poll, jobs, until_ns)
+        if not poll.release and (releases := self._catalog.releases):
+            for each in [each for each in jobs if releases.types.get(each.queue) == b""]:
+                jobs.remove(each)
+                self._end_attempt(self._job(each.number), AttemptOutcome.RELEASED, error=NO_STAMPS, is_declined=True)
         return Polled(jobs, stop, refused)
+
+    def _releases(self) -> Releases:
+        releases = self._catalog.releases = self._catalog.releases or Releases()
+        return releases
 
     def _register(self, poll: Poll) -> None:
         """Note which queues a worker can run, and forget the workers that are silent."""
@@ -351,7 +367,7 @@ class Transitions:
         """Add new leases to `jobs`: the highest priority first, and among equals the queue served longest ago."""
         known = self._catalog.queues
         queues = [self._queue(name) for name in poll.queues if name in known and known[name].is_ready]
-        size = sum(len(job.arguments) for job in jobs)
+        size = sum(len(job.arguments) + len(job.stamp) for job in jobs)
         taken = {*poll.holding, *((each.id, each.attempt) for each in poll.results)}
         while len(jobs) < poll.limit and size < limits.POLL_BYTES and len(self._catalog.leases) < limits.RUNNING_MAX:
             turns = [(queue, lane) for queue in queues if (lane := self._next_lane(queue)) is not None]
@@ -372,7 +388,7 @@ class Transitions:
                     continue
                 self._suspects[poll.worker] = job
             jobs.append(self._lease(job, queue, lane, poll.worker, until_ns, taken))
-            size += len(job.arguments)
+            size += len(job.arguments) + len(job.stamp)
 
     def _lease_in_bulk(
         self,
@@ -403,7 +419,7 @@ class Transitions:
             lease = leases[job.id] = Lease(job.number, 1, worker, now_ns, until_ns)
             ids[job.id] = None
             jobs.append(self._leased(job, 1))
-            size += len(job.arguments)
+            size += len(job.arguments) + len(job.stamp)
         if count := len(ids):
             self._held.setdefault(worker, {}).update(ids)
             self._renew(lease, until_ns)
@@ -486,7 +502,16 @@ class Transitions:
 
     def _leased(self, job: Job, attempt: int) -> LeasedJob:
         incarnation = job.incarnation if self._is_version_5 else None
-        return LeasedJob(job.id, job.queue, job.arguments, attempt, job.number, incarnation=incarnation)
+        return LeasedJob(
+            job.id,
+            job.queue,
+            job.arguments,
+            attempt,
+            job.number,
+            incarnation=incarnation,
+            stamp=job.stamp,
+            newer=self._newer,
+        )
 
     def _renew(self, lease: Lease, until_ns: int) -> None:
         lease.until_ns = until_ns
@@ -506,7 +531,11 @@ class Transitions:
     def _record(self, worker: str, report: AttemptResult) -> bool:
         """Record an attempt's result. Return False if it is refused: a repeat of a recorded one is not."""
         if (lease := self._lease_of(worker, report.id, report.attempt)) is not None:
-            self._end_attempt(self._job(lease.number), report.outcome, result=report.result, error=report.error)
+            leased = self._job(lease.number)
+            leased.result_stamp = report.stamp if self._is_version_5 else b""
+            self._end_attempt(
+                leased, report.outcome, result=report.result, error=report.error, is_declined=report.is_declined
+            )
             return True
         job = job_with_id(self._store, report.id)
         return job is None or any(
@@ -534,7 +563,9 @@ class Transitions:
         self._offer(queue, lane)
         return lease
 
-    def _end_attempt(self, job: Job, outcome: AttemptOutcome, *, result: bytes = b"", error: str = "") -> None:
+    def _end_attempt(
+        self, job: Job, outcome: AttemptOutcome, *, result: bytes = b"", error: str = "", is_declined: bool = False
+    ) -> None:
         uses_try = outcome is not AttemptOutcome.LOST or self._is_blamed(job)
         lease = self._release(job)
         job.last_attempt = lease.attempt
@@ -549,6 +580,9 @@ class Transitions:
         elif lease.cancelled_by:
             job.note = lease.cancelled_by
             self._end(job, JobState.CANCELLED)
+        elif is_declined and self._is_version_5:
+            self._releases().declined[job.queue] = job.id, error
+            self._schedule(job, self._now_ns + min(lease.attempt, limits.DECLINED_PAUSE_MAX_S) * _S)
         elif outcome is AttemptOutcome.RELEASED:
             self._schedule(job, 0)
         else:
@@ -565,11 +599,17 @@ class Transitions:
 
     def _end(self, job: Job, state: JobState) -> None:
         job.state, job.ended_ns = state, self._now_ns
+        if (
+            (releases := self._catalog.releases)
+            and releases.declined
+            and job.id in releases.declined.get(job.queue, ())
+        ):
+            del releases.declined[job.queue]
         self.events.append(Event(_END_EVENTS[state], f"{messages.ENDED}{job.id}"))
         self.ended.append(job.number)
         if job.reply_to:
             error = job.note if state is JobState.CANCELLED else job.attempts[-1].error
-            ended = JobEnded(job.id, state, job.result, error, job.failures)
+            ended = JobEnded(job.id, state, job.result, error, job.failures, job.result_stamp or msgspec.UNSET)
             self.sent.append((Message(job.reply_to, _ENCODE(ended)), -job.number))
         kept_ns = self._settings(job.queue).kept_ns
         # The sender of a job with `reply_to` deals with its failure.
@@ -631,6 +671,8 @@ class Transitions:
 
     def _define(self, command: messages.Define) -> Changed:
         defined = {settings.name: settings for settings in command.queues}
+        if command.release and self._is_version_5:
+            self._releases().define(command.release, command.types)
         for name in [*self._catalog.queues, *defined]:
             queue = self._queue(name)
             if queue.arrivals.count and _limits_of(queue.settings) != _limits_of(defined.get(name, queue.settings)):

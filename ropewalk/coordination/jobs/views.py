@@ -11,7 +11,7 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import limits, messages
-from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, JobView, QueueView
+from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, JobView, QueueView, Stamped
 from ropewalk.coordination.jobs.state import (
     FAILED,
     JOB_ROWS,
@@ -66,20 +66,21 @@ def answer(
             ]
 
 
-def unended_arguments(store: OrderedStore, catalog: Catalog, name: str) -> Iterator[bytes]:
-    """Yield the arguments of a queue's running, waiting and delayed jobs, and empty bytes for other rows passed."""
+def unended_arguments(store: OrderedStore, catalog: Catalog, name: str) -> Iterator[Stamped | None]:
+    """Yield the arguments of a queue's running, waiting and delayed jobs, and None for other rows passed."""
     queue = catalog.queues.get(name) or Queue.named(name)
     for lease in catalog.leases.values() if queue.running else ():
         job = cast(Job, job_numbered(store, lease.number))
-        yield job.arguments if job.queue == name else b""
+        yield Stamped(job.arguments, job.stamp) if job.queue == name else None
     for _, row in store.items(LANES, LANES_END) if queue.arrivals.count else ():
-        yield b""
+        yield None
         for fifo in lane.waiting.values() if (lane := LANE_ROWS.decode(row)).queue == name else ():
             for _, number in store.items(fifo.prefix + fifo.head.to_bytes(8), fifo.prefix + fifo.tail.to_bytes(8)):
-                yield cast(Job, job_numbered(store, int.from_bytes(number))).arguments
+                job = cast(Job, job_numbered(store, int.from_bytes(number)))
+                yield Stamped(job.arguments, job.stamp)
     for key, _ in store.items(catalog.next_timer, TIMERS + b"\xff") if queue.delayed else ():
         due = job_numbered(store, number_due) if (number_due := delayed_job_number(key)) else None
-        yield due.arguments if due and (due.queue, due.due_ns) == (name, timer_ns(key)) else b""
+        yield Stamped(due.arguments, due.stamp) if due and (due.queue, due.due_ns) == (name, timer_ns(key)) else None
 
 
 def next_start_ns(store: OrderedStore, catalog: Catalog) -> int | None:
@@ -148,6 +149,8 @@ def _view(catalog: Catalog, job: Job) -> JobView:
         **_summary(catalog, job),
         arguments=job.arguments,
         result=job.result,
+        stamp=job.stamp,
+        result_stamp=job.result_stamp,
         attempts=[
             replace(each, began_ns=each.began_ns - offset_ns, ended_ns=each.ended_ns and each.ended_ns - offset_ns)
             for each in attempts

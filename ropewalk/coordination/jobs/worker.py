@@ -36,10 +36,14 @@ from ropewalk.coordination.jobs.messages import (
     AFTER_EARLIER_ATTEMPT,
     AttemptOutcome,
     AttemptResult,
+    Declined,
+    Define,
     LeasedJob,
     Poll,
     Polled,
     QueueSettings,
+    ScheduleSettings,
+    Stamped,
     UnstorableResult,
 )
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
@@ -76,7 +80,7 @@ class WorkerContext(NamedTuple):
     client: ServiceClient
 
 
-Handler = Callable[[WorkerContext, LeasedJob], Awaitable[bytes]]
+Handler = Callable[[WorkerContext, LeasedJob], Awaitable[bytes | Stamped]]
 """A function that runs a job, and returns its result as JSON. `Rejected` ends it; other errors are retried."""
 
 
@@ -97,6 +101,18 @@ class JobKind(msgspec.Struct, frozen=True):
     encode_refusal: Callable[[Rejected], bytes] = lambda _: b""
     weight: float = 1.0
     runs_to_end: Callable[[str], bool] = lambda _: False
+    release: Callable[[], bytes] = bytes
+    types: Callable[[], bytes] = bytes
+    """For an app's jobs: see `releases.Releases`."""
+
+
+def definition_of(
+    kinds: Sequence[JobKind], schedules: list[ScheduleSettings], others: Sequence[QueueSettings] = ()
+) -> Define:
+    """Return the command that puts some kinds of jobs, schedules and `others` among the queues into force."""
+    types = {each.settings.name: each.types() for each in kinds if each.release()}
+    release = max([each.release() for each in kinds], default=b"")
+    return Define([*(each.settings for each in kinds), *others], schedules, release, types)
 
 
 @asynccontextmanager
@@ -137,6 +153,7 @@ class Worker:
         self.name = f"{(name or f'{socket.gethostname()}:{os.getpid()}')[:128]}:{token_hex(4)}"
         self._context = context
         self._kinds = {kind.settings.name: kind for kind in kinds}
+        self._release = max([kind.release() for kind in kinds], default=b"")
         self._concurrency, self._lease_s = concurrency, lease_s
         self._loop = asyncio.get_running_loop()
         self._running: dict[tuple[str, int], tuple[LeasedJob, asyncio.Task[None]]] = {}
@@ -240,7 +257,9 @@ class Worker:
         # Results that wait for a later poll keep their jobs' places, or large ones would pile up without a bound.
         limit = max(0, self._free - (len(self._results) - len(results)))
         self._polls += 1
-        poll = Poll(self.name, [*self._kinds], limit, lease_ms, holding, results, is_leaving, self._polls)
+        poll = Poll(
+            self.name, [*self._kinds], limit, lease_ms, holding, results, is_leaving, self._polls, self._release
+        )
         # With a key, the client also tries another connection or node when one is silent.
         polled: Polled = await self._context.client.ask(
             POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3)
@@ -298,7 +317,7 @@ class Worker:
                 async with timeout or nullcontext():
                     with continued(f"job {job.queue}", job.trace, job=job.id):
                         result = await kind.handler(self._context, job)
-            report = AttemptResult(*held, AttemptOutcome.DONE, check_result_size(result))
+            report = report_of(job, result)
         except BaseException as error:
             # The supervisor: whatever a job raises, even SystemExit, costs only its own attempt.
             if isinstance(error, KeyboardInterrupt | GeneratorExit):
@@ -310,6 +329,8 @@ class Worker:
     def _failure(self, job: LeasedJob, error: BaseException, *, timeout_s: float | None) -> AttemptResult:
         if (job.id, job.attempt) in self._stopped:
             return self._stopped[job.id, job.attempt]
+        if isinstance(error, Declined):
+            return report_of(job, error)
         if timeout_s is not None:
             error = TimeoutError(f"The attempt took more than {timeout_s:g} s.").with_traceback(error.__traceback__)
         elif isinstance(error, Rejected) and not isinstance(error, Failed):
@@ -334,13 +355,17 @@ class Worker:
             self._is_idle.set()
 
 
-def check_result_size(result: bytes) -> bytes:
-    """Return a job's result. Raises Rejected if it is too large to store."""
+def report_of(job: LeasedJob, outcome: bytes | Stamped | Declined) -> AttemptResult:
+    """Return the report of an attempt that has not failed. Raises Rejected if its result is too large to store."""
+    if isinstance(outcome, Declined):
+        reason = str(outcome)[:ERROR_CHARS_MAX]
+        return AttemptResult(job.id, job.attempt, AttemptOutcome.RELEASED, error=reason, is_declined=True)
+    result, stamp = (outcome.value, outcome.stamp) if isinstance(outcome, Stamped) else (outcome, b"")
     if len(result) > JOB_DATA_BYTES_MAX:
         raise UnstorableResult(
             f"The job ran, but its result has {len(result)} bytes. The limit is {JOB_DATA_BYTES_MAX}."
         )
-    return result
+    return AttemptResult(job.id, job.attempt, AttemptOutcome.DONE, result, "", stamp)
 
 
 def error_text(error: BaseException, *, has_frames: bool = True) -> str:
@@ -355,7 +380,7 @@ def _first(results: Sequence[AttemptResult]) -> list[AttemptResult]:
     """Return as many results as fit one poll."""
     first, size = [], 0
     for result in results[:JOBS_AT_ONCE_MAX]:
-        size += len(result.id) + len(result.result) + 4 * len(result.error)
+        size += len(result.id) + len(result.result) + len(result.stamp) + 4 * len(result.error)
         if size > POLL_BYTES:
             break
         first.append(result)

@@ -26,7 +26,7 @@ from typing import Any, Final, Protocol, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob
+from ropewalk.coordination.jobs.messages import Declined, Enqueue, LeasedJob, Stamped
 from ropewalk.coordination.workflows.flow import (
     STEP,
     Call,
@@ -84,7 +84,7 @@ So replays take a small share of a run's time, however often it waits.
 _LINGER_ENTRIES_MIN: Final = 32
 _LINGER_MAX_S: Final = 30.0
 
-_End = tuple[What, bytes, str]
+_End = tuple[What, bytes | Stamped, str]
 """A step's outcome, its encoded result, and the reason if it did not succeed."""
 
 _NO_FAILURES: Final = Failures()
@@ -141,7 +141,7 @@ async def activate(
     workflow = next(each for name, each in workflows.items() if queue_name(name) == job.queue)
     with continued(f"workflow {workflow.name}", activation.trace or {}, run=activation.run):
         async with open_tasks() as tasks:
-            run = _Run(activation, job.attempt, workflow, workflows, journal, tasks, node=node, lingers=lingers)
+            run = _Run(activation, job, workflow, workflows, journal, tasks, node=node, lingers=lingers)
             with journal.watching(activation.run, run.notify):
                 parked = await run.until_parked()
     return msgspec.json.encode(msgspec.structs.replace(parked, trace=activation.trace or job.trace or None))
@@ -156,7 +156,7 @@ class _Run:
     def __init__(
         self,
         activation: Activation,
-        attempt: int,
+        job: LeasedJob,
         workflow: Workflow,
         workflows: Workflows,
         journal: Journal,
@@ -165,12 +165,13 @@ class _Run:
         node: ServiceHandle | None,
         lingers: bool,
     ) -> None:
-        self._activation, self._attempt, self._id = activation, attempt, activation.run
+        self._activation, self._attempt, self._id = activation, job.attempt, activation.run
         self._workflow, self._workflows, self._journal = workflow, workflows, journal
         self._node, self._lingers = node, lingers
         self._workers = StepExecutor(tasks)
         self._loop, self._context = asyncio.get_running_loop(), copy_context()
         self._replay = Replay(self._id, workflow)
+        self._replay.newer, self._declined = job.newer, ""
         self._keys_mark = UNDO_KEYS if workflow.undo_keys else b""
         self._entries: dict[int, Entry] = {}
         self._incarnation: int | None = None
@@ -215,6 +216,8 @@ class _Run:
                     await self._needs_care.wait()
                 elif await self._is_still_waiting():
                     return Parked(self._next - 1, self._wake_in_ns())
+            if self._declined:
+                raise Declined(self._declined)
             return Parked()
         finally:
             self._is_gone = True
@@ -300,6 +303,10 @@ class _Run:
                 self._next += 1
                 self._is_turned_back |= entry.what is What.COMPENSATING
                 self._replay.take(entry)
+            if self._replay.is_declined:
+                self._declined = self._replay.misfit
+                self._stop()
+                return
             if self._misfit and not self._replay.is_over:
                 self._replay.fail(self._misfit)
             self._replay.check_new_steps()
@@ -343,6 +350,7 @@ class _Run:
         child: str = "",
         is_doubtful: bool = False,
         open_waits: tuple[str, ...] = (),
+        stamp: bytes = b"",
     ) -> None:
         """Write a journal entry, feed it to the workflow function, and then call `then`."""
 
@@ -354,7 +362,7 @@ class _Run:
                     # `activate` cancels whatever waits for this note.
                     return
             elif what is not What.STARTED:
-                self.take(Entry(number, what, step, 0, value, digest, why))
+                self.take(Entry(number, what, step, 0, value, digest, why, stamp=stamp))
                 if number > self._received:
                     self.notify()
             if then is not None:
@@ -365,7 +373,7 @@ class _Run:
             note = Note(
                 self._id, self._activation.number, what, step, value, digest, why, wait_ns=wait_ns,
                 began_ns=self._activation.began_ns, attempt=self._attempt, serial=serial, job=job, child=child,
-                is_doubtful=is_doubtful, open_waits=open_waits,
+                is_doubtful=is_doubtful, open_waits=open_waits, stamp=stamp,
             )  # fmt: skip
             self._journal.add(note, noted)
 
@@ -391,7 +399,8 @@ class _Run:
         if end is None:
             self._leave()
         else:
-            ended, value, why = end
+            ended, result, why = end
+            value, stamp = (result.value, result.stamp) if isinstance(result, Stamped) else (result, b"")
             self._note(
                 ended,
                 ask.name,
@@ -400,6 +409,7 @@ class _Run:
                 digest=ask.digest,
                 why=why,
                 is_doubtful=ask.is_doubtful,
+                stamp=stamp,
             )
 
     def _delegate_of(self, ask: StepRequest, function: Function | Call[Any]) -> Enqueue | Child | None:
@@ -425,7 +435,9 @@ class _Run:
             note(What.ENQUEUED, job=target, value=HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b"")
         else:
             try:
-                note(What.CHILD_STARTED, value=encoded_result(target.input), child=target.workflow)
+                note(
+                    What.CHILD_STARTED, value=encoded_result(target.input), child=target.workflow, stamp=target.stamp
+                )
             except WorkflowUsageError as error:
                 raise WorkflowUsageError(f"The input of {ask.name} {error}") from error
 
@@ -485,6 +497,10 @@ class _Run:
                 return What.GAVE_UP, b"", why[:WORDS_CHARS_MAX]
             try:
                 value = await self._workers.call(_bound(function, ask, what))
+            except Declined as error:
+                self._declined = str(error)
+                self._stop()
+                return None
             except Rejected as error:
                 # A step that is not new may have been interrupted by a crash.
                 ask.is_doubtful = _may_leave_effect(what) and (tried > 1 or not is_new)
@@ -540,7 +556,9 @@ class _Run:
             await self._undo(replay.refusal)
         else:
             await self._until(self._is_idle)
-            await self._noted(What.COMPLETED, value=replay.result or b"", open_waits=replay.open_waits())
+            await self._noted(
+                What.COMPLETED, value=replay.result or b"", stamp=replay.result_stamp, open_waits=replay.open_waits()
+            )
         while self._under_way:
             self._changed.clear()
             await self._changed.wait()
@@ -619,12 +637,13 @@ def _bound(function: Function | Call[Any], ask: StepRequest, what: Do) -> Functi
     return partial(function, *copy_of(ask.args), **(deepcopy(what.kwargs) if what.kwargs else {}))
 
 
-def _checked(value: Any, function: Function | Call[Any], step: str) -> bytes:
+def _checked(value: Any, function: Function | Call[Any], step: str) -> bytes | Stamped:
     """Encode a step's result. Raises WorkflowUsageError if it could not be decoded after a restart."""
     if isinstance(function, Call):
+        value, stamp = (value.value, value.stamp) if isinstance(value, Stamped) else (value, b"")
         if len(value) > DATA_BYTES_MAX:
             raise WorkflowUsageError(f"The result of {step} has {len(value)} bytes. The limit is {DATA_BYTES_MAX}.")
-        return JSON + cast(bytes, value)
+        return Stamped(JSON + value, stamp)
     try:
         encoded = encoded_result(value)
         reader_of(function).decode(encoded)

@@ -16,7 +16,7 @@ import msgspec
 
 from ropewalk.coordination.run_client import RunClient
 from ropewalk.coordination.workflows.incidents import PAGE_MAX
-from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUNS_PAGE_MAX
+from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.machine import UNKNOWN
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -36,7 +36,7 @@ from ropewalk.coordination.workflows.messages import (
     View,
 )
 from ropewalk.coordination.workflows.state import State, What
-from ropewalk.core.codec import encode_message, encode_value
+from ropewalk.core.codec import encode_value
 from ropewalk.core.json_layouts import without_type_stamp
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.errors import invalid
@@ -50,7 +50,7 @@ from ropewalk.runtime.handles import ServiceHandle
 SUFFIX: Final = "-workflows"
 
 ANSWER_STAMP: Final = ExtensionKey[Callable[[object], bytes] | None]("ropewalk.answer_stamp", default=None)
-"""A function that returns `Answer.types` for a value."""
+"""A function that returns `Answer.stamp` for a value."""
 
 _NO_PAGE: Final = Refused(
     "bad_input", "Invalid `before`. Use the `next` of the last page, or nothing for the newest."
@@ -131,8 +131,8 @@ async def answer(
     Raises Rejected if the wait is already answered, or the run has ended.
     """
     command, service = Answer(id_, name, value, who), getattr(node, "service", None)
-    if service and (stamp_of := ANSWER_STAMP.of(service)) and len(encode_message(command)) < DATA_BYTES_MAX:
-        command = msgspec.structs.replace(command, types=stamp_of(value) or msgspec.UNSET)
+    if service and (stamp_of := ANSWER_STAMP.of(service)):
+        command = msgspec.structs.replace(command, stamp=stamp_of(value) or msgspec.UNSET)
     reply = await submit_answer(_RUNS.companion(node), command, caller)
     return cast(Summary, not_refused(reply, caller.request_id, conflicts=_RUNS.conflicts))
 
@@ -184,4 +184,4 @@ async def _summary(node: ServiceHandle, id_: str) -> Summary:
 def displayed(view: View) -> View:
     """Return a run without the type stamps of its input and its children's."""
     journal = [msgspec.structs.replace(each, value=without_type_stamp(each.value)) for each in view.journal]
-    return msgspec.structs.replace(view, input=without_type_stamp(view.input), journal=journal)
+    return msgspec.structs.replace(view, input=without_type_stamp(view.input), journal=journal, stamp=msgspec.UNSET)

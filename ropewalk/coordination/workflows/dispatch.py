@@ -147,7 +147,12 @@ def delegated(id_: str, run: QueuedRun, note: Note, settings: WorkflowSettings) 
         effects = [Send("", replace(note.job, id=other, reply_to=settings.own.log_of(id_)), at=settings.queue)]
     else:
         other = f"{id_[:96]}~{checksum(job_id(id_, run.incarnation, note.step).encode())[:12].hex()}"
-        effects = [Send(other, StartChild(other, note.child, note.value, id_, run.began_ns, note.step))]
+        effects = [
+            Send(
+                other,
+                StartChild(other, note.child, note.value, id_, run.began_ns, note.step, note.stamp or msgspec.UNSET),
+            )
+        ]
     # The activation had not heard of the cancellation yet.
     if note.what is not What.UNDO_ENQUEUED and any(_phase(run)):
         effects.append(_cancellation(id_, note.what, other, settings))
@@ -176,7 +181,15 @@ def _on_stopping(
         yield Send("", RemoveJobs([job_id(id_, run.began_ns, str(run.activation))]), at=settings.queue)
     if run.ended_ns is not None and run.parent is not None:
         parent, why = run.parent, (run.why if run.state is State.COMPENSATED else run.stuck)[:WORDS_CHARS_MAX]
-        ended = ChildEnded(parent.id, parent.began_ns, parent.step, _CHILD_ENDS[run.state], run.result, why)
+        ended = ChildEnded(
+            parent.id,
+            parent.began_ns,
+            parent.step,
+            _CHILD_ENDS[run.state],
+            run.result,
+            why,
+            run.result_stamp or msgspec.UNSET,
+        )
         yield Send(parent.id, ended)
 
 

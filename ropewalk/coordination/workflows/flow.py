@@ -23,7 +23,7 @@ from uuid import UUID
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import Enqueue
+from ropewalk.coordination.jobs.messages import Enqueue, Stamped
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
@@ -50,6 +50,7 @@ class Child(msgspec.Struct, frozen=True):
 
     workflow: str
     input: object
+    stamp: bytes = b""
 
 
 class Call(msgspec.Struct, Generic[R_co], frozen=True):
@@ -62,7 +63,7 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
 
     name: str
     arguments: bytes
-    target: Enqueue | Child | Callable[[], Awaitable[bytes]]
+    target: Enqueue | Child | Callable[[], Awaitable[bytes | Stamped]]
     decode: Callable[[bytes], R_co]
     spellings: Callable[[], Iterable[bytes]] = tuple
     is_deduplicated: bool = False

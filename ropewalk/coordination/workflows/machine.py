@@ -111,6 +111,7 @@ from ropewalk.core import keyed
 from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Send
+from ropewalk.core.json_layouts import are_equal
 from ropewalk.core.keyed import Applied
 from ropewalk.core.machine import Batch, Outcome, Saved
 from ropewalk.core.state import CachedTable, keys_after
@@ -120,12 +121,13 @@ Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
-VERSION: Final = 7
+VERSION: Final = 8
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
 Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
 Since 5, a timeout can wait for answers in transit, an answer keeps its `types`, and a step whose job has run is
 undone even if its result was rejected. Since 6, it keeps `incidents`, and since 7 also those of failed steps.
+Since 8, it keeps the stamps of values.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
@@ -173,6 +175,8 @@ _SLOTS: Final = {
 
 def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message]) -> Applied[Value]:
     """Apply one command, timer or message to a partition's workflow runs."""
+    if entry.version < 8:
+        entry = msgspec.structs.replace(entry, command=_without_stamps(entry.command))
     if entry.version < 2:
         return _changed(state, entry, None)
     command, now_ns = entry.command, entry.time_ns
@@ -282,6 +286,16 @@ def _answer_in_time(
     return _apply_to_run(state, entry, answer)
 
 
+def _without_stamps(command: Command | Timer | Message) -> Command | Timer | Message:
+    """Return a command as a leader before version 8 has read it."""
+    if isinstance(command, Note):
+        return msgspec.structs.replace(
+            command, stamp=b"", job=command.job and msgspec.structs.replace(command.job, stamp=b"")
+        )
+    is_stamped = isinstance(command, Start | Answer | StartChild | ChildEnded | JobEnded)
+    return msgspec.structs.replace(command, stamp=msgspec.UNSET) if is_stamped else command
+
+
 def _as_in_version_3(command: Command | Timer | Message) -> Command | Timer | Message:
     """Return a command without the fields that a leader of that version has ignored."""
     if isinstance(command, StartWithOptions):
@@ -298,7 +312,7 @@ def _start_and_claim(
         _SCHEDULED_ID.fullmatch(start.id) and dispatch.settings_in(entry.settings).kept_s >= WORKFLOWS_KEPT_S
     )
     if is_scheduled and type(start) is Start:
-        start = StartWithOptions(start.id, start.workflow, start.input, nonce=1)
+        start = StartWithOptions(start.id, start.workflow, start.input, nonce=1, stamp=start.stamp)
     if isinstance(start, Start) and isinstance(start.input, dict) and (run := _run(state, start.id)):
         start = _as_first_stamped(state, run, start)
     applied = _apply_to_run(state, entry, start)
@@ -322,13 +336,16 @@ def _start_and_claim(
 
 
 def _as_first_stamped(state: Mapping[str, Value], run: Run, start: Start) -> Start:
-    """Return a repeated start with the first one's input, if they differ only by `app.calls.type_stamps`."""
+    """Return a repeated start with the first one's input, if they differ only by the marks of release 0.5.0."""
     first: Any = None
     if isinstance(run, QueuedRun) and run.successor:
         first = _SUCCESSOR.decode(run.successor[0]).input
     elif not run.is_cancelled and (started := _noted(state, start.id, run, What.STARTED)):
         first = plain(started.value)
     match first, start.input:
+        case ({"$upgrades": _}, dict()) if start.stamp:
+            if are_equal(msgspec.json.encode(first), msgspec.json.encode(start.input), ()):
+                return msgspec.structs.replace(start, input=first)
         case ({"$upgrades": {"$types": _}}, dict()) | (dict(), {"$upgrades": {"$types": _}}):
             ignored = dict.fromkeys(("$upgrades", "$order"))
             if encode_value(first | ignored) == encode_value(cast(Any, start.input) | ignored):
@@ -436,14 +453,19 @@ def _changed(
             return _note(state, command, now_ns, settings)
         case StartWithOptions() as command if settings is not None:
             return _start_with_options(state, command, now_ns)
-        case Start(id_, workflow, input_):
+        case Start(id_, workflow, input_, stamp=stamp):
             return _start(
-                state, id_, Run(workflow, now_ns, now_ns), encode_value(input_), has_limits=settings is None
+                state,
+                id_,
+                Run(workflow, now_ns, now_ns),
+                encode_value(input_),
+                stamp or b"",
+                has_limits=settings is None,
             )
         case StartChild() as command:
             return _start_child(state, command, now_ns)
-        case ChildEnded(id_, began_ns, step, what, value, why):
-            return _step_ended(state, id_, began_ns, Entry(0, what, step, now_ns, value, why=why))
+        case ChildEnded(id_, began_ns, step, what, value, why, stamp):
+            return _step_ended(state, id_, began_ns, Entry(0, what, step, now_ns, value, why=why, stamp=stamp))
         case Wake(id_, began_ns, activation):
             run = _run(state, id_)
             if not isinstance(run, QueuedRun) or (run.began_ns, run.activation) != (began_ns, activation):
@@ -626,7 +648,9 @@ def _in_list(state: Mapping[str, Value], id_: str, run: Run) -> Listed:
     return Listed(**msgspec.structs.asdict(summary_of(id_, run)), stuck_ns=stuck_ns)
 
 
-def _start(state: Mapping[str, Value], id_: str, new: Run, value: bytes, *, has_limits: bool) -> Applied[Value]:
+def _start(
+    state: Mapping[str, Value], id_: str, new: Run, value: bytes, stamp: bytes, *, has_limits: bool
+) -> Applied[Value]:
     if not 1 <= len(id_) <= RUN_ID_CHARS_MAX or "/" in id_ or not id_.isprintable():
         return _refused("bad_id", f"Invalid id. Use 1 to {RUN_ID_CHARS_MAX} printable characters without /.")
     run = _run(state, id_)
@@ -649,7 +673,7 @@ def _start(state: Mapping[str, Value], id_: str, new: Run, value: bytes, *, has_
         )
         return _refused("full", detail)
     counted = msgspec.structs.replace(partition, unended=partition.unended + 1, remembered=partition.remembered + 1)
-    added = _added(id_, new, What.STARTED, new.began_ns, value=value, why=new.workflow)
+    added = _added(id_, new, What.STARTED, new.began_ns, value=value, why=new.workflow, stamp=stamp)
     return Applied(added.reply, {**added.writes, PARTITION: counted}, added.effects)
 
 
@@ -658,7 +682,7 @@ def _start_with_options(state: Mapping[str, Value], command: StartWithOptions, n
     run = QueuedRun(
         command.workflow, now_ns, now_ns, priority=command.priority, is_delayed=due_ns > now_ns, nonce=command.nonce
     )
-    started = _start(state, command.id, run, encode_value(command.input), has_limits=False)
+    started = _start(state, command.id, run, encode_value(command.input), command.stamp or b"", has_limits=False)
     if not (started.writes and run.is_delayed):
         return started
     return Applied(started.reply, started.writes, [*started.effects, At(due_ns, Wake(command.id, now_ns, 0))])
@@ -671,7 +695,7 @@ def _start_child(state: Mapping[str, Value], command: StartChild, now_ns: int) -
     else:
         nonce = above.nonce if isinstance(above := _run(state, parent.id), QueuedRun) else 0
         run = QueuedRun(command.workflow, now_ns, now_ns, parent=parent, nonce=nonce)
-        started = _start(state, command.id, run, command.input, has_limits=False)
+        started = _start(state, command.id, run, command.input, command.stamp or b"", has_limits=False)
         if not isinstance(started.reply, Refused):
             return started
         why = started.reply.detail
@@ -728,7 +752,12 @@ def _job_ended(
         if role != "step":
             what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
         why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
-        applied = _step_ended(state, id_, run.began_ns, Entry(0, what, name[0], now_ns, value, why=why))
+        applied = _step_ended(
+            state,
+            id_,
+            run.began_ns,
+            Entry(0, what, name[0], now_ns, value, why=why, stamp=ended.stamp if value else msgspec.UNSET),
+        )
         if entry.version >= 7 and what is What.GAVE_UP and ended.state is JobState.FAILED:
             applied = incidents.with_failed_step(state, applied, id_, name[0], now_ns)
         if entry.version >= 6 and what is What.REFUSED:
@@ -762,7 +791,7 @@ def _step_ended(state: Mapping[str, Value], id_: str, began_ns: int, end: Entry)
     changes = {} if end.what in (What.UNDONE, What.UNDO_FAILED) else {"delegated": run.delegated - 1}
     return _added(
         id_, run, end.what, end.time_ns, step=end.step, value=end.value, digest=begun.digest, why=end.why,
-        changes=changes,
+        stamp=end.stamp or b"", changes=changes,
     )  # fmt: skip
 
 
@@ -812,6 +841,8 @@ def _note(
             changes = {"is_turned_back": True, "why": command.why}
         case What.COMPLETED | What.COMPENSATED:
             changes = {"ended_ns": now_ns, "result": command.value, "stuck": ""}
+            if isinstance(run, QueuedRun) and run.parent is not None:
+                changes["result_stamp"] = command.stamp
         case What.WAITING:
             is_answered = _noted(state, id_, run, What.ANSWERED, step) is not None
             changes, is_told = {"early": run.early - 1} if is_answered else {"waits": run.waits + 1}, False
@@ -829,7 +860,7 @@ def _note(
         effects = [At(due_ns, timer)]
     writes = _written(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
-        slot=slot, changes=changes,
+        slot=slot, stamp=command.stamp, changes=changes,
     )  # fmt: skip
     if is_told:
         writes, told = _told(state, id_, writes, kept_s=command.kept_s if settings is None else settings.kept_s)
@@ -869,8 +900,9 @@ def _answer(state: Mapping[str, Value], command: Answer, now_ns: int, *, keeps_t
     types = command.types if keeps_types and isinstance(command.types, bytes) else b""
     digest = types if len(value) + len(types) <= DATA_BYTES_MAX else b""
     return _added(
-        id_, run, What.ANSWERED, now_ns, step=name, value=value, digest=digest, who=command.who, changes=changes
-    )
+        id_, run, What.ANSWERED, now_ns, step=name, value=value, digest=digest, who=command.who,
+        stamp=command.stamp or b"", changes=changes,
+    )  # fmt: skip
 
 
 def _operate(
@@ -939,11 +971,12 @@ def _added(
     digest: bytes = b"",
     why: str = "",
     who: str = "",
+    stamp: bytes = b"",
     changes: Mapping[str, object] = {},
 ) -> Applied[Value]:
     """Add a journal entry from outside the run's activation, such as an answer, and publish it to the workers."""
     writes = _written(
-        id_, run, what, now_ns, step=step, value=value, digest=digest, why=why, who=who, changes=changes
+        id_, run, what, now_ns, step=step, value=value, digest=digest, why=why, who=who, stamp=stamp, changes=changes
     )
     entry, after = writes.values()
     return Applied(summary_of(id_, cast(Run, after)), writes, [Publish(ENTRY, id_, entry)])
@@ -961,12 +994,13 @@ def _written(
     why: str = "",
     who: str = "",
     slot: str = "",
+    stamp: bytes = b"",
     changes: Mapping[str, object] = {},
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
     number = run.entries + 1
     key = entry_key(id_, slot or _SLOTS.get(what) or str(number), step)
-    entry = Entry(number, what, step, now_ns, value, digest, why, who, run.last)
+    entry = Entry(number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET)
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 
 
@@ -989,7 +1023,7 @@ def _folded(state: Mapping[str, Value], id_: str, run: Run, writes: Writes) -> W
         return writes
     before = dict(journal_from(state, last.before))
     entries = [msgspec.structs.replace(entry, before="") for entry in (last, *before.values())]
-    if sum([len(entry.value) for entry in entries]) >= JOURNAL_PAGE_BYTES:
+    if sum([len(entry.value) + len(entry.stamp or b"") for entry in entries]) >= JOURNAL_PAGE_BYTES:
         return writes
     key = entry_key(id_, "past", "")
     return {**dict.fromkeys(before), key: Past(encode_value(entries)), id_: msgspec.structs.replace(run, last=key)}
@@ -1064,6 +1098,7 @@ def _view(state: Mapping[str, Value], id_: str, run: Run) -> View:
         run.entries - len(shown),
         run.parent.id if isinstance(run, QueuedRun) and run.parent else "",
         incidents.listed(state, id_=id_),
+        started.stamp if started is not None else msgspec.UNSET,
     )
 
 
@@ -1077,7 +1112,7 @@ def _page(state: Mapping[str, Value], asked: GetJournal) -> JournalPage | None:
         if entry.number <= asked.after:
             break
         entries.append(entry)
-        size += len(entry.value)
+        size += len(entry.value) + len(entry.stamp or b"")
         if len(entries) == JOURNAL_PAGE_MAX or size >= JOURNAL_PAGE_BYTES:
             following = entry.before
             break
@@ -1090,7 +1125,7 @@ def _pages(state: Mapping[str, Value], asked: Iterable[GetJournal]) -> list[Jour
     for each in asked:
         pages.append(page := _page(state, each))
         count += 1 if page is None else max(1, len(page.entries))
-        size += 0 if page is None else sum([len(entry.value) for entry in page.entries])
+        size += 0 if page is None else sum([len(entry.value) + len(entry.stamp or b"") for entry in page.entries])
         if count >= JOURNAL_PAGE_MAX or size >= JOURNAL_PAGE_BYTES:
             break
     return pages

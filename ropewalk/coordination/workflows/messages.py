@@ -40,7 +40,12 @@ def run_of_job(job: str) -> str | None:
     return job.split("/", 2)[1] if job.startswith(JOB_PREFIX) else None
 
 
-class Start(msgspec.Struct, frozen=True, tag="workflow_start", gc=False):
+class _Stamped(msgspec.Struct, frozen=True, kw_only=True, gc=False):
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
+    """How an app has written the input. It doesn't count when starts are compared."""
+
+
+class Start(_Stamped, frozen=True, tag="workflow_start", gc=False):
     """Start a run. Repeating an id with the same input returns the state of the existing run."""
 
     id: str
@@ -67,7 +72,7 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     """Send the value for a run's wait, even before the run reaches it. Only the first answer counts.
 
     An app's command sets `keyed_id`, the run's id if `id` is its key. Such an answer also waits for its run's start.
-    `types` is a stamp of `app.calls.type_stamps`. `caused_ns` is when an enqueued command should have run.
+    Release 0.5.0 sent `types` in place of a `stamp`. `caused_ns` is when an enqueued command should have run.
     """
 
     id: str
@@ -78,10 +83,11 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
     issued: Issued | msgspec.UnsetType = msgspec.UNSET
     types: bytes | msgspec.UnsetType = msgspec.UNSET
     caused_ns: int | msgspec.UnsetType = msgspec.UNSET
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
 
     def addressed_to(self, id_: str) -> "Answer":
         """Return the answer for the run that its id or key has named."""
-        return Answer(id_, self.name, self.value, self.who, types=self.types)
+        return Answer(id_, self.name, self.value, self.who, types=self.types, stamp=self.stamp)
 
 
 class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
@@ -136,6 +142,7 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     child: str = ""
     is_doubtful: bool = False
     open_waits: tuple[str, ...] = ()
+    stamp: bytes = b""
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -175,6 +182,7 @@ class StartChild(msgspec.Struct, frozen=True, tag="workflow_start_child", gc=Fal
     parent: str
     parent_began_ns: int
     step: str
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class ChildEnded(msgspec.Struct, frozen=True, tag="workflow_child_ended", gc=False):
@@ -186,6 +194,7 @@ class ChildEnded(msgspec.Struct, frozen=True, tag="workflow_child_ended", gc=Fal
     what: What
     value: bytes
     why: str
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class Wake(msgspec.Struct, frozen=True, tag="workflow_wake", gc=False):
@@ -378,6 +387,7 @@ class View(msgspec.Struct, frozen=True, gc=False):
     earlier: int = 0
     parent: str = ""
     incidents: Sequence[ListedIncident] = []
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
 
 
 class JournalPage(msgspec.Struct, frozen=True, gc=False):

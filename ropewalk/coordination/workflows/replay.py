@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
 from ropewalk.coordination.workflows.limits import (
@@ -188,7 +189,12 @@ class Replay:
         """The recorded steps that have had other arguments since then."""
         self.varying_fields: set[str] = set()
         """The fields of the input and of recorded results that have another value at each replay."""
-        self.answer_types: dict[str, bytes] = {}
+        self.answers: dict[str, Entry] = {}
+        self.input_stamp = self.step_stamp = self.result_stamp = b""
+        """The stamps of the input, of the step's result that is being decoded, and of the `result`."""
+        self.newer: tuple[bytes, ...] = ()
+        self.is_declined = False
+        """True if the `misfit` is a value of one of the `newer` releases, whose workers can continue the run."""
         self.misfit = ""
         self.is_over = False
         self.cancelled = ""
@@ -220,6 +226,7 @@ class Replay:
                     ask.begun = ask.begun or entry.number
                     self._resolve(ask, entry)
             case What.STARTED:
+                self.input_stamp = entry.stamp or b""
                 self._start(entry.value)
             case What.BEGUN | What.SLEEPING | What.WAITING:
                 if ask := self._found(entry):
@@ -246,7 +253,7 @@ class Replay:
                 # After a retry, steps have all their tries again.
                 self.failures.clear()
             case What.ANSWERED | What.TIMED_OUT:
-                self.answer_types[entry.step] = entry.digest if entry.what is What.ANSWERED else b""
+                self.answers[entry.step] = entry
                 waiting = self.asked.get(entry.step)
                 if waiting is not None and waiting.begun and isinstance(waiting.what, Wait):
                     self._resolve(waiting, entry)
@@ -364,7 +371,7 @@ class Replay:
 
     def open_waits(self) -> tuple[str, ...]:
         """Return the waits that the function has left without their result. Those that have one come first."""
-        return tuple(sorted(self._open_waits, key=lambda name: (name not in self.answer_types, name))[:INCIDENTS_MAX])
+        return tuple(sorted(self._open_waits, key=lambda name: (name not in self.answers, name))[:INCIDENTS_MAX])
 
     def _checked(self, name: str, what: Do | Wait) -> tuple[tuple[Any, ...], bytes]:
         """Return a copy of a step's arguments, and their digest.
@@ -433,6 +440,7 @@ class Replay:
             case What.SLEPT | What.TIMED_OUT:
                 ask.future.set_result(None)
             case _:
+                self.step_stamp = entry.stamp or b""
                 try:
                     ask.future.set_result(_result_of(ask.what, entry.value))
                 except _UNWRITABLE as error:
@@ -480,6 +488,8 @@ class Replay:
             self._fail(f"The function failed: {described(mistake)}")
 
     def _return(self, value: object) -> None:
+        if isinstance(value, Stamped):
+            self.result_stamp, value = value.stamp, value.value
         try:
             self.result = encoded_result(value)
             self.is_over = True

@@ -74,6 +74,8 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     why: str = ""
     who: str = ""
     before: str = ""
+    stamp: bytes | msgspec.UnsetType = msgspec.UNSET
+    """How an app has written the `value`."""
 
 
 class Past(msgspec.Struct, frozen=True, tag="past", gc=False):
@@ -151,6 +153,7 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     successor: tuple[bytes, ...] = ()
     is_successor: bool = False
     nonce: int = 0
+    result_stamp: bytes = b""
 
     @property
     def incarnation(self) -> int:

@@ -107,18 +107,13 @@ def test_code_that_has_removed_an_upgrade_is_not_old(team, deploy, rules, versio
     assert deploy(shop(with_fee, version=version), 7) == dict.fromkeys([1, 3, 4, 6, 7], 2001)
 
 
-def test_calls_that_would_be_misread_do_not_run(team, deploy):
+def test_calls_are_converted_or_do_not_run(team, deploy):
     renamed = make_dataclass("Seat", [("id", int), ("cost", int)])
     shop(to_cents).add.enqueue_in(team.connection, PLAIN(1, 2000))
     shop(row=renamed, renamed={"price": "cost"}).add.enqueue_in(team.connection, renamed(2, 5))
     shop(sizes="LARGE SMALL").add_size.enqueue_in(team.connection, 3, 1)
     shop(sizes="SMALL LARGE HUGE").add_size.enqueue_in(team.connection, 4, 1)
-    assert deploy(shop(), 4) == {4: 1}
-
-
-def test_a_call_without_rows_has_no_stamp(app, team):
-    app.rent.enqueue_in(team.connection, "a")
-    assert team(f"SELECT data FROM {OUTBOX}") == [['{"name":"rent","arguments":{"note":"a"}}']]
+    assert deploy(shop(), 4) == {3: 2, 4: 1}
 
 
 def test_a_stored_stamp_is_read(team, deploy):

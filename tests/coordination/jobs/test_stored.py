@@ -67,7 +67,8 @@ def replay(
             Batch(Position(number), BEGIN_NS + number * S, [Request(NO_ID, each) for each in record], version=version)
         )
         sent = [(each.to, each.command) for each in outcome.sent]
-        outcomes.append(encode([outcome.replies, outcome.wakes_at_ns, sent, outcome.events]))
+        events = [(each.kind, each.subject, each.data) for each in outcome.events]
+        outcomes.append(encode([outcome.replies, outcome.wakes_at_ns, sent, events]))
     return outcomes
 
 

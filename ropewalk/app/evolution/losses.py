@@ -4,7 +4,7 @@ Checked by: tests/app/test_retyped_fields.py, test_renamed_fields.py
 """
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -13,9 +13,34 @@ from importlib import import_module
 from itertools import chain
 from typing import Any, Final, cast
 
-from ropewalk.app.calls.misreadings import UNIX_TIME_MIN
+import msgspec
+
+NUMBERS: Final = {"int", "float", "Decimal"}
+_TIMES: Final = {"timedelta", "time", "date", "datetime"}
+
+UNIX_TIME_MIN: Final = 10**9
+"""A number from here on, in September 2001, counts as a Unix time. So a datetime may replace it."""
 
 _PADDED_NUMBER: Final = re.compile(r"\s*(\+|-?0\d)")
+
+
+def times_from_numbers(before: Collection[str], now: Collection[str]) -> list[str]:
+    """Return the new types of time in a field that had numbers. Pydantic would read those as seconds."""
+    return sorted(_TIMES.intersection(now).difference(before)) if NUMBERS.intersection(before) else []
+
+
+def scalar_loss(data: Any, before: str, now: Collection[str], name: str) -> str:
+    """Return the loss if JSON data of one type is read as one of some others, or an empty text."""
+    data = bytes(data).decode() if type(data) is msgspec.Raw else data
+    if ("bytes" in now and before in ("str", "text bytes")) or (before == "bytes" and {"str", "text bytes"} & {*now}):
+        return f"`{name}` would be read in another encoding"
+    if not _is_number(data) or "any" in now:
+        return ""
+    if not (numbers := NUMBERS.intersection(now)):
+        times = times_from_numbers([before], now)
+        is_unix_time = times == ["datetime"] and Decimal(str(data)) >= UNIX_TIME_MIN
+        return f"the number in `{name}` has no unit, which a {times[0]} needs" if times and not is_unix_time else ""
+    return loss_between(data, float(data) if numbers == {"float"} else Decimal(str(data)), name)
 
 
 def loss_between(before: Any, after: Any, name: str) -> str:

@@ -1,0 +1,354 @@
+"""The types of a function's arguments and result, as a caller or an earlier release has them.
+
+    caller            its contract
+    `connect`         is in the header `Ropewalk-Stamp`
+    `enqueue_in`      is in the outbox's row
+    another node      is in its call. That is only a reference if the partition's schema lists the contract
+    a stored reply    ends with a reference, unless it has the function's first contract
+
+The leader converts a call, so a retry has the bytes of the first attempt.
+
+Promise:    converted arguments are validated like those of any remote caller.
+Checked by: tests/app/evolution/test_callers.py, test_matrix.py
+"""
+
+import logging
+from base64 import urlsafe_b64decode, urlsafe_b64encode
+from collections.abc import Callable, Collection, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import lru_cache
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.calls.results import ResultCodec
+from ropewalk.app.errors import Refuse
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Unconvertible
+from ropewalk.app.evolution.conversion import REQUEST, TIMER, convert, convert_back, is_current
+from ropewalk.app.evolution.migrating import MissedChanges
+from ropewalk.app.evolution.resolver import Reading
+from ropewalk.app.evolution.shapes import actual_type, names_in, types_digest
+from ropewalk.app.evolution.stamps import (
+    AppCode,
+    Declared,
+    Stamp,
+    encoded,
+    packed,
+    undeclared,
+    unpacked,
+    without_types,
+)
+from ropewalk.app.messages import BLANKS, RESULT, RESULT_OUTDATED
+from ropewalk.app.rows.codecs import to_json
+from ropewalk.app.store.schema import Schema, SchemaVersion
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES
+from ropewalk.core.codec import checksum
+from ropewalk.errors import NotAccepted, described
+
+LOG = logging.getLogger("ropewalk")
+
+OUTDATED_CALLER: Final = "outdated_caller"
+
+HEADER_CHARS_MAX: Final = 6_000
+"""The room for contracts in a request. By default, nginx refuses a header of over 8 KiB."""
+
+_KEPT: Final = 32
+"""The contracts that a schema lists for one function."""
+
+_REFERENCE_BYTES: Final = RELEASE_BYTES + 8
+_MARK_DIGITS: Final = 20
+
+
+class OutdatedCaller(Refuse):
+    """A refusal that is not stored under the call's key, since an updated caller may repeat it."""
+
+
+class NewerCaller(NotAccepted):
+    """A call that the app can run once it is deployed too."""
+
+
+class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A function's stamps. A caller without a replica adds its `version`. A step records its result: `is_exact`."""
+
+    arguments: Stamp
+    result: Stamp
+    version: SchemaVersion | None = None
+    is_exact: bool = False
+
+
+class OtherCode(NamedTuple):
+    """A caller whose contract differs. It `is_foreign` if the app has never run with its types."""
+
+    contract: Contract
+    is_newer: bool
+    is_foreign: bool
+
+
+class Contracts:
+    """One function's own contract, and its conversions for other ones. Look up the cacheable ones in `derived`."""
+
+    def __init__(self, name: str, arguments: Arguments, results: ResultCodec, code: AppCode) -> None:
+        self._name, self._arguments, self._results, self._code = name, arguments, results, code
+
+    def own(self, schema: Schema | None = None) -> Contract:
+        """Return this code's contract."""
+        return Contract(self._arguments.declared.stamp(schema=schema), self._results.declared.stamp(schema=schema))
+
+    # The caller's side.
+
+    def for_leader(self, is_exact: bool = False) -> bytes:
+        """Return the stamp of this node's calls."""
+        own, schemas = replace(self.own(), is_exact=is_exact), [*self._code.stored_schemas.values()]
+        is_listed = all(_reference(own) in map(_reference, self._listed(each)) for each in schemas)
+        return self._code.release + (_reference(own) if is_listed and schemas and not is_exact else packed(own))
+
+    def for_server(self, is_exact: bool = False) -> str:
+        """Return the stamp of a remote caller's calls."""
+        return self._text_of(replace(self.own(), is_exact=is_exact))
+
+    def for_outbox(self, json: bytes) -> str:
+        """Return the stamp of a linked call."""
+        stamp: str = self._code.derived[self._for_value, self._arguments.declared, self._arguments.actual_type(json)]
+        return stamp
+
+    def for_answer(self, value: object) -> str:
+        """Return the stamp of a remote caller's answer."""
+        return self._for_value(undeclared(self._code), actual_type(value))
+
+    def _for_value(self, declared: Declared, actual: object) -> str:
+        return self._text_of(Contract(declared.stamp(actual), Stamp()))
+
+    def _text_of(self, contract: Contract) -> str:
+        release = bytes(RELEASE_BYTES)
+        # They parse source files, which a deploy may have replaced. The version is then unknown.
+        with suppress(Exception):
+            if contract.arguments.app.rows or contract.result.app.rows:
+                contract = replace(contract, version=replace(self._code.schema_version, structure=""))
+            release = self._code.release
+        if len(data := packed(contract)) * 3 // 2 > HEADER_CHARS_MAX:
+            data = packed(
+                replace(contract, arguments=without_types(contract.arguments), result=without_types(contract.result))
+            )
+        return as_text(release + data)
+
+    # The app's side.
+
+    def other_code(
+        self, stamp: bytes | str, sent_ns: int | None = None, was_unknown: bool = False
+    ) -> OtherCode | None:
+        """Return the caller with a stamp, or None if it needs no conversion. Raises Unconvertible."""
+        stamp, code, listed = from_text(stamp), self._code, self._listed(self._code.accepted_schema)
+        contract: Contract | None = next((each for each in listed if stamp[RELEASE_BYTES:] == _reference(each)), None)
+        if len(stamp) != _REFERENCE_BYTES:
+            contract = self._placed(unpacked(stamp[RELEASE_BYTES:], Contract), sent_ns, was_unknown=was_unknown)
+        if contract is None:
+            return None
+        has_same_result = contract.result == Stamp() or is_current(contract.result, self._results.declared)
+        if has_same_result and is_current(contract.arguments, self._arguments.declared):
+            return None
+        known = {types_digest(each.arguments.root, each.arguments.shapes) for each in (*listed, self.own())}
+        is_foreign = types_digest(contract.arguments.root, contract.arguments.shapes) not in known
+        is_ahead = is_foreign and bool(listed) and contract.arguments.app.number >= code.chain.number
+        return OtherCode(contract, is_ahead or code.is_newer(stamp[:RELEASE_BYTES], code.accepted_schema), is_foreign)
+
+    def caller_of(self, stamp: bytes | str) -> OtherCode | None:
+        """Do as `other_code` does. Raises OutdatedCaller, or NewerCaller."""
+        try:
+            caller: OtherCode | None = self._code.derived[self._recent_callers](stamp)
+        except Unconvertible as error:
+            raise self._refusal(error) from error
+        return caller
+
+    def converted(self, json: bytes, caller: OtherCode) -> bytes:
+        """Return a caller's arguments for this code. Raises as `caller_of` does."""
+        reading = REQUEST._replace(is_foreign=caller.is_foreign)
+        with self._refusing():
+            return self._from_caller(json, caller, reading)
+
+    def linked(self, json: bytes, sender: bytes, sent_ns: int | None, *, was_unknown: bool) -> bytes:
+        """Return the arguments of a linked call for this code. Raises Unconvertible."""
+        self._arguments.as_sent(json)
+        arguments, given = self._arguments, msgspec.json.decode(sender, type=dict[str, object]).get("stamp")
+        if not isinstance(given, str):
+            complete, stamp, version = old_marks.of_sender(json, sender, arguments.declared)
+            stamp = old_marks.placed(stamp, version, self._code, sent_ns, was_unknown=was_unknown)
+            converted = convert(complete, stamp, arguments.declared, TIMER)
+            return converted.json if converted.is_migrated else json
+        # The time matters only to tell which of a table's upgrades the sender lacks.
+        sent_ns = sent_ns if self._code.derived[self.own].arguments.app.tables else None
+        if (caller := self._code.derived[self._recent_callers](given, sent_ns, was_unknown)) is None:
+            return json
+        reading = TIMER._replace(is_foreign=caller.is_foreign)
+        return self._from_caller(json, caller, reading)
+
+    def answer_stamp(self, given: str) -> bytes:
+        """Return the stamp to store for `for_answer`. Raises as `caller_of` does."""
+        with self._refusing():
+            stamp = from_text(given)
+            return stamp[:RELEASE_BYTES] + encoded(self._placed(unpacked(stamp[RELEASE_BYTES:], Contract)).arguments)
+
+    def check_result(self, caller: OtherCode) -> None:
+        """Raise as `caller_of` does if no result can be converted for a caller."""
+        stamp, declared = caller.contract.result, self._results.declared
+        with self._refusing():
+            changes = MissedChanges(stamp, declared, self._code, None, is_newer=False)
+            names = names_in(stamp.shapes) | {each.target for each in self._code.chain.concerning(declared.names)}
+            if crossed := [each for each in changes.migrations if each.upgrade and each.target in names]:
+                raise Unconvertible(
+                    f"Migration {crossed[0].number} has changed the {crossed[0].target} in its result."
+                )
+            for table in changes.tables:
+                if lost := table.forgotten_names.intersection(getattr(stamp.shapes.get(table.name), "fields", ())):
+                    raise Unconvertible(f"Its result has the former field `{min(lost)}` of {table.name}.")
+                try:
+                    if table.needs_upgrade():
+                        raise Unconvertible(f"{table.definition.upgrade_name} has changed the rows in its result.")
+                except Unconvertible as error:
+                    if error.is_newer or caller.contract.is_exact:
+                        raise
+
+    def result_for(self, json: bytes, caller: OtherCode) -> bytes:
+        """Return a result for a caller, with its mark if it differs. Raises as `caller_of` does."""
+        stamp = caller.contract.result
+        known = {
+            types_digest(each.result.root, each.result.shapes) for each in self._listed(self._code.accepted_schema)
+        }
+        with self._refusing():
+            result = convert_back(
+                json, self._results.declared, stamp, is_foreign=types_digest(stamp.root, stamp.shapes) not in known
+            )
+        return json if result is json else result + self._mark_for(stamp)
+
+    def reply_mark(self) -> bytes:
+        """Return the end of this code's replies. It is whitespace, which nodes of every release pass on."""
+        own = self.own().result
+        first = [*(each.result for each in self._listed(self._code.accepted_schema)), own][0]
+        return b"" if own.root == "NoneType" or (_is_unmigrated(own) and _mark(own) == _mark(first)) else _mark(own)
+
+    def repeated(self, reply: bytes, stamp: bytes, stored: Schema) -> bytes:
+        """Return a stored reply for the caller of a retry, or `RESULT_OUTDATED`."""
+        json, own = reply[1:].rstrip(BLANKS), self._code.derived[self.reply_mark]
+        if not reply.startswith(RESULT) or json == b"null":
+            return reply
+        mark = reply[1 + len(json) :]
+        try:
+            caller = self.caller_of(stamp) if stamp else None
+            if caller is None and mark == own and not old_marks.has_row_marks(json):
+                return reply
+            if caller and mark in (_mark(caller.contract.result), self._mark_for(caller.contract.result)):
+                return reply
+            json, written = self._written(json, mark, stored)
+            if caller and _mark(written) == _mark(caller.contract.result):
+                return RESULT + json
+            json = self._results.current(json, written)
+            if caller is None:
+                return RESULT + json
+            self.check_result(caller)
+            return RESULT + self.result_for(json, caller)
+        except Exception as error:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
+            LOG.warning("A stored reply of %s can't be converted: %s", self._name, described(error))
+            return RESULT_OUTDATED
+
+    def _recent_callers(self) -> Callable[..., OtherCode | None]:
+        return lru_cache(8)(self.other_code)
+
+    def _from_caller(self, json: bytes, caller: OtherCode, reading: Reading) -> bytes:
+        stamp = caller.contract.arguments
+        return self._arguments.converted(json, stamp, reading, is_newer=caller.is_newer).json
+
+    def _written(self, json: bytes, mark: bytes, stored: Schema) -> tuple[bytes, Stamp]:
+        """Return a stored result and its stamp. Raises Unconvertible."""
+        stamps = [each.result for each in (*self._listed(stored), self.own())]
+        if mark.endswith(b"\n"):
+            if (stamp := next((each for each in stamps if _mark(each) == mark), None)) is None:
+                raise Unconvertible("Its types are no longer known.")
+            return json, stamp
+        json, stamp = old_marks.of_reply(json + mark, self._results.declared, stored)
+        if not mark and _is_unmigrated(first := stamps[0]):
+            stamp = replace(first, app=replace(first.app, tables=stamp.app.tables))
+        return json, stamp
+
+    def _mark_for(self, caller: Stamp) -> bytes:
+        # A table's upgrade is not reversed.
+        return _mark(replace(caller, app=replace(caller.app, tables=self._code.derived[self.own].result.app.tables)))
+
+    def _placed(self, contract: Contract, sent_ns: int | None = None, *, was_unknown: bool = False) -> Contract:
+        version, result = contract.version or SchemaVersion("", "", 0, []), contract.result
+        with suppress(old_marks.UnknownVersion):
+            result = old_marks.placed(result, version, self._code)
+        arguments = old_marks.placed(contract.arguments, version, self._code, sent_ns, was_unknown=was_unknown)
+        return replace(contract, arguments=arguments, result=result)
+
+    def _listed(self, schema: Schema | None) -> list[Contract]:
+        return listed_in(schema.contracts).get(self._name, []) if schema else []
+
+    @contextmanager
+    def _refusing(self) -> Iterator[None]:
+        try:
+            yield
+        except Unconvertible as error:
+            raise self._refusal(error) from error
+
+    def _refusal(self, error: Unconvertible) -> Exception:
+        if error.is_newer:
+            return NewerCaller(
+                f"The caller of {self._name} is newer than the app. {error} Finish the deploy.", retry_after_s=1
+            )
+        detail = f"The caller of {self._name} runs other code than the app. {error} Deploy the app's code there too."
+        return OutdatedCaller(OUTDATED_CALLER, detail, 409)
+
+
+@lru_cache(16)
+def listed_in(contracts: bytes) -> Mapping[str, list[Contract]]:
+    """Decode `Schema.contracts`. Each function has its first contract, and then the others in order of deploys."""
+    return unpacked(contracts, dict[str, list[Contract]], 0) if contracts else {}
+
+
+def listed_with(contracts: bytes, own: Mapping[str, Contract], kept: Collection[str]) -> bytes:
+    """Return `Schema.contracts` after a deploy. Of the other functions, only the `kept` ones stay."""
+    before = listed_in(contracts)
+    after = {name: each for name, each in before.items() if name in own or name in kept}
+    for name, contract in own.items():
+        if not (listed := before.get(name, [])) or _reference(listed[-1]) != _reference(contract):
+            others = [each for each in listed[1:] if _reference(each) != _reference(contract)]
+            after[name] = [*listed[:1], *others[2 - _KEPT :], contract]
+    return contracts if to_json(after) == to_json(before) else packed(after)
+
+
+def as_text(stamp: bytes) -> str:
+    """Encode a caller's stamp for a header."""
+    return urlsafe_b64encode(stamp).decode()
+
+
+def from_text(stamp: bytes | str) -> bytes:
+    """Decode a remote caller's stamp. Raises Unconvertible."""
+    with suppress(ValueError):
+        if isinstance(stamp, bytes) or len(stamp) <= HEADER_CHARS_MAX:
+            return stamp if isinstance(stamp, bytes) else urlsafe_b64decode(stamp)
+    raise Unconvertible("Its stamp is invalid.")
+
+
+def _is_unmigrated(stamp: Stamp) -> bool:
+    return not (stamp.app.number or stamp.app.tables or stamp.app.renamed)
+
+
+def _identity(stamp: Stamp) -> bytes:
+    """Return a checksum of a stamp that is the same with and without a replica."""
+    upgrades = {name: each.applied[-1] for name, each in sorted(stamp.app.tables.items()) if each.applied}
+    others = [
+        (app.number, [each.applied[-1:] for each in app.tables.values() if each.declares_upgrade])
+        for app in stamp.others
+    ]
+    return checksum(to_json([stamp.root, stamp.shapes, stamp.app.number, upgrades, others]))
+
+
+def _reference(contract: Contract) -> bytes:
+    return checksum(_identity(contract.arguments), _identity(contract.result))[: _REFERENCE_BYTES - RELEASE_BYTES]
+
+
+def _mark(stamp: Stamp) -> bytes:
+    number = int.from_bytes(_identity(stamp))
+    return bytes(BLANKS[number // len(BLANKS) ** at % len(BLANKS)] for at in range(_MARK_DIGITS)) + b"\n"

@@ -1,0 +1,6 @@
+"""Values that outlive a deploy. Each says how it was written, and one function converts it or refuses.
+
+    JSON and its stamp ──labels──► named parts ──conversion──► migrated parts ──resolver──► JSON for today's types
+
+`conversion.convert` is the entrance. `old_marks` gives a stamp to the values of releases that wrote none.
+"""

@@ -1,0 +1,111 @@
+"""An app's numbered migrations.
+
+Checked by: tests/app/evolution/test_migrations.py
+"""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field
+from inspect import iscoroutinefunction
+from typing import Any
+
+from ropewalk.app.errors import AppUsageError
+
+
+class Unconvertible(ValueError):
+    """This code can't read a value as it was meant. If the value `is_newer`, it should wait for newer code."""
+
+    def __init__(self, reason: str, *, is_newer: bool = False) -> None:
+        super().__init__(reason)
+        self.is_newer = is_newer
+
+
+@dataclass(frozen=True)
+class Migration:
+    """A change of a class wherever it occurs, or of a function's arguments: see `App(migrations=…)`.
+
+    `target` is the name that the class or function had before. Its `dropped` fields are deleted, the `renamed` ones
+    or enum members get their new names, and `upgrade` then converts each object, as a dict of JSON values. It must
+    be deterministic. `name` is the class's new name.
+    """
+
+    number: int
+    target: str
+    _: KW_ONLY
+    renamed: Mapping[str, str] = field(default_factory=dict)
+    dropped: Collection[str] = ()
+    upgrade: Callable[[dict[str, Any]], dict[str, Any]] | None = None
+    name: str | None = None
+
+    def __post_init__(self) -> None:
+        mistake, renamed = "", self.renamed
+        if type(self.number) is not int or not 0 < self.number < 2**31:
+            mistake = "needs a whole number, from 1"
+        elif not all(isinstance(each, str) and each.isidentifier() for each in (self.target, self.name or "_")):
+            mistake = 'names its class or function as text, as in Migration(1, "Order", …)'
+        elif not isinstance(renamed, Mapping) or not _are_names([*renamed, *renamed.values()]):
+            mistake = 'takes renamed={"OLD": "NEW"}'
+        elif not _are_names(self.dropped):
+            mistake = 'takes a list of fields, as in dropped=["fax"]'
+        elif len({*renamed.values()}) < len(renamed) or renamed.keys() & {*self.dropped}:
+            mistake = "gives two fields one name, or both renames and drops a field"
+        elif self.upgrade is not None and (not callable(self.upgrade) or iscoroutinefunction(self.upgrade)):
+            mistake = "takes a plain function from a dict to a dict as its `upgrade`"
+        if mistake:
+            raise AppUsageError(f"Migration {self.number!r} {mistake}.")
+
+
+class Chain:
+    """The migrations that some code declares. It has their last `number`, and reads data from `oldest` on."""
+
+    def __init__(self, entries: Sequence[Migration] = ()) -> None:
+        if not isinstance(entries, list | tuple) or not all(isinstance(each, Migration) for each in entries):
+            raise AppUsageError('`migrations` is a list, as in migrations=[Migration(1, "Order", dropped=["fax"])].')
+        self.entries: list[Migration] = list(entries)
+        self.oldest = entries[0].number - 1 if entries else 0
+        self.number = self.oldest + len(entries)
+        for expected, each in enumerate(entries, self.oldest + 1):
+            if each.number != expected:
+                raise AppUsageError(f"Migration {each.number} follows {expected - 1}. Give it the number {expected}.")
+
+    def after(self, number: int) -> list[Migration]:
+        """Return the entries that data of a number lacks. Raises Unconvertible if some are deleted."""
+        if number < self.oldest:
+            raise Unconvertible(f"It still needs migration {number + 1}. Keep that until no such value is left.")
+        return self.entries[number - self.oldest :]
+
+    def concerning(self, names: Collection[str]) -> list[Migration]:
+        """Return the entries for the classes and functions that have these names today."""
+        return [each for at, each in enumerate(self.entries) if name_after(each.target, self.entries[at:]) in names]
+
+    def accepted_names(self, names: Collection[str]) -> dict[str, str]:
+        """Return today's field for each former one of a class, unless an upgrade may have changed its meaning."""
+        accepted: dict[str, str] = {}
+        for each in self.concerning(names):
+            kept = {old: each.renamed.get(new, new) for old, new in accepted.items() if new not in each.dropped}
+            accepted = {} if each.upgrade else {**kept, **each.renamed}
+        return accepted
+
+
+def name_after(name: str, migrations: Iterable[Migration]) -> str:
+    """Return the name that a class has after some migrations."""
+    for each in migrations:
+        name = each.name if each.name and each.target == name else name
+    return name
+
+
+def inverse_renames(migrations: Sequence[Migration]) -> list[Migration]:
+    """Return migrations that give classes, fields and members their former names."""
+    return [
+        Migration(
+            each.number,
+            each.name or each.target,
+            renamed={new: old for old, new in each.renamed.items()},
+            name=each.name and each.target,
+        )
+        for each in reversed(migrations)
+    ]
+
+
+def _are_names(names: Any) -> bool:
+    is_list = isinstance(names, list | tuple | set | frozenset)
+    return is_list and all(isinstance(each, str) and each and not each.startswith("$") for each in names)

@@ -1,0 +1,128 @@
+"""Numbered migrations of a table's rows. A row's stamp is in the schema, and its generation refers to it.
+
+To the backfill, the indexes and the history, they look like a table's own `renamed`, `dropped` and `upgrade`.
+
+Checked by: tests/app/evolution/test_migrations.py
+"""
+
+from collections.abc import Sequence
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution.chain import Migration, inverse_renames, name_after
+from ropewalk.app.evolution.conversion import ROW, Loader, convert
+from ropewalk.app.evolution.shapes import ANY, Catalog, Kind, class_names, names_in, names_within, parts_of
+from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, TableStamp, encoded, unpacked
+from ropewalk.app.rows.codec import MARK
+from ropewalk.app.rows.codecs import to_json
+from ropewalk.app.rows.definitions import TableDefinition
+from ropewalk.app.store.schema import TableSchema
+
+
+class RowMigration(NamedTuple):
+    """The migrations that rows with a `stamp` lack, which is empty if there are none.
+
+    `definition` has their effect on the fields as its `renamed` and `dropped`. If they do more, they count as the
+    `upgrades`. Otherwise only the `reindexed` fields may get other values.
+    """
+
+    definition: TableDefinition
+    stamp: bytes = b""
+    upgrades: Sequence[str] = ()
+    reindexed: frozenset[str] = frozenset()
+
+
+@lru_cache(1_024)
+def row_type(code: AppCode, name: str) -> Declared:
+    """Return the type of a table's rows."""
+
+    def describe(catalog: Catalog) -> Kind:
+        root = catalog.of_form(code.tables[name].codec.forms[0])
+        catalog.add_subclasses(but=code.tables[name].row_type)
+        return root
+
+    return Declared(code, describe)
+
+
+def table_stamp(code: AppCode, name: str) -> bytes:
+    """Return `TableSchema.stamp` for this code."""
+    return encoded(Stamp((own := row_type(code, name)).root, own.shapes))
+
+
+def row_migration(code: AppCode, name: str, stored: TableSchema, number: int) -> RowMigration:
+    """Return the migrations of a stored table that follow a number."""
+    definition, missed = code.tables[name], [each for each in code.chain.entries if each.number > number]
+    if not missed:
+        return RowMigration(definition)
+    own, inverse = row_type(code, name), inverse_renames(missed)
+    written = _decoded(stored.stamp) if stored.stamp else Stamp()
+    former = names_in(written.shapes).union(*stored.classes.values())
+    due = [
+        each
+        for each in missed
+        if each in code.chain.concerning(own.names | {name_after(one, missed) for one in former})
+    ]
+    fields = own.shapes[own.root].fields
+    # An untyped field may hold an instance of any class.
+    untyped = {field for field, kind in fields.items() if ANY in parts_of(kind, own.shapes)}
+    if not due and not (untyped and any(not code.has_function(each.target) for each in missed)):
+        return RowMigration(definition)
+    names = {
+        each: definition.renamed.get(each, each) for each in [*stored.fields, *stored.removed] if "." not in each
+    }
+    dropped, top = [*definition.dropped], code.chain.concerning(class_names(definition.row_type))
+    for each in due:
+        if each in top:
+            dropped += [old for old, new in names.items() if new in each.dropped]
+            names = {old: each.renamed.get(new, new) for old, new in names.items() if old not in dropped}
+        paths = [path for path, classes in stored.classes.items() if name_after(each.target, inverse) in classes]
+        dropped += [f"{path}.{field}" for path in paths for field in each.dropped]
+    renamed = {old: new for old, new in names.items() if old != new}
+    upgrades = [each for each in stored.upgrades if each.isidentifier()]
+    cls = written.root or name_after(definition.row_type.__name__, inverse)
+    app = AppStamp(number, rows={cls: name}, tables={name: TableStamp(upgrades)})
+    stamp = replace(written if stored.stamp else old_marks.of_table(stored, own, renamed), app=app)
+    return RowMigration(
+        replace(definition, renamed=renamed, dropped=dropped),
+        encoded(stamp),
+        as_upgrades(code, name, due),
+        frozenset({*untyped, *renamed, *renamed.values(), *dropped}),
+    )
+
+
+def as_upgrades(code: AppCode, name: str, migrations: Sequence[Migration] | None = None) -> list[str]:
+    """Name the last migration that does more to a table than rename or drop its fields, if there is one."""
+    if not code.chain.entries:
+        return []
+    own = row_type(code, name)
+    inner = names_within(["tuple", *own.shapes[own.root].fields.values()], own.shapes)
+    top = code.chain.concerning({*class_names(code.tables[name].row_type)} - inner)
+    return [
+        f"migration {each.number}"
+        for each in (code.chain.concerning(own.names) if migrations is None else migrations)
+        if each not in top or each.upgrade or each.renamed.keys() & each.renamed.values()
+    ][-1:]
+
+
+def converted_row(code: AppCode, name: str, fields: dict[str, Any], stamp: bytes, stored: bytes) -> bytes:
+    """Return the JSON of a `stored` row, whose fields have a `Backfill.stamp`. Raises ValueError."""
+    codec = code.tables[name].codec
+    loader = Loader(codec.load, codec.load, lambda: [codec])
+    converted = convert(to_json(fields) + MARK, _decoded(stamp), row_type(code, name), ROW, loader)
+    data = msgspec.json.decode(converted.json)
+    return codec.adopt(data, stored, {key: each for key, each in data.items() if key not in converted.changed})
+
+
+def number_in(stamp: bytes) -> int:
+    """Return the number of the rows that have a `Backfill.stamp`."""
+    return _decoded(stamp).app.number
+
+
+@lru_cache(256)
+def _decoded(stamp: bytes) -> Stamp:
+    result: Stamp = unpacked(stamp, Stamp)
+    return result

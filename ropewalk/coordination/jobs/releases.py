@@ -1,0 +1,46 @@
+"""The order of an app's releases, by which a worker knows the jobs that it must leave to newer code.
+
+The queue doesn't read a job's stamp, except for the release with which that begins.
+
+Pure:       no I/O, clock or randomness.
+Checked by: tests/app/evolution/test_workers.py
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+_KEPT: Final = 64
+
+NO_STAMPS: Final = "Its worker runs Ropewalk 0.5.0 or earlier, which can't convert its values."
+
+
+class Releases(msgspec.Struct):
+    """The releases that a partition has `seen`, oldest first, and the `current` one of the nodes.
+
+    `types` has a checksum of each queue's types, which is empty once they have changed. `declined` has the id of the
+    job that a queue's workers last left to others, and their reason.
+    """
+
+    seen: list[bytes] = []
+    current: bytes = b""
+    types: dict[str, bytes] = {}
+    declined: dict[str, tuple[str, str]] = {}
+
+    def add(self, release: bytes) -> None:
+        """Take note of a release, unless it is known."""
+        if release not in self.seen:
+            self.seen = [*self.seen, release][-_KEPT:]
+
+    def define(self, release: bytes, types: Mapping[str, bytes]) -> None:
+        """Take note of the nodes' code."""
+        self.add(release)
+        self.current = release
+        self.types = {name: each if self.types.get(name, each) == each else b"" for name, each in types.items()}
+
+    def newer_than(self, release: bytes) -> tuple[bytes, ...]:
+        """Return the releases whose values a worker must read whole. That of the nodes is among them."""
+        self.add(release)
+        later = dict.fromkeys([*self.seen[self.seen.index(release) + 1 :], self.current])
+        return tuple([each for each in later if each not in (release, b"")])
