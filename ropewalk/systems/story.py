@@ -198,6 +198,8 @@ async def show_story(
             console.print(f"[green]All books agree[/], after {seconds:.0f} s.\n")
             if stays:
                 console.print(f"Follow each order from the click to the doorstep: [bold cyan]{url}[/]")
+                invite = f"ropewalk console invite NAME --url {shop.url}"
+                console.print(f"To sign in to the shop's console: {invite}", style="dim", soft_wrap=True)
                 console.print("Ctrl-C stops it.")
                 await stop_signal().wait()
                 console.print("Stopping, and deleting the data.")
