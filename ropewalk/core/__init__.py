@@ -9,6 +9,7 @@ from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
     from ropewalk.core import refusals, spreadsheet_cells
+    from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
     from ropewalk.core.chain import Head, Link, Position, follow
     from ropewalk.core.codec import Checksum, checksum, decode_value, encode_message, encode_value, read_back
     from ropewalk.core.companions import Call
@@ -78,6 +79,7 @@ __all__ = [
     "ROWS_DEFAULT",
     "ROWS_MAX",
     "SESSION_REQUESTS",
+    "STALLED_S",
     "Applied",
     "At",
     "Batch",
@@ -87,6 +89,7 @@ __all__ = [
     "Effect",
     "Entry",
     "Event",
+    "Finding",
     "Growing",
     "Head",
     "InMemory",
@@ -106,6 +109,7 @@ __all__ = [
     "Received",
     "Refused",
     "Replied",
+    "ReportingMachine",
     "Request",
     "Respond",
     "Retention",
