@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from http import HTTPStatus
 from typing import IO, Final
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 import click
 import msgspec
@@ -20,6 +20,7 @@ from ropewalk.cli import CommandClient, json_with
 from ropewalk.systems.clinical.cli.import_sources import ANY_ID, id_at, without_foreign_merges
 from ropewalk.systems.clinical.cli.options import FHIR, bundles
 from ropewalk.systems.clinical.cli.remote import RemoteRefusal, RemoteServer, issues_in
+from ropewalk.systems.clinical.cli.us_core import COMBINATIONS, any_status
 from ropewalk.systems.clinical.fhir.codec import Resource, Unreadable, read, read_roughly, write
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.validation import check
@@ -35,8 +36,8 @@ _FOLLOWED: Final = SHARED | {"Binary", "Device"}
 _LEFT_OUT: Final = frozenset(("AuditEvent", "Consent", "Subscription"))
 """The types that concern the other server itself. A Consent names that server's callers, and would deny all ours."""
 
-_UNSUPPORTED: Final = (400, 404, 405, 422, 501)
-"""The statuses with which servers refuse an unknown operation."""
+_UNSUPPORTED: Final = (400, 403, 404, 405, 422, 501)
+"""The statuses with which servers refuse an operation or search that they don't offer to this caller."""
 
 
 class _Parameter(msgspec.Struct):
@@ -90,10 +91,9 @@ class PatientDownload:
         self._add(bytes(self._server.request(quote(self.patient), msgspec.Raw)))
         if self.patient not in self._keys:
             raise click.ClickException(f"{self._server.base} did not answer with {self.patient}. Check --from.")
-        if self._search(f"{quote(self.patient)}/$everything?_count={PAGE_DEFAULT}", tolerated=_UNSUPPORTED):
+        if self._search(f"{quote(self.patient)}/$everything?_count={PAGE_DEFAULT}"):
             for type_ in self._searchable():
-                path = f"{type_}?patient={quote(self.patient.partition('/')[2])}"
-                self.failures += self._search(path, tolerated=(*_UNSUPPORTED, HTTPStatus.FORBIDDEN))
+                self._search_type(type_)
         while missing := sorted(self._linked - self._keys - self._requested):
             self._requested.update(missing)
             if len(self._requested) > FETCHED_PAGES_MAX:
@@ -146,8 +146,40 @@ class PatientDownload:
             return refusal.status == HTTPStatus.GONE
         return False
 
-    def _search(self, path: str, *, tolerated: tuple[int, ...]) -> list[str]:
-        """Add all pages of a search. Return the reason if the first is refused with a `tolerated` status."""
+    def _search_type(self, type_: str) -> None:
+        """Add the records of a type. If a search by patient alone finds none, use those that US Core requires."""
+        known = len(self._keys)
+        refusal = self._search_by(type_, {})
+        if (combination := COMBINATIONS.get(type_)) is None or len(self._keys) > known:
+            self.failures += [refusal.message] if refusal else []
+            return
+        name, codes = combination.parameter, combination.codes
+        refusals = {code: each for code in codes if (each := self._search_by(type_, {name: code}))}
+        if len(refusals) == len(codes):
+            self.failures += [refusal.message] if refusal else []
+        elif refusal or len(self._keys) > known:
+            for code, each in refusals.items():
+                if code in combination.essential.split() or each.status == HTTPStatus.FORBIDDEN:
+                    self.failures.append(f"{type_} with the {name} {code} is missing: {each.message}")
+            if refusals or name == "category":
+                searched = ", ".join(code for code in codes if code not in refusals)
+                self.warnings.append(f"{type_} was searched by {name}, so only these were copied: {searched}.")
+
+    def _search_by(self, type_: str, parameters: dict[str, str]) -> RemoteRefusal | None:
+        """Add the patient's matching records, with any status if the server demands one. Return the first refusal."""
+        query = {"patient": self.patient.partition("/")[2], **parameters}
+        refusal = self._search(f"{type_}?{urlencode(query)}")
+        if (
+            refusal
+            and refusal.status == HTTPStatus.BAD_REQUEST
+            and (with_status := any_status(type_) | query) != query
+        ):
+            return self._search(f"{type_}?{urlencode(with_status, safe=',')}") and refusal
+        return refusal
+
+    def _search(self, path: str) -> RemoteRefusal | None:
+        """Add all pages of a search. Return the refusal if the server does not support it."""
+        tolerated: tuple[int, ...] = _UNSUPPORTED
         try:
             for page in self._server.pages(path):
                 tolerated = ()
@@ -157,8 +189,8 @@ class PatientDownload:
         except RemoteRefusal as refusal:
             if refusal.status not in tolerated:
                 raise
-            return [refusal.message]
-        return []
+            return refusal
+        return None
 
     def _searchable(self) -> list[str]:
         listed = [each for rest in self._server.request("metadata", _Capabilities).rest for each in rest.resource]

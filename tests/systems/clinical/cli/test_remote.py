@@ -154,6 +154,33 @@ async def test_a_server_without_everything_is_searched_and_changes_no_local_reco
             assert (await site.get("Observation?patient=1"))["total"] == 1
 
 
+async def test_a_us_core_server_is_searched_by_category_and_status_and_gaps_are_reported():
+    types = [{"type": each, "searchParam": [{"name": "patient"}]} for each in ("Observation", "CareTeam")]
+    search = "Observation?patient=1&category="
+    statuses = "registered,preliminary,final,amended,corrected,cancelled,entered-in-error,unknown"
+    answers = {
+        "metadata": {"rest": [{"resource": types}]},
+        "Patient/1": patient(),
+        EVERYTHING: 403,
+        "Observation?patient=1": 400,
+        f"{search}laboratory": page(observation("potassium")),
+        f"{search}vital-signs": 400,
+        f"Observation?status={statuses}&patient=1&category=vital-signs": page(observation("pulse")),
+        f"{search}exam": page(observation("pulse")),
+        "CareTeam?patient=1": page(),
+        "CareTeam?patient=1&status=active": page({"resourceType": "CareTeam", "id": "1"}),
+    }
+    async with open_site() as site:
+        with other_vendor(answers) as (base, _):
+            result = await run(site, "import", "--from", f"{base}/Patient/1")
+            assert (result.exit_code, json.loads(result.stdout)["loaded"]) == (0, 4)
+            assert "only these were copied: laboratory, vital-signs, exam." in result.output
+            answers |= {f"{search}laboratory": 400, f"{search}survey": 403}
+            result = await run(site, "import", "--from", f"{base}/Patient/1")
+            missing = [each.split()[4] for each in json.loads(result.stdout)["refused"]]
+            assert (result.exit_code, missing) == (1, ["laboratory", "survey"])
+
+
 async def test_a_link_needs_a_certain_match_or_a_flag_and_has_one_survivor() -> None:
     async with open_site() as south, open_site() as north:
         await south.put(MARIA)
