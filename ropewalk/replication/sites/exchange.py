@@ -117,6 +117,8 @@ class Exchange:
         self._given = given
         self.urls: Sequence[str] = ()
         """The URLs of the configured peers."""
+        self.retired: frozenset[str] | None = None
+        """The sites that are gone for good, or None if the service has no such setting."""
         self.schema = ValueSchema(site, object)
         self.calls = CallQueue()
         self._polls: dict[asyncio.Timeout, str] = {}

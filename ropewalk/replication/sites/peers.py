@@ -6,7 +6,7 @@ Checked by: tests/systems/clinical/test_strong.py
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final
 
 import msgspec
@@ -48,6 +48,10 @@ class SitePeers:
             )
 
         self._exchange.calls.handler = answer
+
+    def retire(self, sites: Iterable[str]) -> None:
+        """Name the sites that are gone for good. Any other that has ever written needs attention while it is away."""
+        self._exchange.retired = frozenset(sites)
 
     async def names(self, node: ServiceHandle) -> set[str]:
         """Return all other sites. Raises NotAccepted if no node runs the site's links now."""

@@ -39,6 +39,7 @@ from ropewalk.net.security.keys import Keys
 from ropewalk.replication.sites.authentication import SiteAuthenticator, unsigned_refusal
 from ropewalk.replication.sites.changes import CHANGED, SEALED
 from ropewalk.replication.sites.exchange import Exchange, Given
+from ropewalk.replication.sites.findings import site_findings
 from ropewalk.replication.sites.handlers import ASK
 from ropewalk.replication.sites.limits import ANSWER_S, KEPT_S
 from ropewalk.replication.sites.link_switches import heed_others, links_of
@@ -191,7 +192,8 @@ def exchanging(
         node.cluster.note(about_exchange(node), lambda _: exchange.tell() if exchange.acts else b"")
         try:
             async with relaying(exchange, node), background_tasks(heed_others(exchange, node, own)):
-                await exchange_with(exchange, node, urls, open_line)
+                with node.cluster.attention.watching(partial(site_findings, exchange, name)):
+                    await exchange_with(exchange, node, urls, open_line)
         finally:
             exchange.acts = False
 

@@ -38,7 +38,7 @@ from ropewalk.systems.clinical.machine import EMERGENCY
 from ropewalk.systems.clinical.messages import Look
 from ropewalk.systems.clinical.outcomes import behind_warning
 from ropewalk.systems.clinical.requests import FhirRequest, note
-from ropewalk.systems.clinical.resources import json_of, resource_in
+from ropewalk.systems.clinical.resources import json_of, resource_in, siblings_in
 from ropewalk.systems.clinical.versions import (
     ResourceVersion,
     Versions,
@@ -238,8 +238,7 @@ class Export:
         searches = self._selection.filters.get(key.partition("/")[0])
         if not searches or not versions[0].content:
             return True
-        entries = index(resource_in(versions))
-        return any(search.holds(entries) for search in searches)
+        return any(search.holds(entries) for entries in map(index, siblings_in(versions)) for search in searches)
 
     async def _at_export_time(self, page: Sequence[Stored]) -> list[Stored]:
         """Return the versions as of the export's time, with all their certain patients."""

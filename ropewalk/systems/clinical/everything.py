@@ -102,9 +102,11 @@ class _Filter:
         """Return True if a record's date of care overlaps the period from `start` to `end`, or if it has none."""
         if not self._bounds:
             return True
-        entries = index(read_roughly(text_of(versions)))
         searches = self._searches_for(key.partition("/")[0])
-        return next((within.holds(entries) for has_date, within in searches if has_date.holds(entries)), True)
+        return any(
+            next((within.holds(entries) for has_date, within in searches if has_date.holds(entries)), True)
+            for entries in (index(read_roughly(text_of((each,)))) for each in versions if each.content)
+        )
 
     def _searches_for(self, type_: str) -> list[tuple[Search, Search]]:
         if type_ not in self._searches:

@@ -5,7 +5,7 @@
     possible    6 points, or an equal identifier
 
 Promise:    people who differ in a given name, suffix, birth date, birth order or gender are never certain, whatever
-            they share. Neither are newborns without a name.
+            they share. Neither is a patient with a placeholder for a name, such as Baby Girl or John Doe.
 Checked by: tests/systems/clinical/test_matching.py
 """
 
@@ -15,6 +15,7 @@ from enum import IntEnum
 from itertools import product
 from typing import Final, NamedTuple
 
+from ropewalk.systems.clinical.addresses import standard_postal_code, standard_street
 from ropewalk.systems.clinical.fhir.codec import Resource
 from ropewalk.systems.clinical.fhir.index_entries import SEPARATOR, normal
 
@@ -30,6 +31,12 @@ _PHONE_DIGITS: Final = 9
 _NO_NAME: Final = re.compile(
     r"(baby|infant|newborn|twin|triplet|unknown|unnamed).*|.*(girl|boy).?|(fe)?male|b[bg]|.?"
 )
+_PLACEHOLDER: Final = re.compile(
+    r"(unknown|unidentified|unnamed|anonymous|trauma).*|(unk|anon|noname|patient|test|[fl]nu|x{2,})\d*|\d+"
+)
+"""Given or family names that registrars enter for a patient whose name they don't know."""
+
+_JOHN_DOE: Final = re.compile(r"(john|jon|jane) doe|doe (john|jon|jane)|(john|jane|richard) roe|no name")
 _NO_VALUE: Final = re.compile(r"(.)\1{3,}|0?1234567890?|unknown|none|na|homeless|nofixed.*|")
 
 
@@ -58,14 +65,29 @@ class _Name(NamedTuple):
     family: str
     whole: str
 
+    @property
+    def is_placeholder(self) -> bool:
+        return bool(
+            not self.family
+            or _NO_NAME.fullmatch(self.first)
+            or any(map(_PLACEHOLDER.fullmatch, (self.first, self.family)))
+            or _JOHN_DOE.fullmatch(re.sub(r"\d", "", f"{self.first} {self.family}"))
+        )
+
+
+class _Address(NamedTuple):
+    written: str
+    standard: str
+    postal_code: str
+
 
 class Demographics(NamedTuple):
-    """The normalized elements of a Patient that matching compares. An address is a street and a postal code."""
+    """The normalized elements of a Patient that matching compares."""
 
     identifiers: set[tuple[str, str]]
     names: list[_Name]
     birth: str
-    addresses: list[tuple[str, str]]
+    addresses: list[_Address]
     contacts: set[str]
     gender: str
     birth_order: int
@@ -81,7 +103,7 @@ class Demographics(NamedTuple):
             {(each["system"], value) for each in identifiers if (value := _known([each.get("value")]))},
             [_name(each) for each in names if each.get("use") not in ("temp", "anonymous")],
             birth if len(birth := patient.get("birthDate", "")) == _DATE_CHARS else "",
-            [(_known(each.get("line", ())), normal(each.get("postalCode", ""))) for each in addresses],
+            [_address(each) for each in addresses],
             {_contact(each.get("value", "")) for each in contacts} - {""},
             gender if (gender := patient.get("gender", "")) != "unknown" else "",
             order,
@@ -104,7 +126,7 @@ def compare(one: Demographics, other: Demographics) -> Match | None:
     year, *month_and_day = one.birth.split("-")
     is_swapped = bool(year) and other.birth == "-".join((year, *reversed(month_and_day)))
     birth = (0, 1, 3)[_similarity(one.birth, other.birth) or is_swapped]
-    address = max((_similarity(a[0], b[0]) + ("" != a[1] == b[1]) for a, b in addresses), default=0)
+    address = max((_address_points(*each) for each in addresses), default=0)
     identifiers, has_contact = one.identifiers & other.identifiers, bool(one.contacts & other.contacts)
     points = 4 * bool(identifiers) + given + family + birth + address + 2 * has_contact
     is_relative = (
@@ -116,7 +138,7 @@ def compare(one: Demographics, other: Demographics) -> Match | None:
     is_certain = (
         is_confirmed
         and one.birth == other.birth
-        and any(a == b and a.family and not _NO_NAME.fullmatch(a.first) for a, b in names)
+        and any(a == b and not a.is_placeholder for a, b in names)
         and _systems(one.identifiers) & _systems(other.identifiers) == _systems(identifiers)
     )
     return Match(Grade.CERTAIN if is_certain else Grade.PROBABLE, points)
@@ -126,6 +148,12 @@ def _name_points(one: _Name, other: _Name) -> tuple[int, int]:
     straight = _similarity(one.first, other.first), _similarity(one.family, other.family)
     swapped = min(_similarity(one.first, other.family), 1), _similarity(one.family, other.first)
     return max(straight, swapped, key=sum)
+
+
+def _address_points(one: _Address, other: _Address) -> int:
+    # A typing error is judged as written: abbreviated, Street and Court would differ in one letter.
+    street = 2 if "" != one.standard == other.standard else _similarity(one.written, other.written)
+    return street + ("" != one.postal_code == other.postal_code)
 
 
 def _similarity(one: str, other: str) -> int:
@@ -140,6 +168,12 @@ def _similarity(one: str, other: str) -> int:
 def _name(name: Resource) -> _Name:
     given = " ".join(filter(None, name.get("given", ()))).split()
     return _Name(_known(given[:1]), _known([name.get("family")]), _known([*given, *name.get("suffix", ())]))
+
+
+def _address(address: Resource) -> _Address:
+    lines = " ".join(filter(None, address.get("line", ())))
+    written = _known([lines])
+    return _Address(written, written and standard_street(lines), standard_postal_code(address.get("postalCode", "")))
 
 
 def _contact(value: str) -> str:

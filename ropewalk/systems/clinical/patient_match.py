@@ -114,7 +114,8 @@ async def _graded(caller: FhirRequest, person: Demographics, candidates: list[st
     matches: dict[str, Match] = {}
     async for page in values_at(caller.service, candidates):
         for key, versions in [each for each in page if each[1] and each[1][0].content]:
-            if match := compare(person, Demographics.of(read_roughly(text_of(versions)))):
+            siblings = [Demographics.of(read_roughly(text_of((each,)))) for each in versions if each.content]
+            if match := max(filter(None, (compare(person, each) for each in siblings)), default=None):
                 matches[key] = _doubted(match) if is_conflict(versions) else match
     if caller.only_patient:
         return matches

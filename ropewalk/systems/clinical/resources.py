@@ -4,7 +4,7 @@ Checked by: tests/systems/clinical/test_versions.py
 """
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from datetime import date
 from functools import lru_cache
 from http import HTTPStatus
@@ -16,7 +16,7 @@ from ropewalk.systems.clinical.links import references_of, relinked
 from ropewalk.systems.clinical.messages import Change
 from ropewalk.systems.clinical.outcomes import Refused
 from ropewalk.systems.clinical.unsupported import INSTRUCTIONS, unsupported_in
-from ropewalk.systems.clinical.versions import Denial, Versions, is_conflict, text_of
+from ropewalk.systems.clinical.versions import Denial, Versions, instant, is_conflict, text_of
 
 CONFLICT_SYSTEM: Final = "urn:ropewalk:conflict"
 CONFLICT: Final = {
@@ -84,6 +84,24 @@ def resource_in(versions: Versions) -> Resource:
     if is_conflict(versions):
         resource["meta"].setdefault("tag", []).append(CONFLICT)
     return resource
+
+
+def siblings_in(versions: Versions) -> list[Resource]:
+    """Return each of a record's undeleted versions as `resource_in` would if it were the newest."""
+    return [resource_in(versions[at:] + versions[:at]) for at, each in enumerate(versions) if each.content]
+
+
+def matching_sibling(versions: Versions, matches: Callable[[Resource], bool]) -> Resource | None:
+    """Return the newest of a record's versions that matches, or None.
+
+    An older one has its own `versionId`, so an update that is based on it can't resolve the conflict unseen.
+    """
+    for version, resource in zip(versions, siblings_in(versions), strict=False):
+        if matches(resource):
+            if version is not versions[0]:
+                resource["meta"] |= {"versionId": version.id, "lastUpdated": instant(version.time_ms)}
+            return resource
+    return None
 
 
 def json_of(versions: Versions) -> bytes:

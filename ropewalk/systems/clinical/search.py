@@ -50,6 +50,9 @@ HAS_LINK: Final = "has-link"
 BLOCK: Final = "block"
 """The name of the index entries for the blocking keys by which `$match` finds a Patient."""
 
+IN_CONFLICT: Final = "conflict"
+"""The name of the index entry that marks records with conflicting versions."""
+
 ALL: Final = 2**62
 """A limit larger than any index."""
 
@@ -173,7 +176,7 @@ async def all_matches(store: InvertedIndex, search: Search, *, limit: int) -> li
 
 def patients_of(hit: IndexHit) -> list[str]:
     """Return the patients whom an indexed resource is about."""
-    return [key for name, key in hit.entries if name == ABOUT]
+    return [*{key: None for name, key in hit.entries if name == ABOUT}]
 
 
 def own_entries(entries: Sequence[tuple[str, str]]) -> list[tuple[str, str]]:
@@ -226,6 +229,11 @@ def _listed(store: InvertedIndex, search: Search) -> list[int] | None:
     for entries in (*wanted[:first], *wanted[first + 1 :]):
         having = {number for each in entries for number in store.having(numbers, each)}
         numbers = [number for number in numbers if number in having]
+    if len(wanted) > 1 and store.count([IndexRange(IN_CONFLICT)], limit=1):
+        # One version must meet all conditions.
+        conflicts = store.read(store.having(numbers, (IN_CONFLICT, "")))
+        mixed = {each.number for each in conflicts if not search.holds(own_entries(each.entries))}
+        numbers = [number for number in numbers if number not in mixed]
     return numbers
 
 

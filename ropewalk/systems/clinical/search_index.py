@@ -8,14 +8,25 @@ Checked by: tests/systems/clinical/test_searching.py
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from ropewalk.core import NO_ID, Event, NumberedEvent, Request, checksum, decode_value, encode_message, encode_value
+from ropewalk.core import (
+    NO_ID,
+    STALLED_S,
+    Event,
+    Finding,
+    NumberedEvent,
+    Request,
+    checksum,
+    decode_value,
+    encode_message,
+    encode_value,
+)
 from ropewalk.errors import NotAccepted
 from ropewalk.host import RetryLoop, WorkThread, is_set_within
 from ropewalk.http import OperationRelay
@@ -26,13 +37,13 @@ from ropewalk.systems.clinical.audit_trail import Line
 from ropewalk.systems.clinical.events import is_record, lines_of, records_in
 from ropewalk.systems.clinical.fhir.codec import read_roughly
 from ropewalk.systems.clinical.fhir.index_entries import index
-from ropewalk.systems.clinical.fhir.search import Search
+from ropewalk.systems.clinical.fhir.search import SIBLING, Search
 from ropewalk.systems.clinical.identities import may_have_entries, patient_names, subject_names
 from ropewalk.systems.clinical.machine import ASK_UNINDEXED
 from ropewalk.systems.clinical.match_rules import Demographics
 from ropewalk.systems.clinical.messages import IndexConsents, Preserved
 from ropewalk.systems.clinical.requests import IN_BUNDLE
-from ropewalk.systems.clinical.resources import resource_in
+from ropewalk.systems.clinical.resources import siblings_in
 from ropewalk.systems.clinical.search import (
     ABOUT,
     ALL,
@@ -40,6 +51,7 @@ from ropewalk.systems.clinical.search import (
     EVENT,
     EVENTS_FOUND_BY,
     HAS_LINK,
+    IN_CONFLICT,
     INDIRECT,
     NAMED,
     Matches,
@@ -48,7 +60,7 @@ from ropewalk.systems.clinical.search import (
 )
 from ropewalk.systems.clinical.versions import Versions, is_conflict, text_of, version_id
 
-_FORM: Final = "4"
+_FORM: Final = "5"
 """The version of the entry format. Incrementing it makes every site rebuild its index."""
 
 _TOGETHER: Final = 1_024
@@ -76,8 +88,7 @@ _BEHIND_MAX: Final = 64
 Otherwise searches would wait after a bulk load.
 """
 
-_CONFLICT: Final = "conflict"
-"""The name of the index entry that marks records with conflicting versions."""
+_CONFLICTS_COUNTED: Final = 1_000
 
 _GATHER_S: Final = 0.1
 """How long changes accumulate before they are indexed, since batches are cheaper. Searches don't wait for this."""
@@ -117,8 +128,9 @@ class Finder:
         # The supervisor: whatever stops the index must not stop the exchange, which runs next to it.
         retries = RetryLoop(f"{node.name}: the search index is behind: ", pause_s=_WAIT_S, on=Exception)
         try:
-            while True:
-                await retries.run(partial(self._index_or_wait, node))
+            with node.cluster.attention.watching(partial(self._findings, node.name, retries)):
+                while True:
+                    await retries.run(partial(self._index_or_wait, node))
         finally:
             if self._thread is not None:
                 # It ends what it has begun.
@@ -128,6 +140,21 @@ class Finder:
             if self._store is not None:
                 self._store.close()
             self._store = None
+
+    def _findings(self, name: str, retries: RetryLoop) -> Iterator[Finding]:
+        if retries.failure is not None:
+            problem, reason = f"The search index of {name} can't be updated.", "Searches may fail."
+            yield Finding("search_index", name, problem, reason, "See the node's log.", patience_s=STALLED_S)
+        if self._store is None or self._store.is_damaged:
+            return
+        if count := self._store.count([IndexRange(IN_CONFLICT)], limit=_CONFLICTS_COUNTED):
+            yield Finding(
+                "conflicts",
+                name,
+                f"Records with conflicting versions at {name}: {count:,}{'+' * (count == _CONFLICTS_COUNTED)}.",
+                "Sites have changed them independently, and a read shows only the newest version.",
+                "See `ropewalk clinical conflicts`, then use `ropewalk clinical resolve`.",
+            )
 
     async def _index_or_wait(self, node: ServiceHandle) -> None:
         try:
@@ -200,7 +227,7 @@ class Finder:
     async def conflicts(self, node: ServiceHandle, *, after: str, limit: int) -> tuple[list[str], str | None]:
         """Return a page of the keys of records with conflicting versions, and the next page's cursor."""
         store = await self.caught_up(node)
-        numbers = store.numbers([IndexRange(_CONFLICT)], after=number_in(after), limit=limit + 1)
+        numbers = store.numbers([IndexRange(IN_CONFLICT)], after=number_in(after), limit=limit + 1)
         keys = [found.key for found in store.read(numbers[:limit])]
         return keys, str(numbers[limit - 1]) if len(numbers) > limit else None
 
@@ -225,8 +252,6 @@ class Finder:
                 await self._done(store, partial(store.write, (), IndexProgress(after, 0, base)))
                 self._is_checked = True
                 return _TOGETHER
-            if not self._is_checked:
-                await self._reindex_conflicts(node, store)
             self._is_checked = True
             page = await partition.read_events(progress.after, limit=_TOGETHER)
             after, keys = progress.after, dict[str, None]()
@@ -253,14 +278,6 @@ class Finder:
             else:
                 self._is_near.set()
             return max(len(documents), 1)
-
-    async def _reindex_conflicts(self, node: ServiceHandle, store: InvertedIndex) -> None:
-        """Index the conflicts again, since releases up to 0.3.0 also counted equal versions as one."""
-        after = 0
-        while numbers := store.numbers([IndexRange(_CONFLICT)], after=after, limit=_TOGETHER):
-            documents = await _documents(node, [each.key for each in store.read(numbers)])
-            await self._done(store, partial(store.write, documents, store.progress))
-            after = numbers[-1]
 
     async def _done(self, store: InvertedIndex, work: Callable[[], None]) -> None:
         """Run `work` in the index's thread, or inline if the index does not support concurrent reads."""
@@ -368,15 +385,16 @@ def _document(key: str, versions: Versions) -> IndexDocument:
     if not any(each.content for each in versions):
         return IndexDocument(key, "", entries)
     entries += [(ABOUT, each) for each in patients]
-    entries += [(_CONFLICT, "")] if is_conflict(versions) else []
     if any(map(patient_names, versions)):
         entries.append((INDIRECT, key.partition("/")[0]))
         entries += [(NAMED, name.value) for each in versions for name in subject_names(each)]
-    # No search looks at the digits of decimals.
-    resource = read_roughly(text_of(versions)) if len(versions) == 1 else resource_in(versions)
-    if key.startswith("Patient/"):
-        entries += [(BLOCK, each) for each in Demographics.of(resource).blocking_keys()]
-    return IndexDocument(key, version_id(versions), [*_entries(key, resource), *entries])
+    if not is_conflict(versions):
+        # No search looks at the digits of decimals.
+        return IndexDocument(key, version_id(versions), _entries(key, read_roughly(text_of(versions))) + entries)
+    # Each version needs the entries of the whole record, since they decide who may find it.
+    shared = [(f"{key.partition('/')[0]}.{SIBLING[0]}", SIBLING[1]), (IN_CONFLICT, ""), *entries]
+    entries = [entry for each in siblings_in(versions) for entry in shared + _entries(key, each)]
+    return IndexDocument(key, version_id(versions), entries)
 
 
 def _event(event: str) -> IndexDocument:
@@ -418,4 +436,5 @@ _latest_entries_of = lru_cache(maxsize=1)(_entries_of)
 def _entries(key: str, resource: dict[str, Any]) -> list[tuple[str, str]]:
     """Return a resource's entries, prefixed with its type, plus one entry that all resources of the type share."""
     type_ = key.partition("/")[0]
-    return [(type_, ""), *[(f"{type_}.{name}", each) for name, each in index(resource)]]
+    blocks = [(BLOCK, each) for each in Demographics.of(resource).blocking_keys()] if type_ == "Patient" else []
+    return [(type_, ""), *[(f"{type_}.{name}", each) for name, each in index(resource)], *blocks]

@@ -9,6 +9,7 @@ Checked by: tests/systems/clinical/test_searching.py, test_sites.py
 from collections.abc import Sequence
 from functools import partial
 from http import HTTPStatus
+from typing import Final
 from urllib.parse import parse_qsl, urlencode
 
 import msgspec
@@ -29,18 +30,18 @@ from ropewalk.systems.clinical.consents import EMERGENCY
 from ropewalk.systems.clinical.cursors import IndexCursor
 from ropewalk.systems.clinical.docref import DOCUMENT, docref_query, in_scope, wants_latest
 from ropewalk.systems.clinical.events import event_of, patients_in
-from ropewalk.systems.clinical.fhir.codec import Resource
+from ropewalk.systems.clinical.fhir.codec import Resource, write
 from ropewalk.systems.clinical.fhir.definitions import RESOURCES
 from ropewalk.systems.clinical.fhir.index_entries import server_of, target_of
 from ropewalk.systems.clinical.fhir.outcomes import Problem as Issue
 from ropewalk.systems.clinical.fhir.search import Search, Unsearchable, in_compartment, parse, patients_named
-from ropewalk.systems.clinical.fhir.subsets import WHOLE
+from ropewalk.systems.clinical.fhir.subsets import WHOLE, part_of
 from ropewalk.systems.clinical.fhir.validation import check
 from ropewalk.systems.clinical.limits import PAGE_DEFAULT, PAGE_MAX
 from ropewalk.systems.clinical.messages import Look
 from ropewalk.systems.clinical.outcomes import Refused, fhir_response, refused
 from ropewalk.systems.clinical.requests import FhirRequest, note, operation
-from ropewalk.systems.clinical.resources import resource_in
+from ropewalk.systems.clinical.resources import matching_sibling
 from ropewalk.systems.clinical.restricted_search import restricted
 from ropewalk.systems.clinical.rights import ANY_TYPE
 from ropewalk.systems.clinical.routes import ID, json_in_part, preference
@@ -49,6 +50,11 @@ from ropewalk.systems.clinical.search_index import Finder
 from ropewalk.systems.clinical.versions import Versions, key_of_version, version_id
 
 Pairs = Sequence[tuple[str, str]]
+
+_OLDER_SIBLING: Final = (
+    "Sites have changed {0} independently, and nobody has decided yet. This page has the version that matches, "
+    "but a newer one does not match. Compare them at {0}/$siblings."
+)
 
 
 def search_operations(finder: Finder) -> tuple[Operation, ...]:
@@ -295,10 +301,14 @@ async def _answer(
     for key, versions in zip(asked, told.found, strict=not is_count):
         if not any(each.content for each in versions):
             continue
-        has_changed = wanted is not None and indexed.get(key, version_id(versions)) != version_id(versions)
-        if not has_changed or (wanted is not None and wanted.matches(resource_in(versions))):
-            part = wanted.part if wanted is not None and key in indexed else WHOLE
-            found[key] = msgspec.Raw(json_in_part(versions, part))
+        if wanted is None or key not in indexed:
+            found[key] = msgspec.Raw(json_in_part(versions, WHOLE))
+        elif len(versions) == 1 and indexed[key] == versions[0].id:
+            found[key] = msgspec.Raw(json_in_part(versions, wanted.part))
+        elif resource := matching_sibling(versions, wanted.matches):
+            if resource["meta"]["versionId"] != version_id(versions):
+                warnings = [*warnings, Issue("", "conflict", _OLDER_SIBLING.format(key), "warning")]
+            found[key] = msgspec.Raw(write(resource if wanted.part == WHOLE else part_of(resource, wanted.part)))
     for key, versions in earlier.items():
         current = indexed.get(key.partition(HISTORY)[0])
         if versions[0].content and current != version_id(versions):

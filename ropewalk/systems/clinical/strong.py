@@ -86,6 +86,7 @@ class HomeRouter:
         self.policy = policy
         self._peers = peers
         peers.serve(self._answer)
+        peers.retire(policy.retired)
 
     async def behind(self, node: ServiceHandle) -> Sequence[str]:
         """Return the sites whose changes may be missing here."""

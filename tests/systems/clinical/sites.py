@@ -25,7 +25,8 @@ WAIT = {"Ropewalk-Deadline": "60"}
 class Site:
     """A site over HTTP. Answers that are no success raise, unless a status is expected."""
 
-    def __init__(self, url: str, http: httpx.AsyncClient) -> None:
+    def __init__(self, url: str, http: httpx.AsyncClient, node: Any = None) -> None:
+        self.node = node
         self.url = url
         self.http = http
 
@@ -96,7 +97,7 @@ async def open_site(
         serving({service.name: node}, port=0) as url,
         httpx.AsyncClient(timeout=120.0) as http,
     ):
-        yield Site(url, http)
+        yield Site(url, http, node)
 
 
 def patient(id_: str = "1", **more: Any) -> Json:

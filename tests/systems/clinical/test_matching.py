@@ -69,6 +69,41 @@ def test_twins_and_a_parent_and_child_are_never_certain(one: Json, other: Json) 
         assert grade(one | shared, other | shared) in (Grade.POSSIBLE, Grade.PROBABLE)
 
 
+@pytest.mark.parametrize(
+    ("one", "other", "is_same"),
+    [
+        ("12 Mill Street", "12 MILL ST.", True),
+        ("12 North Front Street, Apartment 4-B", "12 N. Front St #4B", True),
+        ("12 Fifth Avenue Northwest|Suite #3", "12 5th Av N.W. Ste 3", True),
+        ("12 Court Street|Building 2, Floor 3", "12 Court St Bldg 2 Fl 3", True),
+        ("Post Office Box 07", "P.O. Box 7", True),
+        ("Rural Route 2 Box 9", "RR 2 Box 9", True),
+        ("12 County Road 5", "12 CR 5", True),
+        ("12 North Street", "12 N Street", False),
+        ("12 Mill Street", "12 Mill Court", False),
+        ("12 Mill Street Apt 4", "12 Mill St Apt 5", False),
+        ("12 Mill Street Apt 4", "12 Mill St Floor 4", False),
+        ("12 North Mill Street", "12 S Mill St", False),
+        ("1 21st Street", "12 First St", False),
+        ("unknown", "unknown", False),
+    ],
+)
+def test_two_spellings_of_an_address_are_one_address(one, other, is_same):
+    pair = [
+        MOVED | {"address": [{"line": lines.split("|"), "postalCode": code}]}
+        for lines, code in ((one, "18042"), (other, "18042-1234"))
+    ]
+    assert (grade(*pair) == Grade.CERTAIN) == is_same
+    assert grade(pair[0], pair[1] | named("Rita")) == Grade.POSSIBLE
+
+
+def test_a_placeholder_name_is_never_certain():
+    placeholders = ["John Doe", "JANE DOE2", "Doe John", "Alpha Trauma", "Unidentified Male", "Maria Unk", "No Name"]
+    for name in (*placeholders, "Samuel Doe", "John Doerr", "Patience Testa"):
+        person = named(name.split()[0], family=name.split()[1]) | numbered("1234")
+        assert grade(person, person) == (Grade.PROBABLE if name in placeholders else Grade.CERTAIN), name
+
+
 async def matched(site: Site, *more: Json, **headers: str) -> list[str]:
     body = {"resourceType": "Parameters", "parameter": [{"name": "resource", "resource": MARIA}, *more]}
     answer = (await site.ask("POST", "/fhir/Patient/$match", body, **headers)).json()

@@ -21,6 +21,7 @@ Checked by: tests/systems/clinical/fhir/test_search.py, test_tables.py
 import re
 import sys
 from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
 from typing import Final, NamedTuple
 
 import msgspec
@@ -54,6 +55,10 @@ class Unsearchable(ValueError):
     def __init__(self, problems: Sequence[Problem]) -> None:
         super().__init__(" ".join(each.text for each in problems))
         self.problems = problems
+
+
+SIBLING: Final = ("$sibling", "")
+"""The index entry that precedes the entries of each of a record's conflicting versions."""
 
 
 class Span(NamedTuple):
@@ -176,7 +181,9 @@ class Search(msgspec.Struct, frozen=True):
         return resource.get("resourceType") == self.type and self.holds(index_entries.index(resource))
 
     def holds(self, entries: Sequence[index_entries.Entry]) -> bool:
-        """Return whether a resource of this type with these index entries matches."""
+        """Return whether a resource of this type with these index entries matches, or one of its siblings does."""
+        if entries and entries[0] == SIBLING:
+            return any(self.holds([*own]) for is_mark, own in groupby(entries, SIBLING.__eq__) if not is_mark)
         return all(condition.holds(entries) for condition in self.conditions)
 
     def rank(self, entries: Sequence[index_entries.Entry]) -> tuple[str, ...]:
