@@ -22,11 +22,13 @@ from ropewalk.core import (
     Causes,
     Checksum,
     Event,
+    Finding,
     Growing,
     Message,
     Outcome,
     PartitionId,
     Received,
+    ReportingMachine,
     Request,
     Saved,
     checksum,
@@ -41,6 +43,7 @@ from ropewalk.systems.payments.chains.chains import Chains
 from ropewalk.systems.payments.chains.messages import CHAINS
 from ropewalk.systems.payments.controls.controls import Controls
 from ropewalk.systems.payments.controls.messages import CONTROLS
+from ropewalk.systems.payments.findings import ach_findings, recall_findings
 from ropewalk.systems.payments.instant.instant import Instant
 from ropewalk.systems.payments.instant.limits import USUAL_TERMS, Terms
 from ropewalk.systems.payments.instant.messages import INSTANT
@@ -68,7 +71,7 @@ _ONE_SHARD: Final = PartitionId("payments")
 _LEDGER: Final = "ledger"
 
 
-class PaymentsMachine:
+class PaymentsMachine(ReportingMachine):
     """The state machine of one payments partition."""
 
     def __init__(
@@ -156,7 +159,8 @@ class PaymentsMachine:
     def apply(self, batch: Batch) -> Outcome:
         """Do each component's due background work, then apply the batch's messages and requests."""
         self._cause.number = 0
-        self.processing.state.rules = self.cards.state.rules = batch.version
+        self.processing.state.rules = self.cards.state.rules = self.instant.record.rules = batch.version
+        self.processing.state.time_ns = batch.time_ns
         self.processing.state.retention_days = int(batch.settings or 0)
         self.accounting.ledger.lenient_repeats = batch.version < REPEATED_POSTS_ARE_EXACT
         self._rejections.is_open = self.controls.notes_failures = batch.version >= FAILURES_ARE_KEPT
@@ -190,6 +194,11 @@ class PaymentsMachine:
     def read(self, query: bytes) -> bytes:
         """Answer a query. Raises Rejected if it can't be decoded, or names something unknown."""
         return self._asked(query).read(query)
+
+    def findings(self, now_ns: int) -> Iterator[Finding]:
+        """Yield what needs an operator in this shard."""
+        yield from ach_findings(self.processing.state, self._place.log_name, now_ns)
+        yield from recall_findings(self.instant.record.open_recalls.values(), self._place.log_name)
 
     def save(self) -> Saved:
         """Return a snapshot that later batches do not change."""

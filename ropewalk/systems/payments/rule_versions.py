@@ -8,7 +8,7 @@ Checked by: tests/systems/payments/processing/test_rules.py
 
 from typing import Final
 
-RULES: Final = 9
+RULES: Final = 10
 """The newest version of the payments rules."""
 
 FIRST_RULES: Final = 1
@@ -111,3 +111,9 @@ FAILURES_ARE_KEPT: Final = 9
 
 Also, a payment may have a UETR that another bank has used.
 """
+
+BANKS_ARE_NOTIFIED: Final = 10
+"""From this version, events tell a bank of its rejected ACH entries, and of instant payments that it must decide."""
+
+UETR_IS_OPTIONAL: Final = 10
+"""From this version, a payment with an assigned UETR repeats another only if its dates and other ids are equal."""

@@ -11,7 +11,7 @@ Checked by: tests/systems/payments/processing/test_own_books.py
 import numpy as np
 from numpy.typing import NDArray
 
-from ropewalk.systems.payments.banks.accounts import Holder, account_id
+from ropewalk.systems.payments.banks.accounts import Holder, account_id, lookup
 from ropewalk.systems.payments.banks.directory import Directory
 from ropewalk.systems.payments.ledger.layout import get, ids_of
 from ropewalk.systems.payments.ledger.ledger import Ledger
@@ -24,6 +24,17 @@ def available_cents(ledger: Ledger, directory: Directory, bank: int) -> int | No
     rows = ledger.lookup_accounts(ids_of([account_id(each, bank) for each in (Holder.SETTLEMENT, Holder.CLEARING)]))
     owed = sum(get(row, "credits_posted") + get(row, "credits_pending") - get(row, "debits_posted") for row in rows)
     return directory.caps[bank] - owed
+
+
+def banks_beyond_cap(ledger: Ledger, directory: Directory) -> list[str]:
+    """Return the routing numbers of the banks whose `available_cents` are negative."""
+    if not directory.caps:
+        return []
+    banks, available = np.array([*directory.caps], "i8"), np.array([*directory.caps.values()], object)
+    for holder in (Holder.SETTLEMENT, Holder.CLEARING):
+        rows = lookup(ledger, holder, banks)
+        available -= (rows["credits_posted_low"] + rows["credits_pending_low"] - rows["debits_posted_low"]).view("i8")
+    return sorted(directory.institutions[each].routing for each in banks[available < 0].tolist())
 
 
 def over_cap(

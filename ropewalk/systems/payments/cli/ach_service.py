@@ -7,7 +7,7 @@ import re
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -45,6 +45,7 @@ from ropewalk.cli import (
 from ropewalk.core import Checksum
 
 _POLL_S: Final = 0.05
+_RESERVED_S: Final = 5.0
 _EARLY_NS: Final = 5 * 86_400 * 10**9
 """A window that is further ahead is not just the next one after a long weekend."""
 
@@ -85,6 +86,7 @@ def submit(files: tuple[Path, ...], *, hold_repeats: bool, url: str, as_json: bo
     Each file is accepted whole, or refused with a list of its errors. A FILE may be gzipped; - is standard input. It
     is safe to submit a file again. A payroll that was exported twice has another file header, and is paid twice: a
     warning names the first. With --hold-repeats such a file is held: `ropewalk payments ach release` accepts it.
+    Another warning, or `rejected` with --json, counts the entries that were rejected at once, as beyond a debit cap.
 
     Exits with 0 if all are accepted. Otherwise the exit code is the highest of these: 1 if any is refused, 2 if any
     can't be read, 69 if no service answers, and 75 if any was not accepted this time, or if that is unknown. After 75
@@ -105,6 +107,12 @@ def submit(files: tuple[Path, ...], *, hold_repeats: bool, url: str, as_json: bo
         for row in rows:
             for warning in row.get("warnings", []):
                 say(f"{row['name']}, line {warning['line']}: {warning['message']}", err=True)
+            if "rejected" in row:
+                say(
+                    f"{row['name']}: rejected entries, which will not be paid: {row['rejected']:,}. "
+                    f"See `ropewalk payments ach entries {row['file']} --state rejected`.",
+                    err=True,
+                )
         if any(row.get("problem") == "file_invalid" for row in rows):
             say("`ropewalk payments ach validate FILE` shows where each error is in the file.", err=True)
     sys.exit(code)
@@ -231,7 +239,22 @@ def _submitted(client: CommandClient, file: Path, show: Callable[[int], None], *
         return {**named, "verdict": failure.verdict, "detail": failure.message}
     except READ_ERRORS as error:
         return {**named, "verdict": "unreadable", "detail": describe_read_error(error)}
-    return {**named, "verdict": "accepted", **accepted}
+    rejected = _count_rejected(client, accepted["file"])
+    return {**named, "verdict": "accepted", **accepted, **({"rejected": rejected} if rejected else {})}
+
+
+def _count_rejected(client: CommandClient, number: int) -> int:
+    """Wait briefly for a file's funds to be reserved, and count the entries that are known to be rejected."""
+    count, until_s = 0, time.monotonic() + _RESERVED_S
+    # The file is accepted, even if this caller may not read it or the service has stopped.
+    with suppress(click.ClickException):
+        while time.monotonic() < until_s:
+            states = client.get(f"/files/{number}", json_with(states=dict))["states"]
+            count = states["rejected"]["entries"]
+            if not states["accepted"]["entries"]:
+                break
+            time.sleep(_POLL_S)
+    return count
 
 
 def _size(file: Path) -> int:

@@ -36,15 +36,17 @@ from ropewalk.systems.payments.instant.limits import WORDS_MAX
 from ropewalk.systems.payments.instant.messages import Answered, AnyReply, Decide, DecideRecall, Refused
 from ropewalk.systems.payments.instant.postings import hold, pay, post, void
 from ropewalk.systems.payments.instant.record import USUAL_POLICY, Note, Payment, Record, Status
+from ropewalk.systems.payments.iso20022.assigned_uetrs import is_assigned
 from ropewalk.systems.payments.iso20022.model import Agent, CreditTransfer, Party, StatusReport
 from ropewalk.systems.payments.iso20022.reasons import REASONS
+from ropewalk.systems.payments.rule_versions import UETR_IS_OPTIONAL
 
 
 def take_payment(record: Record, transfer: CreditTransfer, *, time_ns: int) -> StatusReport:
     """Process a credit transfer and return its status report: accepted, rejected or pending."""
     known, is_later = record.find_own(transfer)
     if known is not None:
-        if _is_same(known, transfer):
+        if _is_same(known, transfer) and not _reuses_message_id(record, known.transfer, transfer):
             return responses.report(known)
         return responses.rejection(transfer, "DUPL", time_ns=time_ns)
     if reason := record.rejections.reason_of(transfer):
@@ -89,6 +91,7 @@ def settle(record: Record, payment: Payment, *, peer: int, time_ns: int) -> None
         reason = refusals.against_ledger(hold(record.ledger, transfer, time_ns=time_ns))
         if not reason:
             record.waiting.begin(payment.key, time_ns=time_ns)
+            responses.publish_pending(record, payment)
             return
     else:
         reason = refusals.against_ledger(pay(record.ledger, transfer, time_ns=time_ns))
@@ -202,6 +205,7 @@ def weigh(record: Record, sender: int, message: Weigh, *, time_ns: int) -> None:
     if not reason and record.policies.get(payment.creditor, USUAL_POLICY).asks:
         payment.asks = True
         tell(record, sender, Verdict(transfer.uetr, asks=True))
+        responses.publish_pending(record, payment)
     else:
         give_verdict(record, payment, reason, time_ns=time_ns)
     record.keep(payment)
@@ -284,6 +288,12 @@ def _is_same(known: Payment, given: CreditTransfer) -> bool:
         and _is_end(known, (transfer.creditor_agent, transfer.creditor), (given.creditor_agent, given.creditor))
         and transfer.end_to_end_id in ("", given.end_to_end_id)
     )
+
+
+def _reuses_message_id(record: Record, known: CreditTransfer, given: CreditTransfer) -> bool:
+    """Return True for another payment with the same terms and message id, such as the next month's rent."""
+    first, second = ((it.created[:10], it.settled_on, it.instruction_id, it.transaction_id) for it in (known, given))
+    return record.rules >= UETR_IS_OPTIONAL and is_assigned(given.uetr) and first != second
 
 
 def _is_end(known: Payment, end: tuple[Agent, Party], given: tuple[Agent, Party]) -> bool:

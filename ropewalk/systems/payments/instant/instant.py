@@ -2,7 +2,7 @@
 
     requests   ─► Take a message · Decide · DecideRecall · SetPolicy ─► the response message
     each batch ─► reject what has timed out
-    events     ◄─ instant.payment · instant.return · instant.recall: the message that reports it
+    events     ◄─ instant.payment · instant.pending · instant.return · instant.recall: the message that reports it
     messages   ◄► the other bank's shard, if that is another (`cross_shard_messages`)
 
 Promise:    a payment moves money at most once, ever; pending payments are decided or time out; every pending cent is
@@ -59,6 +59,11 @@ class Instant:
         self._record = Record(
             ledger, directory, shelf, place=place, outgoing=outgoing, rejections=rejections, terms=terms
         )
+
+    @property
+    def record(self) -> Record:
+        """The shard's state of instant payments."""
+        return self._record
 
     def archives(self, *, is_open: bool) -> None:
         """Enable or disable archiving of accepted payments. The earliest releases had no archive."""

@@ -148,6 +148,7 @@ def _decided(record: Record, payment: Payment, request: CancellationRequest, *, 
 
 def _told(record: Record, payment: Payment, recall: Recall) -> Resolution:
     """Publish and return a recall's current resolution, and send it to the debtor's shard if needed."""
+    record.index_recall(payment)
     resolution = responses.resolution(recall)
     responses.publish(record, resolution)
     uetr = payment.transfer.uetr

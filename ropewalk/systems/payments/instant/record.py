@@ -38,6 +38,7 @@ from ropewalk.systems.payments.iso20022.model import Agent, CancellationRequest,
 from ropewalk.systems.payments.iso20022.money import Amount
 from ropewalk.systems.payments.ledger.ledger import Ledger
 from ropewalk.systems.payments.parts import Outgoing
+from ropewalk.systems.payments.rule_versions import RULES
 
 CURRENCY: Final = "USD"
 SECOND_NS: Final = 1_000_000_000
@@ -260,6 +261,10 @@ class Record:
         self.promised: Counter[int] = Counter()
         self.waiting = Waiting(seconds=terms.decision_seconds)
         self._attempts = 0
+        self.rules = RULES
+        """The rules version of the record being applied."""
+        self.open_recalls: dict[str, int] = {}
+        """When each recall that waits for a person on this shard was requested, by its payment's key."""
 
     def find(self, key: str) -> Payment | None:
         """Return the payment with this key, rebuilt from the ledger if it was evicted, or None."""
@@ -309,6 +314,13 @@ class Record:
                 if evicted.status is Status.REJECTED and self.rejections.is_open:
                     self._shared.add(evicted.key)
                 excess -= 1
+
+    def index_recall(self, payment: Payment) -> None:
+        """Update `open_recalls` after a payment's recall has changed."""
+        if payment.recall is not None and payment.recall.asks and not payment.leaves:
+            self.open_recalls[payment.key] = payment.recall.time_ns
+        else:
+            self.open_recalls.pop(payment.key, None)
 
     def has_room(self) -> bool:
         """Return True if there is room to retain one more payment that awaits a person's decision."""
@@ -362,7 +374,9 @@ class Record:
         """Restore from a snapshot."""
         payments = msgspec.msgpack.decode(parts["payments"], type=list[Payment])
         self._payments = {payment.key: payment for payment in payments}
-        self.promised = self._count_promised()
+        self.promised, self.open_recalls = self._count_promised(), {}
+        for payment in payments:
+            self.index_recall(payment)
         self.policies = dict(msgspec.msgpack.decode(parts["policies"], type=list[tuple[int, Policy]]))
         self.waiting.load(parts["due"])
         self._attempts = msgspec.msgpack.decode(parts["attempts"], type=int)

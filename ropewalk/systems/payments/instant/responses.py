@@ -13,6 +13,7 @@ from ropewalk.systems.payments.instant.record import CURRENCY, Outcome, Payment,
 from ropewalk.systems.payments.iso20022 import model
 from ropewalk.systems.payments.iso20022.model import CreditTransfer, Original, PaymentReturn, Resolution, StatusReport
 from ropewalk.systems.payments.iso20022.money import Amount
+from ropewalk.systems.payments.rule_versions import BANKS_ARE_NOTIFIED
 
 _PACS_008: Final = "pacs.008.001.08"
 _PACS_004: Final = "pacs.004.001.10"
@@ -39,6 +40,13 @@ def publish(record: Record, message: StatusReport | PaymentReturn | Resolution) 
     """Publish a message about a payment as an event for subscribers."""
     kind = _EVENTS[type(message)]
     record.outgoing.publish(Event(kind, message.original.uetr, encode_value(message)))
+
+
+def publish_pending(record: Record, payment: Payment) -> None:
+    """Tell the creditor's bank that a payment waits for its decision."""
+    if record.rules >= BANKS_ARE_NOTIFIED:
+        bank = payment.transfer.creditor_agent.routing
+        record.outgoing.publish(Event("instant.pending", bank, encode_value(report(payment))))
 
 
 def publish_answer(record: Record, subject: str, message: StatusReport | Resolution) -> None:

@@ -74,13 +74,24 @@ class Bank(NamedTuple):
     of: str = ""
 
 
-Field: TypeAlias = Text | Fixed | Money | Texts | Several | Bank
+class DefaultUetr(NamedTuple):
+    """A layout rule that assigns the UETR at `path` if it is absent. It follows the fields that it uses.
+
+    `bank` is the field with the debtor's bank. With `of`, the UETR and the message id are those of that field.
+    """
+
+    path: str
+    bank: str
+    of: str = ""
+
+
+Field: TypeAlias = Text | Fixed | Money | Texts | Several | Bank | DefaultUetr
 Layout: TypeAlias = Sequence[Field]
 
 
 def field_name(field: Field) -> str:
     """Return the name of the view's attribute that a field fills, or an empty string."""
-    return "" if isinstance(field, (Fixed, Bank)) else field.field
+    return "" if isinstance(field, (Fixed, Bank, DefaultUetr)) else field.field
 
 
 def _up_to(length: int) -> Kind:

@@ -9,7 +9,7 @@ Checked by: tests/systems/payments/iso20022/test_samples.py, test_writer.py
 from typing import Final, NamedTuple
 
 from ropewalk.systems.payments.iso20022 import fields, model
-from ropewalk.systems.payments.iso20022.fields import Bank, Fixed, Layout, Money, Several, Text, Texts
+from ropewalk.systems.payments.iso20022.fields import Bank, DefaultUetr, Fixed, Layout, Money, Several, Text, Texts
 from ropewalk.systems.payments.iso20022.limits import ELEMENTS_MAX
 
 NAMESPACE: Final = "urn:iso:std:iso:20022:tech:xsd:"
@@ -56,7 +56,7 @@ def _account(path: str, field: str) -> Layout:
     )
 
 
-def _original(path: str) -> Layout:
+def _original(path: str, *, needs_uetr: bool = False) -> Layout:
     group = f"{path}/OrgnlGrpInf"
     return (
         Text(f"{group}/OrgnlMsgId", "original.message_id", fields.TEXT_35),
@@ -65,7 +65,7 @@ def _original(path: str) -> Layout:
         Text(f"{path}/OrgnlInstrId", "original.instruction_id", fields.TEXT_35),
         Text(f"{path}/OrgnlEndToEndId", "original.end_to_end_id", fields.TEXT_35),
         Text(f"{path}/OrgnlTxId", "original.transaction_id", fields.TEXT_35),
-        Text(f"{path}/OrgnlUETR", "original.uetr", fields.UETR, is_needed=True),
+        Text(f"{path}/OrgnlUETR", "original.uetr", fields.UETR, is_needed=needs_uetr),
     )
 
 
@@ -121,7 +121,7 @@ _CREDIT_TRANSFER: Final[Layout] = (
     Text(f"{_TRANSFER}/PmtId/InstrId", "instruction_id", fields.TEXT_35),
     Text(f"{_TRANSFER}/PmtId/EndToEndId", "end_to_end_id", fields.TEXT_35, is_needed=True),
     Text(f"{_TRANSFER}/PmtId/TxId", "transaction_id", fields.TEXT_35),
-    Text(f"{_TRANSFER}/PmtId/UETR", "uetr", fields.UETR, is_needed=True),
+    Text(f"{_TRANSFER}/PmtId/UETR", "uetr", fields.UETR),
     Text(f"{_TRANSFER}/PmtTpInf/LclInstrm/Prtry", "local_instrument", fields.TEXT_35),
     Text(f"{_TRANSFER}/PmtTpInf/CtgyPurp/Prtry", "category_purpose", fields.TEXT_35),
     Money(f"{_TRANSFER}/IntrBkSttlmAmt", "amount", is_needed=True),
@@ -135,13 +135,14 @@ _CREDIT_TRANSFER: Final[Layout] = (
     Text(f"{_TRANSFER}/Cdtr/Nm", "creditor.name", fields.TEXT_140, is_needed=True),
     *_account(f"{_TRANSFER}/CdtrAcct", "creditor"),
     *remittance_in(f"{_TRANSFER}/RmtInf"),
+    DefaultUetr(f"{_TRANSFER}/PmtId/UETR", "debtor_agent"),
 )
 
 _STATUS: Final = "TxInfAndSts"
 
 _STATUS_REPORT: Final[Layout] = (
     *_group(method=False),
-    *_original(_STATUS),
+    *_original(_STATUS, needs_uetr=True),
     Text(f"{_STATUS}/TxSts", "status", fields.CODE, is_needed=True),
     *_reasons(f"{_STATUS}/StsRsnInf"),
     Text(f"{_STATUS}/AccptncDtTm", "accepted", fields.DATE_TIME),
@@ -157,6 +158,7 @@ _PAYMENT_RETURN: Final[Layout] = (
     Text("TxInf/ChrgBr", "charge_bearer", fields.CODE),
     *_between("TxInf"),
     *_reasons("TxInf/RtrRsnInf"),
+    DefaultUetr("TxInf/OrgnlUETR", "instructed", of="original"),
 )
 
 _STATUS_REQUEST: Final[Layout] = (
@@ -164,6 +166,7 @@ _STATUS_REQUEST: Final[Layout] = (
     Text("TxInf/StsReqId", "request_id", fields.TEXT_35),
     *_original("TxInf"),
     *_between("TxInf"),
+    DefaultUetr("TxInf/OrgnlUETR", "instructing", of="original"),
 )
 
 
@@ -187,6 +190,7 @@ _CANCELLATION_REQUEST: Final[Layout] = (
     Money(f"{_UNDERLYING}/OrgnlIntrBkSttlmAmt", "amount"),
     Text(f"{_UNDERLYING}/OrgnlIntrBkSttlmDt", "settled_on", fields.DATE),
     *_reasons(f"{_UNDERLYING}/CxlRsnInf"),
+    DefaultUetr(f"{_UNDERLYING}/OrgnlUETR", "assigner", of="original"),
 )
 
 _DETAILS: Final = "CxlDtls/TxInfAndSts"
@@ -195,7 +199,7 @@ _RESOLUTION: Final[Layout] = (
     *_case("RslvdCase"),
     Text("Sts/Conf", "confirmation", fields.CODE, is_needed=True),
     Text(f"{_DETAILS}/CxlStsId", "cancellation_id", fields.TEXT_35),
-    *_original(_DETAILS),
+    *_original(_DETAILS, needs_uetr=True),
     Text(f"{_DETAILS}/TxCxlSts", "status", fields.CODE),
     *_reasons(f"{_DETAILS}/CxlStsRsnInf"),
 )

@@ -7,12 +7,13 @@ Promise:    any input yields an envelope or `MessageRefused`, which gives the li
 Checked by: tests/systems/payments/iso20022/test_reader.py, test_samples.py, test_mutations.py
 """
 
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 import msgspec
 from lxml import etree
 
 from ropewalk.systems.payments.iso20022 import fields
+from ropewalk.systems.payments.iso20022.assigned_uetrs import assigned_uetr, is_assigned
 from ropewalk.systems.payments.iso20022.faults import Fault, MessageRefused
 from ropewalk.systems.payments.iso20022.layouts import DEFINITIONS, HEADER, HEADER_DEFINITION, NAMESPACE, Definition
 from ropewalk.systems.payments.iso20022.limits import REPEATS_MAX
@@ -65,14 +66,17 @@ def read(content: bytes) -> Envelope:
     return read_parts(Parts(parse(content)))
 
 
-def read_parts(parts: Parts) -> Envelope:
-    """Build the message from its parsed elements. Raises MessageRefused if it is invalid."""
+def read_parts(parts: Parts, *, sender: str = "") -> Envelope:
+    """Build the message from its parsed elements. Raises MessageRefused if it is invalid.
+
+    `sender` is the routing number of the debtor's bank, for a message that names a payment only by its message id.
+    """
     definition = parts.definition
     roots = [child for child in parts.document if _is_named(child, definition.element, parts.document)]
     if len(roots) != 1 or len(parts.document) != 1:
         what = f"it must contain one {definition.element} and nothing else"
         raise _refusal(parts.document, _DOCUMENT, what, f"put one {definition.element} into it, and nothing else")
-    reader = _Reader()
+    reader = _Reader(sender)
     message = reader.made(definition.view, definition.layout, roots[0])
     header = None if parts.header is None else reader.made(Header, HEADER, parts.header)
     if header is not None and header.definition != definition.name:
@@ -88,7 +92,8 @@ def read_parts(parts: Parts) -> Envelope:
 class _Reader:
     """A reader that collects faults, so that all are reported at once."""
 
-    def __init__(self) -> None:
+    def __init__(self, sender: str) -> None:
+        self._sender = sender
         self.faults: list[Fault] = []
 
     def made(self, view: type[T], layout: fields.Layout, element: etree._Element) -> T | None:
@@ -129,6 +134,22 @@ class _Reader:
                 is_named = isinstance(bank, dict) and any(bank.get(each) for each in _NAMES)
                 if not is_named and (not of or places.at(of)):
                     self._object(path, places.root, "it names no bank", advice=_NAME_ONE)
+            case fields.DefaultUetr():
+                self._assign_uetr(field, places, values)
+
+    def _assign_uetr(self, rule: fields.DefaultUetr, places: "_Places", values: Fields) -> None:
+        ids, bank = cast("list[dict[str, str]]", [values.get(rule.of, values), values[rule.bank]])
+        routing, message_id = (rule.of and self._sender) or bank.get("routing", ""), ids.get("message_id", "")
+        if given := places.at(rule.path):
+            uetr = ids.get("uetr", "")
+            if not rule.of and is_assigned(uetr) and uetr != assigned_uetr(routing, message_id):
+                advice = "repeat a payment with its first MsgId, and give a new payment its own UETR or none"
+                self._object(rule.path, given[0], "it is reserved for another bank or MsgId", advice=advice)
+        elif rule.of and not (routing and message_id):
+            advice = f"add {rule.path}, or else OrgnlGrpInf/OrgnlMsgId and the banks' routing numbers"
+            self._object(rule.path, places.root, "it is missing", advice=advice)
+        else:
+            ids["uetr"] = assigned_uetr(routing, message_id)
 
     def _one(self, places: "_Places", path: str, *, is_needed: bool) -> etree._Element | None:
         found = places.at(path)

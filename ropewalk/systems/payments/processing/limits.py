@@ -56,6 +56,12 @@ RETENTION_DAYS_MAX: Final = 36_500
 FILES_DELETED_STEP: Final = 64
 """Expired ACH files deleted per step, which then takes tens of milliseconds."""
 
+REJECTED_ENTRIES_MAX: Final = 1_000
+"""The most rejected ACH entries in one event, which then has about 50 kB."""
+
+REJECTED_FILES_LISTED: Final = 10
+"""How many of a shard's latest files with rejected entries are named on the list of what needs attention."""
+
 WORDS_MAX: Final = 200
 """The most characters in the `who` or `why` of a decision."""
 

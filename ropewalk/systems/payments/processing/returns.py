@@ -62,6 +62,7 @@ from ropewalk.systems.payments.processing.matching import Original, copied_field
 from ropewalk.systems.payments.processing.notices import Notice
 from ropewalk.systems.payments.processing.postings import pay_leg
 from ropewalk.systems.payments.processing.refusals import INSUFFICIENT, REFUSED_BY_RECEIVER
+from ropewalk.systems.payments.processing.rejected_entries import announce_rejected
 from ropewalk.systems.payments.processing.schedule import settlement_day
 from ropewalk.systems.payments.processing.settlement import account_numbers, legs_of
 from ropewalk.systems.payments.processing.state import SentClaims, SentLeg, State
@@ -178,6 +179,8 @@ def end_answers(state: State, window: Window, file: File, *, verdicts: Sequence[
     state.windows.answer(objections[:answered])
     posted = [each.row for each in verdicts if not each.objection and not each.candidates]
     deliver(state, window, file, np.array(posted, "i8"))
+    rejected = [each.row for each in verdicts if each.objection and not each.candidates]
+    announce_rejected(state, file, np.array(rejected, "i8"))
 
 
 def _claim(state: State, file: File, row: int) -> tuple[Claim, int]:

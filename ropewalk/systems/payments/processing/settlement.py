@@ -34,6 +34,7 @@ from ropewalk.systems.payments.processing.refusals import (
     codes_by_ledger,
     refuse_debits_over_cap,
 )
+from ropewalk.systems.payments.processing.rejected_entries import announce_rejected
 from ropewalk.systems.payments.processing.reversal_matching import mark_reversed, reversals_of
 from ropewalk.systems.payments.processing.state import State
 from ropewalk.systems.payments.processing.windows import Window
@@ -62,6 +63,7 @@ def reserve_step(state: State, file: File, *, time_ns: int) -> None:
     refused = legs.rows["row"][failed]
     file.state["code"][refused] = reasons[failed]
     file.change(refused, EntryState.REJECTED)
+    announce_rejected(state, file, refused)
     file.change(np.concatenate([rows[~moving], legs.rows["row"][~failed]]), EntryState.PENDING)
     if file.reserved == file.record.entries:
         file.find_due()
@@ -118,6 +120,7 @@ def finish(
         file.change(rows[chosen], after)
     state.windows.answer(_answers(file, legs.of(returned), codes[returned]))
     deliver(state, window, file, rows[posted])
+    announce_rejected(state, file, rows[rejected])
     window.posted += int(posted.sum())
     window.returned += int(returned.sum())
     window.rejected += int(rejected.sum())

@@ -81,6 +81,10 @@ class State(Banks):
         self._asked = 0
         self._homes: dict[int, int] = {}
         self.retention_days = self.expired_before_day = 0
+        self.time_ns = 0
+        """The time of the record being applied."""
+        self.rejected_files: list[tuple[int, int]] = []
+        """The latest files with rejected entries: each one's global number, and the time of its last rejection."""
         self.archive = open_archive(shelf)
         self.files = Files(shelf, self.archive)
         self.uploads = Uploads(shelf, "upload", files_max=UPLOADS_MAX)
@@ -131,6 +135,9 @@ class State(Banks):
             "counts": encode_value(counts),
             "between": encode_value(between),
         }
+        if self.rejected_files:
+            # Otherwise it is left out, so that replicas of earlier releases have the same digest.
+            parts["rejected"] = encode_value(self.rejected_files)
         return Saved(parts, [*self.files.blobs(), *self._unread_blobs()])
 
     def load(self, parts: Mapping[str, bytes | memoryview]) -> None:
@@ -150,6 +157,8 @@ class State(Banks):
         # Up to release 0.3.0, a snapshot had all notifications.
         for notice in msgspec.msgpack.decode(parts["notices"], type=list[Notice]) if "notices" in parts else ():
             self.notices.add(notice, self.files[notice.file])
+        rejected = parts.get("rejected")
+        self.rejected_files = msgspec.msgpack.decode(rejected, type=list[tuple[int, int]]) if rejected else []
         between = msgspec.msgpack.decode(parts["between"], type=_SavedBetween)
         self._asked, self.sent = between.asked, dict(between.sent)
         self.has_asked, self.house = between.has_asked, between.house

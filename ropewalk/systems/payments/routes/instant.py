@@ -2,7 +2,8 @@
 
     POST message ─► parse ─► schemas ─► view ─► machine ─► view ─► schemas ─► the response message
 
-A payment's idempotency key is its sender and UETR, and a return's its id, so a message can be resent as it is.
+A payment's idempotency key is its sender with its UETR or else its message id, and a return's its id. So a message
+can be resent as it is.
 
 Promise:    a message that gets a response was read whole; with schemas, it and its response are valid.
 Not given:  without a schema folder, validation beyond what `iso20022.reader` checks; each response says which
@@ -47,10 +48,12 @@ from ropewalk.systems.payments.banks.limits import PAGE_MAX
 from ropewalk.systems.payments.instant import messages as ask_for
 from ropewalk.systems.payments.instant.messages import PaymentView, PolicySet
 from ropewalk.systems.payments.instant.record import Status
-from ropewalk.systems.payments.iso20022.faults import MessageRefused
+from ropewalk.systems.payments.iso20022.assigned_uetrs import is_assigned
+from ropewalk.systems.payments.iso20022.faults import Fault, MessageRefused
 from ropewalk.systems.payments.iso20022.layouts import BY_VIEW
 from ropewalk.systems.payments.iso20022.limits import MESSAGE_BYTES_MAX
 from ropewalk.systems.payments.iso20022.model import (
+    CreditTransfer,
     Envelope,
     Header,
     Message,
@@ -74,7 +77,7 @@ SCHEMAS: Final = "Ropewalk-Schemas"
 _GROUP: Final = "instant payments"
 _UETR: Final = Parameter("uetr", "UETR of a payment.", place="path")
 _BANK: Final = Parameter("bank", "Routing number of the bank to act for, if several payments have the UETR.")
-_SENDER: Final = Parameter("sender", "Routing number of the debtor's bank, if several payments have the UETR.")
+_SENDER: Final = Parameter("sender", "Routing number of the debtor's bank, if the request does not identify it.")
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -114,13 +117,13 @@ class Desk:
     def __init__(self, schemas: Schemas | None) -> None:
         self._schemas = schemas
 
-    def read(self, content: bytes) -> Envelope:
+    def read(self, content: bytes, *, sender: str = "") -> Envelope:
         """Parse an ISO 20022 request body. Raises Problem (422) with all its faults."""
         try:
             parts = Parts(parse(content))
             if self._schemas is not None:
                 self._schemas.check(parts)
-            return read_parts(parts)
+            return read_parts(parts, sender=sender)
         except MessageRefused as error:
             detail = f"The message was not accepted. Nothing was changed. The first error is on {error}"
             more: dict[str, object] = {"faults": error.faults}
@@ -143,13 +146,16 @@ class Desk:
 
     async def take(self, service: ServiceHandle, http: HttpRequest) -> Response:
         """Process a posted message and respond to it."""
-        envelope = self.read(await body_of(http, bytes_max=MESSAGE_BYTES_MAX))
+        content = await body_of(http, bytes_max=MESSAGE_BYTES_MAX)
+        envelope = self.read(content, sender=http.query_params.get("sender", ""))
         check_message_senders(verified_caller(http), envelope)
         message = envelope.message
         if isinstance(message, (StatusReport, Resolution)):
             name = BY_VIEW[type(message)].name
             detail = f"{name} is an answer, but no message waits for one. To decide about a payment, use …/decision."
             raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "nothing_asked", detail)
+        if not isinstance(message, CreditTransfer) and is_assigned(message.original.uetr):
+            await _check_known(service, http, message.original.uetr)
         if isinstance(message, StatusRequest):
             report, token = await status_of(service, http, message)
             return self.answer(report, token, asked=envelope.header)
@@ -190,6 +196,22 @@ class Desk:
             return self.answer(answer, token)
 
         return handle
+
+
+async def _check_known(service: ServiceHandle, http: HttpRequest, uetr: str) -> None:
+    """Raise Problem (422) if no payment has an assigned UETR. RJCT would be wrong for one that had its own."""
+    try:
+        await locate(service, http, uetr)
+    except Problem as problem:
+        if problem.status is not HTTPStatus.NOT_FOUND:
+            raise
+        detail = (
+            "No payment without a UETR is known by this OrgnlMsgId and debtor's bank. Nothing was changed. If the "
+            "payment had a UETR, add OrgnlUETR. If another bank sent it, add ?sender=ROUTING. If it may not have "
+            "arrived, send its pacs.008 again: it is paid once."
+        )
+        fault = Fault(0, "OrgnlMsgId", "it names no payment that was sent without a UETR", "add OrgnlUETR")
+        raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "message_refused", detail, more={"faults": [fault]}) from None
 
 
 def instant_operations(schemas: Schemas | None) -> Sequence[Operation]:

@@ -152,8 +152,8 @@ def test_two_documents_or_headers_are_not_guessed_between() -> None:
 
 
 def test_elements_of_another_namespace_are_not_taken_for_those_of_the_message() -> None:
-    change = replaced(f"<UETR>{UETR}", f'<UETR xmlns="urn:other">{UETR}')
-    assert faults_of(change(credit_transfer()))[0][1:] == (f"{TRANSFER}/PmtId/UETR", "it is missing")
+    change = replaced("<EndToEndId>", '<EndToEndId xmlns="urn:other">')
+    assert faults_of(change(credit_transfer()))[0][1:] == (f"{TRANSFER}/PmtId/EndToEndId", "it is missing")
 
 
 def test_a_prefix_is_as_good_as_none() -> None:

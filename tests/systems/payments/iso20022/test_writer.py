@@ -60,7 +60,7 @@ def values(layout: Layout) -> st.SearchStrategy[dict[str, object]]:
     for field in layout:
         match field:
             case Text(_, name, kind, is_needed):
-                (needed if is_needed else others)[name] = texts(kind)
+                (needed if is_needed or kind is UETR else others)[name] = texts(kind)
             case Money(_, name, is_needed):
                 (needed if is_needed else others)[name] = AMOUNTS
             case Texts(_, name, kind):

@@ -73,6 +73,7 @@ class Town:
         self.time_ns = 0
         self.position = 0
         self.wakes_at_ns: int | None = None
+        self.events = []
         self.batches: list[Batch] = []
         self._transfers = 0
         self.at("2026-11-24 09:00")
@@ -107,6 +108,7 @@ class Town:
         )
         self.batches.append(batch)
         outcome = self.machine.apply(batch)
+        self.events += outcome.events
         self.machine.check()
         self.wakes_at_ns = outcome.wakes_at_ns
         return list(outcome.replies)

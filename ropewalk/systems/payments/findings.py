@@ -1,0 +1,64 @@
+"""What needs attention in a shard of payments: rejected and held ACH entries, exceeded caps, and open recalls.
+
+Pure:       no I/O, clock or randomness.
+Checked by: tests/systems/payments/processing/test_rejected_entries.py, routes/test_without_uetr.py
+"""
+
+from collections.abc import Collection, Iterator
+
+from ropewalk.core import Finding
+from ropewalk.systems.payments.banks.debit_caps import banks_beyond_cap
+from ropewalk.systems.payments.processing.calendar import DAY_NS
+from ropewalk.systems.payments.processing.held_files import Held
+from ropewalk.systems.payments.processing.state import State
+
+
+def ach_findings(state: State, log: str, now_ns: int) -> Iterator[Finding]:
+    """Yield the findings of ACH. A rejection is final, so it is listed for a day."""
+    if rejected := {file: time_ns for file, time_ns in state.rejected_files if now_ns < time_ns + DAY_NS}:
+        yield Finding(
+            "ach_rejected",
+            log,
+            f"ACH entries were rejected in {log}, and will not be paid.",
+            f"The latest files with such entries: {', '.join(map(str, reversed(rejected)))}.",
+            "See `ropewalk payments ach entries FILE --state rejected`. Banks can subscribe to `ach.rejected`.",
+            min(rejected.values()),
+        )
+    if held := [each.time_ns for each in state.held if each.state is Held.WAITING]:
+        yield Finding(
+            "ach_held",
+            log,
+            f"ACH files that wait for a decision in {log}: {len(held):,}.",
+            "They repeat a recent batch.",
+            "See `ropewalk payments ach held`, then use `ropewalk payments ach release`.",
+            min(held),
+        )
+    if state.held_entries.waiting:
+        yield Finding(
+            "ach_held",
+            log,
+            f"ACH entries that wait for a decision in {log}: {state.held_entries.waiting:,}.",
+            "They fit several original entries.",
+            "See `ropewalk payments ach held-entries`, then use `ropewalk payments ach match`.",
+        )
+    for bank in banks_beyond_cap(state.ledger, state.directory):
+        yield Finding(
+            "debit_cap",
+            bank,
+            f"The bank {bank} is beyond its net debit cap.",
+            "Its payments to other banks are rejected.",
+            "See `available_cents` in GET /institutions. Have it pay in, or raise its cap.",
+        )
+
+
+def recall_findings(asked_ns: Collection[int], log: str) -> Iterator[Finding]:
+    """Yield a finding if recalls, which were requested at these times, wait for a person."""
+    if asked_ns:
+        yield Finding(
+            "recalls",
+            log,
+            f"Recalls of instant payments that wait for a decision in {log}: {len(asked_ns):,}.",
+            "The creditor's bank has not answered. The events `instant.recall` name them.",
+            "Use `ropewalk payments instant decide UETR --recall`.",
+            min(asked_ns),
+        )
