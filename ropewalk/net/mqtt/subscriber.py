@@ -79,9 +79,12 @@ class MqttServer(NamedTuple):
         client = parts.path.strip("/") or client
         return MqttServer(parts.hostname, port, client, user, password, parts.scheme == "mqtts")
 
-    async def follow(self, topics: str, keep: MqttHandler) -> None:
-        """Subscribe to `topics` and pass all messages to `keep`, until cancelled. Reconnects automatically."""
-        report = _Report(f"{self.host}:{self.port}")
+    async def follow(self, topics: str, keep: MqttHandler, *, state: Callable[[str], None] = lambda _: None) -> None:
+        """Subscribe to `topics` and pass all messages to `keep`, until cancelled. Reconnects automatically.
+
+        `state` is called with the reason of each failure, and with an empty string when the subscription works.
+        """
+        report = _Report(f"{self.host}:{self.port}", state)
         while True:
             try:
                 connection = await self._connect(report)
@@ -118,8 +121,9 @@ class MqttServer(NamedTuple):
 class _Report:
     """A logger of one subscriber's connection state. A repeated failure or server limit is logged once."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, state: Callable[[str], None]) -> None:
         self._address = address
+        self._state = state
         self._failure = ""
         self._limits: set[str] = set()
         self._has_subscribed = False
@@ -129,6 +133,7 @@ class _Report:
         if failure != self._failure:
             LOG.warning("The MQTT server %s: %s (trying every %s s)", self._address, failure, _AGAIN_S)
         self._failure = failure
+        self._state(failure)
 
     def connected(self, connack: Packet) -> None:
         """Warn if the server has lost the session, or retains it for less time than requested."""
@@ -150,6 +155,7 @@ class _Report:
         if self._failure:
             LOG.warning("The MQTT server %s is back", self._address)
         self._failure, self._has_subscribed = "", True
+        self._state("")
         if suback.reason == 0:
             self._limit("grants QoS 0, not 1. Messages are lost when a connection ends. Allow QoS 1 on the server.")
 

@@ -27,6 +27,7 @@ from contextlib import asynccontextmanager, contextmanager
 from inspect import iscoroutinefunction
 from typing import NamedTuple
 
+from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import Damaged, NotAccepted, Rejected, RopewalkError, sentence
 from ropewalk.host.tasks import Tasks, background_tasks, open_tasks
 from ropewalk.net.rendezvous import Node, in_order
@@ -97,7 +98,20 @@ class ReplicatedBlobStore(BlobStore):
         self._unnamed_since_s: dict[str, float] = {}
         self._repair_at_s = 0.0
         self._lacks_room = False
+        self._missing = 0
         self._pins = 0
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield findings while this node can't restore its copies, or new blobs get too few."""
+        name = self._peers.own.name
+        if self._missing:
+            problem = f"Files that {name} lacks and can't copy: {self._missing:,}."
+            reason = "No node that answers has them intact, or the disk is full."
+            action = "See the node's log. Start the other nodes, or upload the files again."
+            yield Finding("blobs", name, problem, reason, action, patience_s=STALLED_S)
+        if self._lacks_room:
+            problem, reason = f"The last file that {name} stored has too few copies.", "Other nodes' disks are full."
+            yield Finding("blobs", name, problem, reason, "The node's log names them. Free space, or add a node.")
 
     # The store.
 
@@ -347,6 +361,7 @@ class ReplicatedBlobStore(BlobStore):
                 tasks.create_task(restore())
         if count:
             LOG.info("%s: copied %d blobs that belong here", self._peers.own.name, count - len(failed))
+        self._missing = len(failed)
         self._peers.say_complete(not failed)
         if failed:
             self._repair_at_s = self._now_s() + limits.REPAIR_AGAIN_S

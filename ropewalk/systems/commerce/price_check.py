@@ -6,8 +6,12 @@ a price can't be converted, since the merchant may have allowed for the fault. S
 Checked by: tests/systems/commerce/test_currencies.py
 """
 
+import asyncio
+from contextlib import suppress
 from typing import Final
 
+from ropewalk.core import Finding
+from ropewalk.errors import RopewalkError
 from ropewalk.runtime import ServiceHandle, ask_all_stale
 from ropewalk.storage import ANY_STALENESS
 from ropewalk.systems.commerce.catalogue.bulk_requests import currency_of
@@ -16,6 +20,21 @@ from ropewalk.systems.commerce.catalogue.service import NAME as CATALOGUE
 from ropewalk.systems.commerce.currencies import decimals_of, is_currency, repricing_advice
 
 _GLANCE_S: Final = 2.0
+
+_CHECK_S: Final = 300.0
+"""The pause before each check in the background. It is long, since a check reads the whole catalogue."""
+
+
+async def watch_prices(shop: ServiceHandle, *, every_s: float = _CHECK_S) -> None:
+    """Keep the `price_warning` on the list of what needs attention, until cancelled."""
+    with shop.cluster.attention.reporting() as reporter:
+        while True:
+            await asyncio.sleep(every_s)
+            with suppress(RopewalkError):
+                if warning := await price_warning(shop):
+                    reporter.report(Finding.from_text("prices", shop.name, warning))
+                else:
+                    reporter.clear()
 
 
 async def price_warning(shop: ServiceHandle) -> str:

@@ -15,9 +15,10 @@ from ropewalk import Service
 from ropewalk.coordination.sagas import with_sagas
 from ropewalk.core import Event
 from ropewalk.events.webhooks import with_webhooks
+from ropewalk.host import background_tasks
 from ropewalk.http import operations_of, with_companions
 from ropewalk.replication.caches import Cached, with_edges
-from ropewalk.runtime import Companion
+from ropewalk.runtime import Companion, ServiceHandle
 from ropewalk.systems.commerce.catalogue.availability import copy_availability
 from ropewalk.systems.commerce.catalogue.csv_routes import FILE_OPERATIONS
 from ropewalk.systems.commerce.catalogue.messages import Changed
@@ -33,6 +34,7 @@ from ropewalk.systems.commerce.checkout.service import SHOP_OFFERS, shop, with_a
 from ropewalk.systems.commerce.checkout.signatures.events import REPLACE_KEY, SigningSender
 from ropewalk.systems.commerce.checkout.signatures.keys import keys
 from ropewalk.systems.commerce.panel import PRIVATE, show
+from ropewalk.systems.commerce.price_check import watch_prices
 from ropewalk.systems.commerce.stock.routes import STOCK_OFFERS
 from ropewalk.systems.commerce.stock.service import stock_of
 from ropewalk.systems.payments.service import ledger_with
@@ -55,11 +57,16 @@ CACHED: Final = Cached(
 )
 
 
+async def _tend_catalogue(shop: ServiceHandle, own: ServiceHandle) -> None:
+    async with background_tasks(watch_prices(shop)):
+        await copy_availability(shop, own)
+
+
 def commerce_with(*, partitions: int = 1, kept_s: int = COMPLETED_KEPT_S) -> Service:
     """Return a shop whose stock has `partitions` partitions. Checkout sagas are retained for `kept_s`."""
     companions: list[Service | Companion] = [
         stock_of(partitions),
-        Companion(catalogue, copy_availability),
+        Companion(catalogue, _tend_catalogue),
         ledger_with(),
         keys,
     ]

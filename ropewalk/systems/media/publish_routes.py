@@ -11,7 +11,7 @@ Checked by: tests/systems/media/test_publish_routes.py
 import asyncio
 import logging
 import re
-from collections.abc import AsyncGenerator, Collection, Sequence
+from collections.abc import AsyncGenerator, Collection, Iterator, Sequence
 from contextlib import aclosing
 from http import HTTPStatus
 from typing import NamedTuple, cast
@@ -23,7 +23,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from ropewalk.access import verified_caller
-from ropewalk.core import Refused, checksum
+from ropewalk.core import Finding, Refused, checksum
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.http import Problem, body_of, deadline_s_of, header, json_response, refusal, stream_of
 from ropewalk.runtime import BYTES, JSON, Operation, Parameter, Reply, ServiceHandle
@@ -188,6 +188,13 @@ class Publishing:
             raise
         finally:
             self._tell_waiting()
+
+    def findings(self) -> Iterator[Finding]:
+        """Yield a finding while uploads fail. It outlasts the pause between two lines of the log."""
+        since_s = asyncio.get_running_loop().time() - 2 * REFUSAL_LOGGED_S
+        if count := sum(each > since_s for each in self._logged_s.values()):
+            problem, reason = f"Titles with failed uploads: {count:,}.", "Most encoders don't show such errors."
+            yield Finding("uploads", "media", problem, reason, "The node's log has the titles and reasons.")
 
     def _log_refusal(self, title: str, path: str, error: RopewalkError) -> None:
         """Log a failed upload, at most once a minute for each title, since most encoders don't show responses."""

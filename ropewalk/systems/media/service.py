@@ -84,7 +84,8 @@ def media_with(
     ]
     service = titles_with([*operations_of([GET_TITLE, LIST_TITLES]), *shared])
     playing = Playing(store, Viewers(viewers))
-    own = [*Publishing(store, reserved_by(service)).operations(), *playing.operations()]
+    publishing = Publishing(store, reserved_by(service))
+    own = [*publishing.operations(), *playing.operations()]
 
     def links(access: AccessFolder) -> list[Operation]:
         playing.at_hand.is_guarded = True
@@ -92,7 +93,7 @@ def media_with(
 
     return extend(
         msgspec.structs.replace(service, panel=partial(show, group, LIST_TITLES)),
-        SERVERS.to({"gossip": partial(_joined, group, store, playing, zone, retention_days)}),
+        SERVERS.to({"gossip": partial(_joined, group, store, publishing, playing, zone, retention_days)}),
         ACCESS_OPERATIONS.to(links),
         BACKUP_BLOBS.to(partial(pin_for_backup, store)),
         operations=own,
@@ -129,7 +130,13 @@ def titles_with(operations: Sequence[Operation] = ()) -> Service:
 
 @asynccontextmanager
 async def _joined(
-    group: Group, store: Store, playing: Playing, zone: str, retention_days: int | None, node: Node
+    group: Group,
+    store: Store,
+    publishing: Publishing,
+    playing: Playing,
+    zone: str,
+    retention_days: int | None,
+    node: Node,
 ) -> AsyncIterator[str]:
     """Join the gossip group and replicate files with edge nodes until the block ends."""
     playing.at_hand.titles = playing.cache.files
@@ -138,4 +145,5 @@ async def _joined(
         group.joined_by(node, zone=zone) as place,
         store.shared(group, partial(list_blobs, node), zone=zone, keeps_all=True) if place else nullcontext(),
     ):
-        yield place
+        with node.cluster.attention.watching(lambda: [*store.findings(), *publishing.findings()]):
+            yield place

@@ -4,11 +4,12 @@ Checked by: tests/systems/media/test_edges.py
 """
 
 import shutil
-from collections.abc import AsyncIterable, AsyncIterator
+from collections.abc import AsyncIterable, AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from functools import cached_property
 from pathlib import Path
 
+from ropewalk.core import Finding
 from ropewalk.errors import NotAccepted
 from ropewalk.net import Node as Place
 from ropewalk.replication.blobs import GroupPeers, ReferencedBlobs, ReplicatedBlobStore, StoredBlob, open_copies
@@ -28,6 +29,10 @@ class Store:
     def local(self) -> BlobStore:
         """This node's own blob store."""
         return FileBlobs(self._folder)
+
+    def findings(self) -> Iterable[Finding]:
+        """Return the findings about missing copies."""
+        return self.copied.findings() if self.copied else ()
 
     def check_room(self) -> None:
         """Raise NotAccepted if the disk is nearly full."""

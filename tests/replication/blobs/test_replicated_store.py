@@ -91,6 +91,7 @@ def test_a_node_that_knows_no_other_yet_gets_its_copies_later_without_a_warning(
             assert nodes.holders(ref) == {"publisher"}
             async with nodes.running(PUBLISHER):
                 await passed(REPAIR_EVERY_S)
+                assert not [*nodes.there[EDGES[0]].findings()]
                 assert nodes.holders(ref) == {"publisher", "edge-0"}
         assert [each.message for each in caplog.records if each.levelname == "WARNING"] == []
 
@@ -104,6 +105,7 @@ def test_a_node_warns_of_a_blob_that_the_known_nodes_lack(tmp_path: Path, caplog
             await nodes.publish(b"content")
         async with nodes.running(*EDGES[:2]):
             await passed(REPAIR_EVERY_S)
+            assert "lacks and can't copy: 1" in str([*nodes.there[EDGES[0]].findings()])
         assert any("can't be copied now" in each.message for each in caplog.records if each.levelname == "WARNING")
 
     run_virtual(main())
@@ -202,7 +204,7 @@ def test_an_edge_without_room_does_not_count(
             kept = await nodes.there[PUBLISHER].put_copies(stream(b"more"))
             assert kept.full == (["edge-0"] if others < COPIES else [])
             told = [each for each in caplog.messages if "disk is full at edge-0" in each]
-            assert len(told) == (others < COPIES)
+            assert len(told) == len([*nodes.there[PUBLISHER].findings()]) == (others < COPIES)
             await passed(2 * REPAIR_EVERY_S)
             assert await read_all(await full.open(earlier)) == b"earlier"
             monkeypatch.undo()

@@ -5,13 +5,17 @@ import asyncio
 import msgspec
 import pytest
 
+from ropewalk.host import background_tasks
 from ropewalk.systems.commerce.catalogue.cells import BadCell, cents_of
 from ropewalk.systems.commerce.checkout.messages import Look, Put, Seen
 from ropewalk.systems.commerce.currencies import amount_text
 from ropewalk.systems.commerce.panel import show
+from ropewalk.systems.commerce.price_check import watch_prices
 from ropewalk.systems.commerce.service import commerce
+from tests.attention import findings
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.shops import SHOP, begin, lines, paying, shipping
+from tests.waiting import until
 
 HEAD = "Handle,Title,Price,Compare-at price,SKU,Inventory quantity\n"
 
@@ -44,6 +48,16 @@ def test_a_buyer_pays_the_price_in_the_file(currency: str, price: str) -> None:
             assert (payment["amount"], payment["currency"]) == (2300, currency)
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+async def test_prices_in_another_unit_need_attention_until_they_are_imported_again():
+    async with client_of(commerce) as (client, node), background_tasks(watch_prices(node, every_s=0.01)):
+        await client.post("/catalogue", content=f"{HEAD}tea,Tea,1800,,tea,9\n")
+        await client.put("/shop", json={**SHOP, "currency": "JPY"})
+        assert "price's unit: 1" in (await until(lambda: findings(node, "prices")))[0]
+        await client.post("/catalogue", content=(await client.get("/catalogue")).content)
+        await until(lambda: not findings(node, "prices"))
 
 
 def test_what_was_priced_in_cents_is_not_sold_in_yen() -> None:

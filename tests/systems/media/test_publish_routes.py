@@ -9,11 +9,15 @@ from typing import Any
 import pytest
 
 from ropewalk.errors import NotAccepted
+from ropewalk.runtime import SERVERS
 from ropewalk.systems.media import publish_routes, store
 from ropewalk.systems.media.machine import digest_of
 from ropewalk.systems.media.messages import TOO_LONG
 from ropewalk.systems.media.pending_uploads import Arriving
+from ropewalk.systems.media.service import media_with
+from ropewalk.systems.media.store import Store
 from tests import patient_httpx as httpx
+from tests.runtime.served import client_of
 from tests.systems.media.serving import LIST, SEGMENT, open_media, overtake, publish
 from tests.waiting import Wait
 
@@ -103,6 +107,15 @@ def test_refused_uploads_are_logged_once_for_their_title(tmp_path: Path, caplog:
     on_a_node(tmp_path, do)
     [warning] = [each.getMessage() for each in caplog.records if "upload" in each.getMessage()]
     assert warning.startswith("The upload of 'film/0.ts' failed: film/0.ts is part of a title that has ended.")
+
+
+@pytest.mark.anyio
+async def test_a_failed_upload_needs_attention(tmp_path):
+    service = media_with(Store(tmp_path))
+    async with client_of(service) as (client, node), SERVERS.of(service)["gossip"](node):
+        assert "failed uploads" not in (await client.get("/health")).text
+        await client.put("/film/index.m3u8", content="no playlist")
+        assert "Titles with failed uploads: 1." in (await client.get("/health")).text
 
 
 def test_a_multivariant_playlist_is_checked_together_with_its_lists(tmp_path: Path) -> None:

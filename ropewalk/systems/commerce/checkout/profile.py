@@ -11,7 +11,7 @@ Checked by: tests/systems/commerce/checkout/test_protocol.py, test_agents.py
 import asyncio
 import logging
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import cache
 from http import HTTPStatus
@@ -23,6 +23,7 @@ import msgspec
 from starlette.requests import Request as HttpRequest
 
 from ropewalk.access import Caller, check_owner, verified_caller
+from ropewalk.core import Finding
 from ropewalk.errors import NotAccepted, RopewalkError
 from ropewalk.events.webhooks import AddEndpoint, Begin, Endpoint, call_webhooks
 from ropewalk.http import Problem, header
@@ -171,16 +172,29 @@ async def introduce_agents(shop: ServiceHandle, webhooks: ServiceHandle) -> None
 
     An agent whose profile can't be used is retried each minute. Its events wait in the log.
     """
-    introduced: set[str] = set()
+    introduced, waiting = set[str](), 0
     async with shop.partitions[0].subscribe(AGENTS) as heard:
-        while True:
-            listed = msgspec.convert((await shop.ask(ListAgents())).value, tuple[str, ...])
-            seen = msgspec.convert((await shop.ask(Look())).value, Seen)
-            for agent in listed:
-                if agent not in introduced and await introduce(shop, agent, webhooks, hosts=seen.shop.agents):
-                    introduced.add(agent)
-            with suppress(NotAccepted):
-                await heard.event(deadline_s=_AGAIN_S)
+        with shop.cluster.attention.watching(lambda: _agent_findings(shop.name, waiting)):
+            while True:
+                listed = msgspec.convert((await shop.ask(ListAgents())).value, tuple[str, ...])
+                seen = msgspec.convert((await shop.ask(Look())).value, Seen)
+                for agent in listed:
+                    if agent not in introduced and await introduce(shop, agent, webhooks, hosts=seen.shop.agents):
+                        introduced.add(agent)
+                waiting = sum(is_of(each, seen.shop.agents) for each in listed if each not in introduced)
+                with suppress(NotAccepted):
+                    await heard.event(deadline_s=_AGAIN_S)
+
+
+def _agent_findings(shop: str, waiting: int) -> Iterator[Finding]:
+    if waiting:
+        yield Finding(
+            "agents",
+            shop,
+            f"Agents that get no order events: {waiting:,}.",
+            "Their profiles can't be fetched or used.",
+            "The node's log names them. Tell their operators, or remove their hosts from the setting `agents`.",
+        )
 
 
 async def introduce(shop: ServiceHandle, agent: str, webhooks: ServiceHandle, *, hosts: tuple[str, ...]) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from ropewalk.access import access_of
+from ropewalk.core import STALLED_S, Finding
 from ropewalk.host import now_ns
 from ropewalk.http import Problem
 from ropewalk.net import MqttHandler, MqttServer, Publish
@@ -39,7 +40,18 @@ def reports_of(url: str) -> Runs:
                 "Make the broker restrict each device to its own topic.",
                 TOPICS,
             )
-        await server.follow(TOPICS, keep_in(tracks))
+        with tracks.cluster.attention.reporting() as reporter:
+
+            def report(failure: str) -> None:
+                if failure:
+                    problem = "No positions arrive from the MQTT broker."
+                    action = "Start the broker, or correct --mqtt."
+                    reason = f"The connection has failed: {failure.rstrip('.')}."
+                    reporter.report(Finding("mqtt", tracks.name, problem, reason, action, patience_s=STALLED_S))
+                else:
+                    reporter.clear()
+
+            await server.follow(TOPICS, keep_in(tracks), state=report)
 
     return follow
 

@@ -44,6 +44,9 @@ SWEEPS_PER_PERIOD: Final = 8
 SWEEP_PAUSE_MS: Final = 50
 """The pause between two blobs of a sweep. Rewriting one takes about 10 ms."""
 
+UNREADABLE_LISTED_MS: Final = 3_600_000
+"""How long an unreadable MQTT message needs attention."""
+
 SET_ASIDE_KEPT: Final = 10_000
 """How many rejected fixes, and how many suspect ones, each partition retains for listing."""
 

@@ -15,14 +15,24 @@ Checked by: tests/systems/logistics/tracks/test_machine.py, ropewalk.testing.con
 import struct
 from collections.abc import Iterator, Mapping, Sequence
 from functools import lru_cache
-from itertools import chain, groupby, islice
+from itertools import chain, groupby, islice, takewhile
 from typing import Any, Final
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from ropewalk.core import Batch, Event, Outcome, Saved, checksum, encode_message, encode_value
+from ropewalk.core import (
+    Batch,
+    Event,
+    Finding,
+    Outcome,
+    ReportingMachine,
+    Saved,
+    checksum,
+    encode_message,
+    encode_value,
+)
 from ropewalk.errors import NotAccepted, Rejected, invariant
 from ropewalk.storage import Entries, SegmentStore
 from ropewalk.systems.logistics.tracks import messages
@@ -36,6 +46,7 @@ from ropewalk.systems.logistics.tracks.limits import (
     PIECE_FIXES,
     SET_ASIDE_KEPT,
     TIME_BITS,
+    UNREADABLE_LISTED_MS,
 )
 from ropewalk.systems.logistics.tracks.plausibility import THRESHOLDS, Screen, Thresholds
 from ropewalk.systems.logistics.tracks.store import FIRST_MS, LAST_MS, Store, key_of, times_in
@@ -63,7 +74,7 @@ class _Settings(Thresholds, frozen=True):
     keep_ms: int = 0
 
 
-class TracksMachine:
+class TracksMachine(ReportingMachine):
     """The state machine of one partition of tracks."""
 
     name = "tracks"
@@ -144,6 +155,14 @@ class TracksMachine:
         if self._sweeper.is_erasing:
             raise NotAccepted("The fixes of deleted devices are still being erased. Purge again in a few minutes.")
         return iter(())
+
+    def findings(self, now_ns: int) -> Iterator[Finding]:
+        """Yield a finding after unreadable MQTT messages, whose senders get no response."""
+        since_ms = now_ns // 10**6 - UNREADABLE_LISTED_MS
+        recent = takewhile(lambda each: each.received_ms > since_ms, reversed(self._aside.values()))
+        if any(each.message for each in recent):
+            problem, reason = "MQTT messages can't be read.", "Their positions are in no track."
+            yield Finding("mqtt", self.name, problem, reason, "GET /set-aside has their devices and reasons.")
 
     def read(self, query: bytes) -> bytes:
         """Run a query. Raises Rejected if it can't be read, or is about a device that has sent no GPS fix."""

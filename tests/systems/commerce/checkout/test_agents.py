@@ -6,10 +6,12 @@ import pytest
 
 from ropewalk.systems.commerce.checkout.profile import introduce, profile_of, shop_profile
 from ropewalk.systems.commerce.service import commerce
+from tests.attention import findings
 from tests.cli.answering import BEHIND_A_PROXY
 from tests.runtime.served import client_of
 from tests.systems.commerce.checkout.listening import listening_agent
-from tests.systems.commerce.checkout.shops import open_shop
+from tests.systems.commerce.checkout.shops import SHOP, lines, open_shop, paying, shipping
+from tests.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -61,3 +63,16 @@ def test_the_profile_of_an_agent_on_this_machine_is_read_without_a_proxy(monkeyp
             assert (await profile_of(agent.split('"')[1])).signing_keys == [{"kid": "k1"}]
 
     asyncio.run(main())
+
+
+@pytest.mark.anyio
+async def test_an_agent_whose_profile_cannot_be_fetched_needs_attention(monkeypatch):
+    monkeypatch.setenv("SIMULATION_SECRET", "s3cret")
+    agent = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
+    async with agent, client_of(commerce) as (client, node):
+        await client.put("/shop", json={**SHOP, "agents": ["127.0.0.1"]})
+        await client.post("/catalogue", content="Handle,Title,SKU,Price,Inventory quantity\ntea,Tea,tea,1,9\n")
+        client.headers["UCP-Agent"] = f'profile="http://127.0.0.1:{agent.sockets[0].getsockname()[1]}/p"'
+        cart = await client.post("/checkout-sessions", json={"line_items": lines(tea=1), "fulfillment": shipping()})
+        (await client.post(f"/checkout-sessions/{cart.json()['id']}/complete", json=paying())).raise_for_status()
+        assert "no order events: 1" in str(await until(lambda: findings(node, "agents")))

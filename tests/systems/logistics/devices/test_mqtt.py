@@ -11,8 +11,10 @@ from benchmarks.mosquitto import mosquitto
 from ropewalk.net.mqtt.packets import Publish
 from ropewalk.systems.logistics.devices import mqtt
 from ropewalk.systems.logistics.service import logistics_with
+from tests.attention import findings
 from tests.net.mqtt.mqtt_server import Device
 from tests.runtime.served import client_of
+from tests.waiting import until
 
 MESSAGE = b'{"_type": "location", "tid": "JJ", "lat": 52.5, "lon": 13.4, "tst": %d}'
 
@@ -30,6 +32,7 @@ def test_messages_are_fixes_and_what_cannot_be_read_holds_up_nothing(tmp_path: P
             assert (await client.get("/position?device=owntracks/ada/car")).json()["time"] == "2023-11-14T22:13:21Z"
             assert len((await client.get("/track?device=owntracks/ada/phone")).json()["items"]) == 1
             assert [each["message"] for each in (await client.get("/set-aside")).json()["items"]] == ["nonsense"]
+            assert "can't be read" in str(findings(node, "mqtt"))
 
     with mosquitto(tmp_path) as server:
         device = Device(server.port)
@@ -55,3 +58,12 @@ def test_a_message_without_a_time_keeps_the_one_of_its_arrival(monkeypatch: pyte
 
     asyncio.run(main())
     assert times == [0, 0, 1]
+
+
+@pytest.mark.anyio
+async def test_a_broker_that_hangs_up_needs_attention():
+    async with await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0) as broker:
+        url = f"mqtt://ada:secret@127.0.0.1:{broker.sockets[0].getsockname()[1]}"
+        async with client_of(logistics_with(mqtt=url)) as (_, node):
+            [text] = await until(lambda: findings(node, "mqtt"))
+            assert ("No positions arrive" in text, "secret" in text) == (True, False)
