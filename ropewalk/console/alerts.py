@@ -25,6 +25,9 @@ SHOWN: Final = 5
 
 _OUTBOX_SHARE: Final = 2
 
+_NOT_URGENT: Final = ("paused", "failed_jobs", "conflicts", "ach_rejected", "ach_held", "recalls", "agents")
+"""The kinds of entries that wait for a person while the service works."""
+
 
 class Facts(msgspec.Struct, frozen=True, dict=True):
     """The input to alert rules: cluster state, the first stuck sagas and workflows, and long-held locks."""
@@ -185,7 +188,7 @@ def _warnings(facts: Facts) -> Iterator[Need]:
             continue
         means = f"{advice} Reported by {listed(reporting)}{age}.".lstrip()
         where = link("jobs" if kind in ("jobs", "failed_jobs", "declined_jobs", "paused", "workflow") else "nodes")
-        yield Need(problem.rstrip("."), means, where, is_urgent=kind not in ("paused", "failed_jobs"))
+        yield Need(problem.rstrip("."), means, where, is_urgent=kind not in _NOT_URGENT)
 
 
 def _unsaved(facts: Facts) -> Iterator[Need]:

@@ -112,8 +112,13 @@ survivor. A candidate shares an identifier, or two of these: the birth date, a n
 An identifier has 4 points, the birth date 3, the postal code 1, and first name, family name, street and contact 2
 each. A name, date or street with one typing error has 1. Case, accents and punctuation are ignored.
 
-A match is never certain with another gender or birth order, another identifier of the same system, or a name such as
-"Baby Girl". With `multipleBirth`, it needs an equal identifier.
+Streets are also compared in the standard form of USPS Publication 28, so "12 North Mill Street, Apt 4" equals
+"12 N Mill St #4". A ZIP+4 code counts as its ZIP code. A patient with conflicting versions gets the best one's grade,
+but at most `probable`.
+
+A match is never certain with another gender or birth order, another identifier of the same system, or a placeholder
+name such as "Baby Girl", "John Doe" or "Trauma". For your own aliases, set the name's `use` to `temp` or `anonymous`.
+With `multipleBirth`, it needs an equal identifier.
 
 ## Imported records
 
@@ -128,6 +133,9 @@ source, and its `versionId` and `lastUpdated` there, as far as the input has the
   originals. An edited copy becomes a separate record.
 - `--from` asks for `$everything`, or else searches each type that has the parameter `patient`. It then reads the
   files, practitioners, medications and the like that the records refer to. It follows no redirect.
+- If a search by patient alone is refused or empty, it uses the searches that US Core requires:
+  by `category`, `intent` or `status`. A warning names the codes that were copied, since records with others are
+  missed. After a 400, it tries again with all statuses.
 - If a page fails, nothing is imported. A refused type or file is listed, with exit code 1.
 - A copy is deleted if its original answers 410. If it is missing otherwise, you get a warning.
 - Without `--source`, the name is derived from the base URL.
