@@ -133,3 +133,8 @@ def test_whatever_is_repeated_or_overtaken_each_event_takes_effect_once_where_it
         effects[owner] += taken(receivers[owner], sent)
     assert effects == [[n for n, each in enumerate(owners, start=1) if each == owner] for owner in range(3)]
     assert [receiver.taken_in(SENDER) for receiver in receivers] == [last] * 3
+
+
+def test_a_delivery_is_cut_only_at_the_end_of_its_own_sender() -> None:
+    delivery = Delivery("a/0", "b/0", 5, [Envelope(b"5"), Envelope(b"6"), Envelope(b"7")])
+    assert [delivery.before(ends).last for ends in ({"a/0": 7}, {"a/0": 2}, {"a/1": 6})] == [6, 4, 7]

@@ -201,3 +201,12 @@ def test_holdings_list_only_the_claims_under_their_prefix() -> None:
     room = Room()
     room.do(wants("orders/1", "ada"), wants("stock/1", "ben"), Add("orders/count"))
     assert [each.name for each in room.ask(ListHoldings("orders/"), list[Holdings])] == ["orders/1"]
+
+
+def test_holdings_since_a_time_list_only_older_claims_that_others_wait_for() -> None:
+    room = Room()
+    room.later(10)
+    room.do(wants("old", "ada"), wants("old", "ben"), wants("uncontended", "ada"))
+    room.later(10)
+    room.do(wants("new", "cy"), wants("new", "di"))
+    assert [each.name for each in room.ask(ListHoldings(since_ns=15_000_000), list[Holdings])] == ["old"]
