@@ -630,7 +630,7 @@ CONTRADICTIONS: Final = (
     Rule(
         "X10",
         lambda case: case.is_stretched and 0 < case.workload.write_pause_s < HOME_FAILOVER_S,
-        "Allow that pause, or set no home region: failover is then usually faster, and writes up to 3 times slower.",
+        "Allow that pause, or set no home region: failover is then usually faster, and writes about 3 times slower.",
         "Writes may stop for {pause}, but the loss of the home region stops them for up to {limit} s.",
         _FAULT_TESTS,
         lambda case: case.workload.write_pause_s,
