@@ -114,4 +114,4 @@ def _described(status: "LinkStatus", name: str, *, lists_parts: bool) -> str:
         )
     if status.is_resuming:
         lines.append("The app will copy the followed tables again. After a restore, calls may be lost or repeated.")
-    return "\n".join(lines + status.problems)
+    return "\n".join(lines + status.warnings + status.problems)

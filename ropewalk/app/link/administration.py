@@ -16,6 +16,7 @@ from ropewalk.app.following.messages import FollowedTable, LinkState, followed_t
 from ropewalk.app.link.database import LinkedDatabase, TableBusy, open_database
 from ropewalk.app.link.ddl import capture_function, installation_sql, removal_sql
 from ropewalk.app.link.freeze import freeze_sql, writable_tables
+from ropewalk.app.link.installation_checks import check_installation
 from ropewalk.app.link.left_behind import left_behind
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
 from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
@@ -24,7 +25,7 @@ from ropewalk.app.registry import Registry
 from ropewalk.core.attention import STALLED_S
 from ropewalk.errors import Rejected
 
-_DDL_TRIES: Final = 30
+_DDL_PATIENCE_S: Final = 30
 _DDL_PAUSE_S: Final = 0.8
 
 
@@ -43,6 +44,8 @@ class LinkStatus(msgspec.Struct, frozen=True):
     """The tables that have the link's triggers, although the code doesn't follow them."""
     left_behind: dict[str, list[str]] = {}
     """The parts of each followed table that a move would not take to the app."""
+    warnings: list[str] = []
+    """Advice about a link that works."""
 
 
 async def install(url: str, app: str, code: Registry, *, force: bool = False) -> None:
@@ -70,6 +73,11 @@ async def resume(url: str, app: str, code: Registry, *, force: bool = False) -> 
     await install(url, app, code, force=force)
     schema = link_schema(app)
     async with open_database(url) as database:
+        # Logical replication copies no sequence.
+        await database.run(
+            f"SELECT setval('{schema}.outbox_id_seq', max(id)) FROM {schema}.outbox "
+            f"HAVING max(id) > (SELECT last_value - (NOT is_called)::integer FROM {schema}.outbox_id_seq)"
+        )
         await database.run(f"UPDATE {schema}.state SET resumes = true, outbox = '{schema}.outbox'::regclass")
 
 
@@ -97,7 +105,8 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
             f"(SELECT to_json(delivered_at) FROM {schema}.state), (SELECT unfit_rows FROM {schema}.state) "
             f"FROM {schema}.outbox"
         )
-        problems = await _unfollowed_problems(outbox, code, with_changes=False)
+        problems, warnings = await check_installation(database, schema)
+        problems += await _unfollowed_problems(outbox, code, with_changes=False)
         stop_report = await outbox.stop_report()
         parts = await _left_behind(database, sources, code)
         [[others]] = await database.run(
@@ -119,7 +128,17 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
         problems += [unfit_problem(*each) for each in unfit.items()]
     tables, delivered_at = [source.table.source for source in sources], msgspec.convert(delivered, datetime | None)
     return LinkStatus(
-        f"{schema}.outbox", tables, calls, changes, age_s, delivered_at, head.resumes, problems, others, parts
+        f"{schema}.outbox",
+        tables,
+        calls,
+        changes,
+        age_s,
+        delivered_at,
+        head.resumes,
+        problems,
+        others,
+        parts,
+        warnings,
     )
 
 
@@ -245,9 +264,14 @@ async def _sources(database: LinkedDatabase, schema: str, code: Registry) -> lis
 
 
 async def _run_ddl(database: LinkedDatabase, script: str) -> None:
-    for _ in range(_DDL_TRIES):
+    now_s = asyncio.get_running_loop().time
+    ends_s = now_s() + _DDL_PATIENCE_S
+    while now_s() < ends_s:
         with suppress(TableBusy):
             await database.run(script)
             return
         await asyncio.sleep(_DDL_PAUSE_S)
-    raise TableBusy("A long transaction is using a followed table or the outbox. Nothing was changed. Retry later.")
+    raise TableBusy(
+        "A long transaction, VACUUM or index build is using a followed table or the outbox. Nothing was changed. "
+        "Retry later."
+    )

@@ -3,7 +3,7 @@
 No object depends on a column, so migrations can rename, retype and drop any. Triggers send no NOTIFY, which would
 serialize the team's commits, and fail PREPARE TRANSACTION.
 
-Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py
+Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py, tests/app/link/test_operations.py
 """
 
 import json
@@ -13,6 +13,7 @@ from typing import Final
 from ropewalk.app.commits.table import TABLE_SQL
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.following.messages import FollowedTable
+from ropewalk.app.link.scripts import ONE_OWNER_SQL, OWN_TRIGGERS, REPLICA_RULES_SQL, STRICT_FREEZES, one_statement
 from ropewalk.core.codec import checksum
 
 OUTPUT_SETTINGS: Final = {
@@ -27,12 +28,6 @@ OUTPUT_SETTINGS: Final = {
 
 _ARGUMENTS_MAX: Final = 100
 """PostgreSQL's limit for a function call."""
-
-LOCK: Final = """\
--- Writers queue behind DDL that waits for a lock, so give up soon.
-SET LOCAL lock_timeout = '200ms';
-SELECT pg_advisory_xact_lock(hashtext('{schema}'));
-"""
 
 _TABLES: Final = """
 DO $ropewalk$ BEGIN
@@ -76,11 +71,17 @@ END $ropewalk$;
 -- A test suite may truncate all tables of a database to which no app has ever connected.
 CREATE OR REPLACE FUNCTION {schema}.keep_calls() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $ropewalk$ BEGIN
-    IF EXISTS (SELECT FROM {schema}.state WHERE token <> '')
+    IF current_setting('session_replication_role') = 'replica' AND {schema}.is_replica() THEN
+        RETURN NULL;
+    ELSIF EXISTS (SELECT FROM {schema}.state WHERE token <> '')
         AND EXISTS (SELECT FROM {schema}.outbox WHERE kind = 'call') THEN
         RAISE 'The outbox has calls that the Ropewalk app has not received.' USING HINT =
             'Run the app with --link, or discard them with: DELETE FROM {schema}.outbox WHERE kind = ''call''';
     END IF;
+    -- Changes may be lost, so all tables need a copy.
+    UPDATE {schema}.state SET fingerprints = (
+        SELECT coalesce(jsonb_object_agg(source, gen_random_uuid()), '{{}}')
+        FROM jsonb_object_keys(fingerprints) AS source);
     RETURN NULL;
 END $ropewalk$;
 REVOKE ALL ON FUNCTION {schema}.keep_calls FROM PUBLIC;
@@ -120,25 +121,49 @@ BEGIN
 END $ropewalk$;
 """
 
+_RELATION: Final = "coalesce(to_regclass(quote_ident({source})), {source}::text::regclass)"
+
+_HAS_TRIGGERS: Final = """(SELECT count(*) FILTER (WHERE tgrelid = relation) = 2 AND bool_and(tgenabled = 'A')
+        FROM pg_trigger JOIN pg_proc ON pg_proc.oid = tgfoid
+        WHERE tgfoid = to_regproc('{function}') AND pg_has_role(proowner, 'USAGE'))"""
+
 _TRIGGERS: Final = """
+-- The schema's owner can't replace another login's function, but can drop it.
+IF (SELECT NOT pg_has_role(proowner, 'USAGE') FROM pg_proc WHERE oid = to_regproc('{function}')) THEN
+    DROP FUNCTION {function} CASCADE;
+END IF;
 CREATE OR REPLACE FUNCTION {function}() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 {settings}
 AS $ropewalk$
 DECLARE
-    -- A nested trigger may have changed this row again, and sent that first.
-    rereads boolean := pg_trigger_depth() < nullif(current_setting('{function}', true), '')::integer;
+    rereads boolean := false;
+    call_stack text;
+    last_stack text := coalesce(current_setting('{function}_stack', true), '');
     new_row text;
     old_row text;
     old_key text;
 BEGIN
     IF to_regclass('{schema}.outbox') IS NULL THEN
         RETURN NULL;
+    ELSIF current_setting('session_replication_role') = 'replica' AND {schema}.is_replica() THEN
+        RETURN NULL;
     ELSIF TG_OP = 'TRUNCATE' THEN
         INSERT INTO {schema}.outbox (kind, source) VALUES ('truncate', {source});
         RETURN NULL;
-    ELSIF pg_trigger_depth() > 1 AND rereads IS NOT TRUE THEN
-        PERFORM set_config('{function}', pg_trigger_depth()::text, true);
+    END IF;
+    -- Triggers fire when their statement ends. So one that a function or trigger ran inside this statement may have
+    -- changed the row again, and sent that first. Its call stack then ends with ours, whose first line is this one.
+    GET DIAGNOSTICS call_stack = PG_CONTEXT;
+    IF last_stack <> '' OR strpos(call_stack, chr(10)) > 0 THEN
+        call_stack := concat(call_stack, chr(10), statement_timestamp());
+        call_stack := substr(call_stack, strpos(call_stack, chr(10)));
+        IF call_stack <> last_stack THEN
+            rereads := right(last_stack, length(call_stack)) = call_stack;
+            IF NOT rereads THEN
+                last_stack := set_config('{function}_stack', call_stack, true);
+            END IF;
+        END IF;
     END IF;
     -- This block writes nothing, so it uses no subtransaction id.
     BEGIN
@@ -167,14 +192,13 @@ REVOKE ALL ON FUNCTION {function} FROM PUBLIC;
 
 DO $ropewalk$
 DECLARE
-    relation regclass := coalesce(to_regclass(quote_ident({source})), {source}::text::regclass);
+    relation regclass := {relation};
     outdated record;
 BEGIN
     -- The table's owner needs this to add partitions.
     EXECUTE concat('GRANT EXECUTE ON FUNCTION {function} TO ',
         (SELECT relowner::regrole FROM pg_class WHERE oid = relation));
-    IF (SELECT count(*) FILTER (WHERE tgrelid = relation) = 2 AND bool_and(tgenabled = 'A')
-        FROM pg_trigger WHERE tgfoid = '{function}'::regproc) THEN
+    IF {has_triggers} THEN
         RETURN;
     END IF;
     FOR outdated IN SELECT * FROM pg_trigger WHERE tgfoid = '{function}'::regproc AND tgparentid = 0 LOOP
@@ -184,7 +208,7 @@ BEGIN
         ' FOR EACH ROW EXECUTE FUNCTION {function}()');
     EXECUTE concat('CREATE TRIGGER {trigger}_truncate AFTER TRUNCATE ON ', relation,
         ' EXECUTE FUNCTION {function}()');
-    -- Also for logical replication, and loaders that set session_replication_role.
+    -- Also for a link on a subscriber, and loaders that set session_replication_role.
     EXECUTE concat('ALTER TABLE ', relation,
         ' ENABLE ALWAYS TRIGGER {trigger}_rows, ENABLE ALWAYS TRIGGER {trigger}_truncate');
 END $ropewalk$;
@@ -239,7 +263,7 @@ END $ropewalk$;
 
 _DROP_TABLES: Final = """
 DROP TABLE IF EXISTS {schema}.outbox, {schema}.state, {schema}.commits;
-DROP FUNCTION IF EXISTS {schema}.resend, {schema}.keep_calls;
+DROP FUNCTION IF EXISTS {schema}.resend, {schema}.keep_calls, {schema}.is_replica;
 DROP SCHEMA IF EXISTS {schema};
 """
 
@@ -254,18 +278,32 @@ def installation_sql(
     """
     kept = _array(capture_function(schema, table) for table in tables)
     triggers = "".join(_triggers_sql(schema, table) for table in tables)
-    condition = f"starts_with(proname, 'capture_') AND oid <> ALL ({kept}::regproc[])"
+    condition = f"starts_with(proname, 'capture_') AND concat('{schema}.', proname) <> ALL ({kept}::text[])"
+    altered = [
+        f"SELECT tgrelid FROM {OWN_TRIGGERS.format(schema=schema)}\n        AND {condition}",
+        f"SELECT tgrelid FROM {STRICT_FREEZES.format(schema=schema)}",
+        *(
+            f"SELECT relation FROM {_RELATION.format(source=literal(table.source))} AS relation\n"
+            f"        WHERE NOT {_HAS_TRIGGERS.format(function=capture_function(schema, table))}"
+            for table in tables
+        ),
+    ]
     if not force:
         owned = _array(sorted({*app_tables} - {table.name for table in tables}))
         condition += _IS_UNUSED.format(schema=schema, owned=owned, is_frozen=IS_FROZEN.format(relation="own.tgrelid"))
     removal = _DROP_TRIGGERS.format(schema=schema, condition=condition)
-    return (LOCK + _TABLES + TABLE_SQL).format(schema=schema) + triggers + removal
+    body = (_TABLES + TABLE_SQL + REPLICA_RULES_SQL).format(schema=schema) + triggers + removal
+    body += ONE_OWNER_SQL.format(schema=schema)
+    return one_statement(schema, body, altered_tables="\n    UNION ".join(altered))
 
 
 def removal_sql(schema: str, *, discards_calls: bool) -> str:
     """Return the script that undoes `installation_sql` and any freeze."""
-    script = LOCK + _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
-    return script.format(schema=schema, condition="proname ~ '^(capture|frozen)_'")
+    script = _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
+    body = script.format(schema=schema, condition="proname ~ '^(capture|frozen)_'")
+    altered = f"""SELECT tgrelid FROM {OWN_TRIGGERS.format(schema=schema)}
+    UNION SELECT oid FROM pg_class WHERE relnamespace = to_regnamespace('{schema}') AND relkind = 'r'"""
+    return one_statement(schema, body, altered_tables=altered)
 
 
 def capture_function(schema: str, table: FollowedTable) -> str:
@@ -293,6 +331,8 @@ def _triggers_sql(schema: str, table: FollowedTable) -> str:
         trigger=f"_ropewalk_{digest(function)}",
         settings=" ".join(f"SET {name} = '{value}'" for name, value in OUTPUT_SETTINGS.items()),
         source=literal(table.source),
+        relation=_RELATION.format(source=literal(table.source)),
+        has_triggers=_HAS_TRIGGERS.format(function=function),
         key=_array(table.key),
         columns=_array(table.columns),
         new_row=_json_of("NEW", table.columns),

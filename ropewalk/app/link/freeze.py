@@ -11,7 +11,8 @@ from collections.abc import Collection
 from typing import Final
 
 from ropewalk.app.link.database import LinkedDatabase
-from ropewalk.app.link.ddl import IS_FROZEN, LOCK, digest, literal
+from ropewalk.app.link.ddl import IS_FROZEN, digest, literal
+from ropewalk.app.link.scripts import ONE_OWNER_SQL, REPLICA_RULES_SQL, one_statement
 from ropewalk.app.link.sources import SourceTable
 from ropewalk.app.sql.target import MARK
 
@@ -48,7 +49,7 @@ ORDER BY 1
 
 def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
     """Return the script that freezes these tables."""
-    script = LOCK.format(schema=schema)
+    script = ""
     for source in sources:
         function = _function(schema, name := source.table.source)
         script += _FREEZE.format(
@@ -64,7 +65,9 @@ def freeze_sql(schema: str, app: str, sources: Collection[SourceTable]) -> str:
             ),
         )
     names = ", ".join(literal(source.table.source) for source in sources)
-    return script + _REFUSE_CHANGES.format(schema=schema, sources=names)
+    script += (_REFUSE_CHANGES + REPLICA_RULES_SQL + ONE_OWNER_SQL).format(schema=schema, sources=names)
+    altered = " UNION ".join(f"SELECT {literal(source.relation)}::regclass" for source in sources)
+    return one_statement(schema, script, altered_tables=altered)
 
 
 async def writable_tables(database: LinkedDatabase, sources: Collection[str]) -> list[str]:
