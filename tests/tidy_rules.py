@@ -92,6 +92,7 @@ SUPERVISORS = {
     "ropewalk/testing/checkers/serializability.py::SerialRun._check_invariant",
     "ropewalk/testing/checkers/serializability.py::_reply",
     "ropewalk/testing/simulation/app_recording.py::_RecordingRunner._recorded",
+    "ropewalk/app/execution/link_turns.py::execute_in_turns",
     "ropewalk/app/partitions/locking_runner.py::LockingRunner.run",
     "ropewalk/app/partitions/locking_runner.py::LockingRunner._attempt",
     "ropewalk/app/partitions/participant.py::LockParticipant._migrated",

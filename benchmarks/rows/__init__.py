@@ -48,6 +48,7 @@ ROWS: Final = {
     "mirror-sum": Row("mirrors", 400, function="run_sum"),
     "mirror-memory": Row("mirrors", 1_800, function="run_memory"),
     "link": Row("links", 240),
+    "link-migrations": Row("links", 600, function="run_migrations"),
     "link-memory": Row("links", 600, function="run_memory"),
     "archive-cost": Row("archive", 300, function="run_cost"),
     "archive-lag": Row("archive", 180, function="run_lag"),

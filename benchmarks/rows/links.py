@@ -1,4 +1,4 @@
-"""The link to PostgreSQL: its latency, its rate, the cost of its trigger, and the memory of its first copy."""
+"""The link to PostgreSQL: its latency, its rate, the cost of its trigger, its copies, and migrations."""
 
 import asyncio
 import re
@@ -58,6 +58,38 @@ def run_memory(setting: Setting) -> Result:
     name = f"link: memory of a first copy, {count:,} rows against {count // 2:,}"
     details = {"tenth_mb": tenth_mb, "half_mb": half_mb, "end_mb": end_mb, "rows_per_s": rate}
     return Result([Measure(name, "times", end_mb / half_mb, False, must=1.3, details=details)])
+
+
+def run_migrations(setting: Setting) -> Result:
+    """Compare calls after harmless migrations with others, and a copy that finds no change with the first."""
+    count, random, calls = setting.scale.count(_ROWS), Random(1), 0
+
+    def call_s(pause_s: float) -> float:
+        nonlocal calls
+        began_s, calls = time.perf_counter(), calls + 1
+        rent.enqueue_in(database, 1)
+        _wait_for(node, "rentals", calls, pause_s)
+        return time.perf_counter() - began_s
+
+    with _database(setting, count) as database, _node(setting) as node:
+        first_s, usual_s, migrated_s = call_s(0.2), list[float](), list[float]()
+        for digits in range(13, 53):
+            for column, samples in ("", usual_s), ("balance", migrated_s):
+                time.sleep(0.05 + random.uniform(0, 0.025))
+                if column:
+                    database.execute(f"ALTER TABLE customer ALTER {column} TYPE numeric({digits}, 2)")
+                samples.append(call_s(0.001))
+        database.execute("ALTER TABLE customer ALTER email TYPE text USING email || ''")
+        second_s = call_s(0.2)
+    usual_ms, migrated_ms = median(usual_s) * 1e3, median(migrated_s) * 1e3
+    call = f"link: a call after a harmless migration of {count:,} rows, against another"
+    copy = f"link: a repeated copy of {count:,} unchanged rows, against the first"
+    return Result(
+        [
+            Measure(call, "times", migrated_ms / usual_ms, False, must=2, details={"usual_ms": usual_ms}),
+            Measure(copy, "times", second_s / first_s, False, must=1, details={"first_s": first_s}),
+        ]
+    )
 
 
 def _latency(setting: Setting, database: Connection, node: Served) -> Measure:

@@ -176,6 +176,7 @@ class App:
         on_delete: OnDelete | None = None,
         expires: str | None = None,
         follows: str | None = None,
+        atomic: bool = False,
         accept_stale: bool = False,
     ) -> Table[Row]:
         """Define a table of Pydantic models, dataclasses or msgspec structs, stored under the class's name.
@@ -196,7 +197,8 @@ class App:
 
         `follows` names a table in the linked PostgreSQL database. This one then has a read-only copy of the columns
         that are named like its fields. Without the option again, the app owns the rows. That start is refused if
-        they may differ from PostgreSQL's, unless you pass `accept_stale`.
+        they may differ from PostgreSQL's, unless you pass `accept_stale`. Functions see PostgreSQL's transactions
+        whole. Those of over 20,000 changes arrive in steps, unless the table is `atomic`: its readers then wait.
 
         Stored fields that the class no longer has must be explained: `renamed` maps old names to new ones, and
         `dropped` lists those to delete. `upgrade` converts a stored row, as a dict of JSON values. It runs once for
@@ -241,7 +243,9 @@ class App:
         definition.is_partition_local = self.partitions > 1 and partition_by is not None
         if not isinstance(accept_stale, bool) or (accept_stale and follows is not None):
             raise AppUsageError("Use accept_stale=True in place of `follows`, to move a table as it is.")
-        definition.accepts_stale = accept_stale
+        if not isinstance(atomic, bool):
+            raise AppUsageError("`atomic` is True or False.")
+        definition.accepts_stale, definition.is_atomic = accept_stale, atomic
         if follows is not None:
             follow(definition, follows, self.code.tables.values())
         add_constraints(definition, self.code.tables.values(), references or {}, on_delete or {}, expires)

@@ -80,6 +80,9 @@ LINK_ENTRY_BYTES_MAX: Final = 1_000_000
 LINK_PENDING_COMMANDS: Final = 2_000
 """Commands that a link enqueues before it waits for them to run. The others stay in the outbox."""
 
+LINK_WHOLE_CHANGES: Final = 20_000
+"""Changed rows of a linked transaction that readers wait for. A larger one is whole only in `atomic` tables."""
+
 LINK_KEY_KEPT_S: Final = 86_400
 """How long the key of a linked command without a delay deduplicates its retries."""
 

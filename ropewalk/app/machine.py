@@ -25,6 +25,7 @@ from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import line_of
 from ropewalk.app.execution.evaluation import AppEvaluation, Execute, LeaderState, Tables
 from ropewalk.app.execution.imports import IMPORT
+from ropewalk.app.execution.link_turns import execute_in_turns
 from ropewalk.app.execution.local_runner import LocalRunner
 from ropewalk.app.execution.mirror_reports import mirror_findings
 from ropewalk.app.execution.repairs import REPAIR, built_in
@@ -196,7 +197,7 @@ class AppMachine(AppState, ReportingMachine):
         scheduler = QueueScheduler(self.store, self._queue_start, is_new_term=is_new_term, time_ns=time_ns)
         locking = None
         if self.link_lease:
-            execute = partial(_execute_if_current, execute, self.link_lease)
+            execute = partial(execute_in_turns, partial(_execute_if_current, execute, self.link_lease))
         if self.place.partitions > 1:
             coordinator = LockCoordinator(self.store, self.placement, self._replica, self.contention)
             coordinator.participant.rules = RuleHistory(self.store, self.code.commands, self.place)

@@ -25,6 +25,11 @@ _LATER_S: Final = 0.1
 REROUTE: Final = _LATER + b'"The app is being split into more partitions. Nothing was changed."'
 """The reply of a partition that has paused for a split, or has lost the call's key in one."""
 
+MID_TRANSACTION: Final = "The link is applying a transaction to a table that it reads."
+"""The reason of a call that waits for `store.open_transaction`. It gets `REROUTE` too, so its node sends it again."""
+
+LINK_STEP: Final = "ropewalk.link"
+
 
 class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A command or query by name, with its arguments as a JSON object. `partition_key` selects its partition."""
@@ -125,7 +130,7 @@ def refusal(refuse: Refuse) -> bytes:
 
 def later(reason: str) -> bytes:
     """Encode the reply to a call that did nothing, and may be sent again."""
-    return _LATER + msgspec.json.encode(reason)
+    return REROUTE if reason == MID_TRANSACTION else _LATER + msgspec.json.encode(reason)
 
 
 def is_reroute(reply: bytes | None) -> bool:
@@ -136,6 +141,9 @@ def is_reroute(reply: bytes | None) -> bool:
 def check_accepted(reply: bytes) -> None:
     """Raise NotAccepted if a reply says that the call may be sent again."""
     if reply.startswith(_LATER):
+        if reply == REROUTE:
+            reason = "The app is being split into more partitions, or its link is applying a large transaction."
+            raise NotAccepted(f"{reason} Nothing was changed.", retry_after_s=_LATER_S)
         raise NotAccepted(msgspec.json.decode(reply[1:], type=str), retry_after_s=_LATER_S)
 
 

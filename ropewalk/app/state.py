@@ -71,6 +71,7 @@ class AppState(StoreMachine):
     Version 5 marks data that comes straight from release 0.4.0.
     It keeps unknown fields and parked commands after a rollback. An older leader would lose them.
     It also writes stamps, without which a value would count as older than all migrations.
+    Its link delivers whole transactions. An older leader would continue a batch in another order.
     """
 
     expires_versions = True

@@ -14,6 +14,7 @@ from typing import Final, cast
 
 from ropewalk.app.calls.event_handlers import message_for
 from ropewalk.app.calls.rerouting import active_partitions
+from ropewalk.app.following.messages import LINK_STEP, is_linked_command
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.registry import Registry
 from ropewalk.app.store.schema import QUEUE, QUEUE_END
@@ -86,9 +87,11 @@ async def wait_for_inbox(
     *,
     poll_s: float = _POLL_S,
     until_ns: int = 0,
+    first_linked: bytes = b"",
 ) -> int:
     """Wait until the commands that are due have run, or only the events for `handlers` from a time on.
 
+    With the key `first_linked`, wait only for the linked commands from that on: others may wait for the link.
     Return the time up to which that is so: `until_ns`, or else the present. Raises NotAccepted.
     """
 
@@ -103,6 +106,9 @@ async def wait_for_inbox(
         async with asyncio.timeout(PATIENCE_S) as patience:
             until_ns = until_ns or (await _QUEUE_HEAD.of(first, None, on_leader=True))[0]
             start = QUEUE + (since_ns if since_ns <= until_ns else 0).to_bytes(8)
+            if first_linked:
+                handlers = [*handlers, LINK_STEP]
+                start = first_linked if queue.due_ns_of(first_linked) <= until_ns else start
             await _wait_until_run(first, handlers, start, until_ns, note_progress, poll_s)
             for other in (await active_partitions(node))[1:]:
                 awaited = f"the messages of {first.log_name} to {other.log_name}"
@@ -149,7 +155,7 @@ async def _next_event(replica: LocalPartition, question: tuple[Sequence[str], by
     for limit in _SCAN_PAGES:
         rows = store.page(start, stop, limit=limit)
         for key, value in rows:
-            if key.endswith(ORDERED):
+            if is_linked_command(key) if handlers[-1] == LINK_STEP else key.endswith(ORDERED):
                 call = queue.ENQUEUED.decode(value).call
                 if (ENTRIES.decode(call.arguments).command if call.name == INBOX else call.name) in handlers:
                     return key, True

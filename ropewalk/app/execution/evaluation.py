@@ -40,6 +40,7 @@ from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
 from ropewalk.app.rows.unknown_fields import UnknownMember
+from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.app.state import AppState, OwnResults
 from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import ORIGIN, QUEUE, SCHEMA, SPLIT_PLAN, Schema, prefix_of
@@ -192,7 +193,7 @@ class AppEvaluation:
     `errors` has the failures' exceptions. Only a record that `is_routine` has a `successor`.
     """
 
-    is_exclusive = owes_record = is_full = is_routine = has_messages = False
+    is_exclusive = owes_record = is_full = is_routine = has_messages = _holds_batches = False
     pause_ns = 0
     _arrived_ns = 0
     """When the running enqueued command entered the inbox, if it may be an event."""
@@ -339,7 +340,7 @@ class AppEvaluation:
         if call.name in commands and commands[call.name].is_internal and request_id != NO_ID:
             # Only a schedule or a step sends it, under an id that no other has.
             call = msgspec.structs.replace(call, seed=request_id)
-        if self._may_reroute and not _has_begun(waiter) and self._leader.reroutes(call, self.time_ns):
+        if self._may_reroute and not _has_begun(waiter) and self._reroutes(call):
             replies.append(messages.REROUTE)
             return None
         if self.size >= 4 * RECORD_RESULT_BYTES or (self._ran_s >= self.timeout_s and replies):
@@ -362,6 +363,8 @@ class AppEvaluation:
             reply = messages.refusal(refusal)
         except Deferred as error:
             replies.append(messages.later(str(error)))
+            if replies[-1] == messages.REROUTE and call.partition_key == BATCH_KEY:
+                self._hold_batches(waiter)
             return None
         except STOPPING:
             raise
@@ -371,6 +374,15 @@ class AppEvaluation:
             return None
         self.reply(reply)
         return reply
+
+    def _reroutes(self, call: Call) -> bool:
+        return (self._holds_batches and call.partition_key == BATCH_KEY) or self._leader.reroutes(call, self.time_ns)
+
+    def _hold_batches(self, waiter: Waiter | None) -> None:
+        """Keep the later commands of an ordered batch from overtaking one that waits for the link."""
+        self._may_reroute = self._holds_batches = True
+        for follower in waiter.lane if isinstance(waiter, WaitingCommand) else ():
+            follower.denial = messages.MID_TRANSACTION
 
     def canonical(self, command: bytes) -> bytes:
         """Return the form of a command that all equal commands have."""

@@ -5,7 +5,7 @@ Promise:    an entry's rows, its enqueued call or its dead letter commit togethe
 Checked by: tests/app/following/
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -37,13 +37,15 @@ from ropewalk.app.following.messages import (
     StoredLink,
     SweepRows,
     TakeEntries,
+    TransactionSize,
     Truncation,
     is_restored,
+    linked_command_prefix,
     stored_link,
 )
 from ropewalk.app.following.rows import FollowedRows, is_incomplete, layout_of, marks_of, needs_copy, unfit_count
 from ropewalk.app.following.values import decoder_of
-from ropewalk.app.limits import BACKFILL_ROWS, LINK_LATE_CHANGES
+from ropewalk.app.limits import BACKFILL_ROWS, LINK_LATE_CHANGES, LINK_WHOLE_CHANGES
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
 from ropewalk.app.repairs.savepoints import refusal_for, write_each
@@ -51,7 +53,8 @@ from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.origins import remember
 from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.app.store.keys import END
-from ropewalk.app.store.schema import QUEUE, RESTORE_ID, TIMER_HOLD
+from ropewalk.app.store.open_transaction import OpenTransaction, open_transaction
+from ropewalk.app.store.schema import OPEN_TRANSACTION, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ORDERED, claim_linked_key
 from ropewalk.app.transactions.link_gate import queue_time_ns
@@ -64,6 +67,9 @@ UNKNOWN_VERSION: Final = "unknown_row_version"
 
 _GARBAGE_BYTES: Final = 65_536
 """Size of the keys of obsolete notes that one step deletes."""
+
+_UNORDERED: Final = b"\0\0\0\2\xff\xff"
+"""In place of `ORDERED`: the end of a key that no deferred entry of the inbox holds up."""
 
 
 class _Letter(msgspec.Struct, frozen=True):
@@ -99,17 +105,21 @@ class _StepRun:
     def __init__(self, code: Registry, transaction: Transaction, link: StoredLink) -> None:
         self._code, self._transaction, self._store, self._link = code, transaction, transaction.store, link
         self._followed = {each.follows: each for each in transaction.tables if each.follows}
+        self._open = open_transaction(self._store)
 
     def state(self) -> LinkState:
         link, tables = self._link, self._transaction.tables
         states = {source: link.tables.get(each.name) for source, each in self._followed.items()}
         local = self._store if (view := self._transaction.view) is None else view.local
+        uncopied = [name for name, each in self._followed.items() if needs_copy(tables[each].schema, states[name])]
         return LinkState(
             link,
             is_restored(self._store, link),
-            [source for source, each in self._followed.items() if needs_copy(tables[each].schema, states[source])],
+            # An interrupted truncation is repeated.
+            [source for source in uncopied if self._open is None or source != self._open.truncates],
             {source: count for source, each in states.items() if each and (count := unfit_count(self._store, each))},
             local.get(TIMER_HOLD) is not None,
+            self._open,
         )
 
     def apply(self, action: LinkAction | None) -> None:
@@ -121,6 +131,7 @@ class _StepRun:
                 self._remove_garbage()
             case ResetLink():
                 link.cursor, link.restore_id = action.cursor, self._store.get(RESTORE_ID) or b""
+                self._open = None
                 for state in link.tables.values():
                     state.layout = b""
             case TakeEntries():
@@ -129,7 +140,9 @@ class _StepRun:
                 table = transaction.table(definition := self._definition(action.source))
                 state = self._new_state(definition)
                 state.layout, state.sweep_start = layout_of(table.schema), b""
-                state.marks_rows = transaction.count(table) > 0
+                state.marks_rows = (count := transaction.count(table)) > 0
+                size = TransactionSize.BULK if count > LINK_WHOLE_CHANGES else action.leaves_open
+                self._leave_open(action.leaves_open and size, [action.source], truncates=action.source)
                 if action.column_types is not None:
                     labels = {name: Raw(msgspec.json.encode(each)) for name, each in action.enum_labels.items()}
                     state.columns = SourceColumns(action.column_types, decoder_of(definition).has_names(labels))
@@ -146,11 +159,26 @@ class _StepRun:
                 for row in map(table.codec.load, action.rows):
                     remember(row, transaction.origins, is_valid=True)
                     transaction.add(definition, row, True)
+        encoded = b"" if self._open is None else msgspec.msgpack.encode(self._open)
+        if encoded != (self._store.get(OPEN_TRANSACTION) or b""):
+            self._store.update({OPEN_TRANSACTION: encoded})
+
+    def _leave_open(self, size: TransactionSize | None, sources: Iterable[str], *, truncates: str = "") -> None:
+        """Add changed tables to the open transaction, or without a `size` end it."""
+        before, self._open = self._open or OpenTransaction(), None
+        if size is not None:
+            is_bulk, changed = before.is_bulk or size is TransactionSize.BULK, {*sources}
+            after = self._open = OpenTransaction(is_bulk=is_bulk, truncates=truncates)
+            for source, table in self._followed.items():
+                if source in changed or table.name in before.closed or table.name in before.exposed:
+                    (after.exposed if is_bulk and not table.is_atomic else after.closed).append(table.name)
 
     def _take(self, action: TakeEntries) -> None:
         link, changes = self._link, dict[str, list[RowUpsert | RowDeletion]]()
         moved = {each.source: name for name, each in link.tables.items() if each.has_moved}
         link.pending *= not action.has_waited
+        sources = (each.source for each in action.entries if not isinstance(each, LinkedCall | InvalidEntry))
+        self._leave_open(action.leaves_open, sources)
         for number, entry in enumerate(action.entries):
             if isinstance(entry, LinkedCall):
                 # After a restore, a repeated call gives its jobs the same ids.
@@ -174,14 +202,19 @@ class _StepRun:
 
     def _take_call(self, entry: LinkedCall) -> None:
         link, time_ns = self._link, queue_time_ns(self._transaction)
-        # No log position is so high: see `inbox.inbox_row`.
-        row_key = QUEUE + time_ns.to_bytes(8) + b"\xff\xfd" + link.commands.to_bytes(10) + ORDERED[-1]
+        home, suffix = BATCH_KEY, ORDERED[-1]
+        command = self._code.commands.get(entry.name)
+        if self._open is not None and self._open.closed and command is not None and entry.at is None:
+            # The transaction waits for this command, so it must not queue behind one that waits in turn.
+            self._open.seeds += self._transaction.seed
+            home, suffix = self._open.seeds[:8].hex(), _UNORDERED if command.is_partition_local else suffix
+        row_key = linked_command_prefix(time_ns, link.commands) + suffix
         try:
-            _enqueue(self._code, self._transaction, entry, row_key)
+            _enqueue(self._code, self._transaction, entry, row_key, ordered_home=home)
         except Exception as error:  # noqa: BLE001 - whatever the app's validators raise
             self._add_letter(entry, refusal_for(error).code)
         else:
-            if entry.name in self._code.commands:
+            if command is not None:
                 link.pending_ns = min(link.pending_ns, time_ns) if link.pending else time_ns
                 link.commands, link.pending = link.commands + 1, link.pending + 1
 
@@ -199,9 +232,8 @@ class _StepRun:
         state = self._state(definition)
 
         def write(inner: Transaction, group: Sequence[RowUpsert | RowDeletion]) -> None:
-            inner.call, rows = self._transaction.call, FollowedRows(inner, definition, state)
-            for change in group:
-                rows.apply(change)
+            inner.call = self._transaction.call
+            FollowedRows(inner, definition, state).apply(group)
 
         def problem_of(*group: RowUpsert | RowDeletion) -> str:
             [refusal] = write_each(self._transaction, [group], write)
@@ -264,7 +296,13 @@ class _StepRun:
 
 
 def _enqueue(
-    code: Registry, transaction: Transaction, entry: LinkedCall, row_key: bytes, *, was_unknown: bool = False
+    code: Registry,
+    transaction: Transaction,
+    entry: LinkedCall,
+    row_key: bytes,
+    *,
+    was_unknown: bool = False,
+    ordered_home: str = BATCH_KEY,
 ) -> None:
     """Validate a call as that of a remote caller, and enqueue it. It writes nothing if it raises."""
     function = code.commands.get(entry.name) or code.jobs.get(entry.name) or code.workflows.get(entry.name)
@@ -294,7 +332,7 @@ def _enqueue(
         raise Refuse("invalid_argument", f"{entry.name} is a command, which is enqueued without a priority.", 422)
     # Only the commands of one home keep their order, and any two may turn out to use the same row.
     is_ordered = entry.at is None and not function.is_partition_local
-    home = BATCH_KEY if is_ordered else function.partition_key(values) or function.routing_rule.key_of(json)
+    home = ordered_home if is_ordered else function.partition_key(values) or function.routing_rule.key_of(json)
     seed = transaction.seed
     if created := entry.created_at:
         seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))

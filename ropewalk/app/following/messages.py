@@ -8,22 +8,27 @@ Checked by: tests/app/following/
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
+from enum import StrEnum
 from typing import Final
 
 import msgspec
 from msgspec import Raw
 
+from ropewalk.app.messages import LINK_STEP as LINK_STEP
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.store.keys import field_names
+from ropewalk.app.store.open_transaction import OpenTransaction
 from ropewalk.app.store.overlay import Readable
-from ropewalk.app.store.schema import JOURNAL, RESTORE_ID
+from ropewalk.app.store.schema import JOURNAL, QUEUE, RESTORE_ID
 
-LINK_STEP: Final = "ropewalk.link"
 LINK_LETTER: Final = "ropewalk.link_entry"
 """The command that fails with an entry, which so becomes a dead letter."""
 
 LINK_STATE: Final = JOURNAL + b"l"
 _NULL: Final = Raw(b"null")
+
+_LINKED: Final = b"\xff\xfd"
+"""The mark of a linked command's key in the queue. No log position is so high: see `inbox.inbox_row`."""
 
 
 class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
@@ -82,6 +87,20 @@ class InvalidEntry(msgspec.Struct, frozen=True, tag="invalid"):
 LinkEntry = LinkedCall | RowUpsert | RowDeletion | Truncation | InvalidEntry
 
 
+class TransactionBounds(msgspec.Struct, frozen=True):
+    """The positions in a batch at which a transaction begins or ends. One that `is_bulk` has batches of its own."""
+
+    edges: Sequence[int]
+    is_bulk: bool = False
+
+
+class TransactionSize(StrEnum):
+    """A bulk transaction has over `LINK_WHOLE_CHANGES` changes."""
+
+    ORDINARY = "ordinary"
+    BULK = "bulk"
+
+
 class LinkCursor(msgspec.Struct, frozen=True):
     """The last batch that has begun. If it is unfinished, `taken` of its entries have had their effect."""
 
@@ -106,6 +125,8 @@ class TakeEntries(msgspec.Struct, frozen=True, tag="take"):
     entries: Sequence[LinkEntry]
     cursor: LinkCursor | None = None
     has_waited: bool = False
+    leaves_open: TransactionSize | None = None
+    """Set if the entries are of one transaction, which goes on in the next step."""
 
 
 class BeginCopy(msgspec.Struct, frozen=True, tag="begin"):
@@ -114,6 +135,7 @@ class BeginCopy(msgspec.Struct, frozen=True, tag="begin"):
     source: str
     column_types: dict[str, str] | None = None
     enum_labels: dict[str, list[str]] = {}
+    leaves_open: TransactionSize | None = None
 
 
 class SweepRows(msgspec.Struct, frozen=True, tag="sweep"):
@@ -140,6 +162,8 @@ class LinkStep(msgspec.Struct, frozen=True):
     action: LinkAction | None = None
     id: bytes = b""
     after: bytes = b""
+    then: "Sequence[LinkStep]" = ()
+    """Further steps, of which the leader may take some: see `execution.link_turns`."""
 
 
 class SourceColumns(msgspec.Struct):
@@ -188,6 +212,11 @@ class StoredLink(msgspec.Struct):
     pending_ns: int = 0
     has_ended: bool = False
 
+    @property
+    def first_pending_key(self) -> bytes:
+        """A lower bound for the keys of the pending commands."""
+        return linked_command_prefix(self.pending_ns, self.commands - self.pending)
+
 
 class LinkState(msgspec.Struct, frozen=True):
     """The reply to a step. `uncopied` lists the sources that need a copy, and `unfit_rows` counts by source."""
@@ -198,6 +227,12 @@ class LinkState(msgspec.Struct, frozen=True):
     unfit_rows: Mapping[str, int] = {}
     is_paused: bool = False
     """True while a restore holds the timers, and so all enqueued commands."""
+    open_transaction: OpenTransaction | None = None
+
+    @property
+    def has_closed_tables(self) -> bool:
+        """True if readers wait for the rest of a transaction."""
+        return self.open_transaction is not None and bool(self.open_transaction.closed)
 
     @property
     def batch(self) -> int:
@@ -231,6 +266,16 @@ def followed_tables(tables: Mapping[str, TableDefinition]) -> dict[str, Followed
         for name, each in tables.items()
         if each.follows
     }
+
+
+def linked_command_prefix(due_ns: int, number: int) -> bytes:
+    """Return the beginning of a linked command's key in the queue."""
+    return QUEUE + due_ns.to_bytes(8) + _LINKED + number.to_bytes(10)
+
+
+def is_linked_command(key: bytes) -> bool:
+    """Return True for the key of a linked command without a delay."""
+    return key.startswith(QUEUE) and key.startswith(_LINKED, 9)
 
 
 def stored_link(store: Readable) -> StoredLink:

@@ -1,5 +1,6 @@
 """The link's writes to a followed table, and its notes in partition 0, which begin with `FollowState.prefix`.
 
+    l  last key             the first key of a range whose rows have all arrived since the copy began
     m  key                  the row has arrived since the copy began
     n                       the number of unfit rows
     u  key                  an `UnfitRow`
@@ -11,7 +12,7 @@ share a unique value for a while. The later row takes it, and the other returns 
 Checked by: tests/app/following/test_tables.py
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -21,6 +22,7 @@ from ropewalk.app.following.values import COLUMNS, Columns, decoder_of
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.origins import remember, remember_argument
 from ropewalk.app.store.keys import END
+from ropewalk.app.store.open_transaction import open_transaction
 from ropewalk.app.store.overlay import Readable
 from ropewalk.app.store.schema import GENERATION_BYTES, PREFIX_BYTES, Schema, TableSchema
 from ropewalk.app.transactions.transaction import Transaction
@@ -28,7 +30,10 @@ from ropewalk.console.masking import masked_text
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.core.codec import checksum
 
-_MARKS, _COUNT, _UNFIT, _WAITING = b"m", b"n", b"u", b"w"
+_RANGES, _MARKS, _COUNT, _UNFIT, _WAITING = b"l", b"m", b"n", b"u", b"w"
+_ROWS_PER_RANGE: Final = 10
+"""The number of rows that a sweep passes in the time that it takes to skip a range."""
+
 _LISTED_ROWS: Final = 3
 _REASON_CHARS: Final = 300
 
@@ -51,9 +56,39 @@ class FollowedRows:
         self._unique = [each for each in self._table.indexes if each.definition.is_unique]
         self._unfit = unfit_count(self._store, state)
         self._freed: list[bytes] = []
+        self._arrived: dict[bytes, None] = {}
+        self._untouched: dict[bytes, bytes] = {}
+        """The stored rows in the range of a copy's step that it has not met yet."""
 
-    def apply(self, change: RowUpsert | RowDeletion) -> None:
-        """Write a change. Raises, now or in the commit, if its row is invalid."""
+    def apply(self, changes: Sequence[RowUpsert | RowDeletion]) -> None:
+        """Write changes in order. Raises, now or in the commit, if a row is invalid."""
+        prefix, ends = self._state.prefix, self._read_range(changes) if self._state.marks_rows else None
+        for change in changes:
+            self._apply(change)
+        marked = list(self._arrived)
+        if ends is not None and not self._untouched:
+            self._store.update({prefix + _RANGES + ends[1]: ends[0]})
+            marked = [key for key in marked if not ends[0] <= key <= ends[1]]
+        if marked:
+            self._store.update({prefix + _MARKS + key: b"1" for key in marked})
+
+    def _read_range(self, changes: Sequence[RowUpsert | RowDeletion]) -> tuple[bytes, bytes] | None:
+        """Read the rows between a step's first and last key. Return those keys, unless PostgreSQL sorts otherwise."""
+        first, last = (self._decoder.key_of(COLUMNS.decode(changes[at].row)) for at in (0, -1))
+        if not first < last < END or self._range_from(first) is not None:
+            return None
+        prefix = self._table.prefix
+        page = self._store.page(prefix + first, prefix + last + b"\0", limit=len(changes) + 1)
+        self._untouched = {key[PREFIX_BYTES:]: stored for key, stored in page}
+        return (first, last) if len(page) <= len(changes) else None
+
+    def _range_from(self, key: bytes) -> tuple[bytes, bytes] | None:
+        """Return the first range that ends at or after a key. Ranges don't overlap."""
+        start = self._state.prefix + _RANGES
+        notes = self._store.page(start + key, self._state.prefix + _MARKS, limit=1)
+        return (notes[0][1], notes[0][0][len(start) :]) if notes else None
+
+    def _apply(self, change: RowUpsert | RowDeletion) -> None:
         columns = COLUMNS.decode(change.row)
         key = self._decoder.key_of(columns)
         if isinstance(change, RowDeletion):
@@ -74,14 +109,21 @@ class FollowedRows:
 
     def sweep(self, limit: int) -> bytes | None:
         """Delete the unmarked ones among the next rows. Return where to go on, or None at the end."""
-        prefix = self._table.prefix
-        page = self._store.page(prefix + (self._state.sweep_start or b""), prefix + END, limit=limit)
-        for stored_key, stored in page:
-            if not self._has_arrived(key := stored_key[PREFIX_BYTES:]):
-                if self._table.schema.backfill is None:
-                    self._transaction.track(self._table, key, stored)
-                self._transaction.delete(self._table, key)
-        return page[-1][0][PREFIX_BYTES:] + b"\0" if len(page) == limit else None
+        prefix, start, marks = self._table.prefix, self._state.sweep_start or b"", self._state.prefix + _MARKS
+        while limit > 0:
+            stop, last = self._range_from(start) or (END, None)
+            page = self._store.page(prefix + start, prefix + stop, limit=limit) if start < stop else []
+            for stored_key, stored in page:
+                if self._store.get(marks + (key := stored_key[PREFIX_BYTES:])) is None:
+                    if self._table.schema.backfill is None:
+                        self._transaction.track(self._table, key, stored)
+                    self._transaction.delete(self._table, key)
+            if len(page) == limit:
+                return page[-1][0][PREFIX_BYTES:] + b"\0"
+            if last is None:
+                return None
+            start, limit = last + b"\0", limit - len(page) - _ROWS_PER_RANGE
+        return start
 
     def _decoded(self, columns: Columns, key: bytes) -> Any:
         state = self._state
@@ -96,6 +138,10 @@ class FollowedRows:
     def _upsert(self, key: bytes, row: Any) -> None:
         if self._table.key_of(row) != key:
             raise ValueError("its validators change its key")
+        if self._state.marks_rows:
+            self._arrived[key] = None
+            if self._is_stored(key, row):
+                return
         self._release(key)
         for entry in self._entries(row, key):
             if (holder := self._store.get(entry)) not in (None, key):
@@ -103,8 +149,12 @@ class FollowedRows:
         if self._table.codec.tracks_origins:
             remember_argument(row, self._transaction.origins)
         self._transaction.add(self._definition, row, True)
-        if self._state.marks_rows:
-            self._store.update({self._state.prefix + _MARKS + key: b"1"})
+
+    def _is_stored(self, key: bytes, row: Any) -> bool:
+        """Return True if a repeated copy can skip a row."""
+        table = self._table
+        stored = self._untouched.pop(key, None) or self._store.get(table.prefix + key)
+        return table.schema.backfill is None and stored == table.generation + table.codec.dump_stored(row)
 
     def _displace(self, key: bytes, entry: bytes) -> None:
         row = self._current(key)
@@ -134,6 +184,7 @@ class FollowedRows:
                     self._transaction.add(self._definition, row, True)
 
     def _remove(self, key: bytes) -> None:
+        self._untouched.pop(key, None)
         self._release(key)
         if not key.startswith(END):
             self._transaction.delete(self._table, key)
@@ -174,7 +225,9 @@ class FollowedRows:
         return self._state.prefix + _WAITING + checksum(entry)
 
     def _has_arrived(self, key: bytes) -> bool:
-        return not self._state.marks_rows or self._store.get(self._state.prefix + _MARKS + key) is not None
+        if not self._state.marks_rows or key in self._arrived or self._store.get(self._state.prefix + _MARKS + key):
+            return True
+        return (ends := self._range_from(key)) is not None and ends[0] <= key
 
     def _reason(self, shown_key: str, problem: str) -> str:
         is_public = self._definition.private_names.isdisjoint(self._definition.key)
@@ -202,7 +255,7 @@ def is_incomplete(store: Readable, state: FollowState) -> bool:
 
 def marks_of(state: FollowState) -> tuple[bytes, bytes]:
     """Return the range of a copy's marks."""
-    return state.prefix + _MARKS, state.prefix + _COUNT
+    return state.prefix + _RANGES, state.prefix + _COUNT
 
 
 def unfit_count(store: Readable, state: FollowState) -> int:
@@ -216,7 +269,11 @@ def follow_findings(store: Readable, app: str, schema: Schema) -> Iterator[Findi
         if not table.follows:
             continue
         state, subject = stored_link(store).tables.get(name), f"{app}/{name}"
-        if needs_copy(table, state):
+        if (unfinished := open_transaction(store)) is not None and name in unfinished.closed:
+            problem = f"Calls that read the table {name} of {app} wait for the rest of a transaction."
+            action = "Run the app with --link, and see `ropewalk link --status`."
+            yield Finding("link", subject, problem, action=action, patience_s=STALLED_S)
+        elif needs_copy(table, state):
             problem = f"The table {name} of {app} has no complete copy of {table.follows}."
             action = "Run the app with --link, and wait for the copy."
             yield Finding("link", subject, problem, action=action, patience_s=STALLED_S)

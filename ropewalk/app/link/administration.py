@@ -18,7 +18,7 @@ from ropewalk.app.link.ddl import capture_function, installation_sql, removal_sq
 from ropewalk.app.link.freeze import freeze_sql, writable_tables
 from ropewalk.app.link.installation_checks import check_installation
 from ropewalk.app.link.left_behind import left_behind
-from ropewalk.app.link.outbox import LinkOutbox, NotLinked, OutboxHead, divergence_of
+from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of
 from ropewalk.app.link.sources import SourceTable, captured_table, inspect_source, unfit_problem
 from ropewalk.app.link.take_back import check_taken_tables, has_taken_tables
 from ropewalk.app.registry import Registry
@@ -107,6 +107,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
         )
         problems, warnings = await check_installation(database, schema)
         problems += await _unfollowed_problems(outbox, code, with_changes=False)
+        due = [each.table.source for each in sources if not each.problem and await _is_copy_due(outbox, each)]
         stop_report = await outbox.stop_report()
         parts = await _left_behind(database, sources, code)
         [[others]] = await database.run(
@@ -121,7 +122,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
     elif expects_node:
         if stop_report:
             problems.append(stop_report)
-        if due := [each.table.source for each in sources if not each.problem and _is_copy_due(head, each)]:
+        if due:
             problems.append(f"A copy of {', '.join(due)} is due. Run the app with --link until it has ended.")
         if age_s is not None and age_s >= STALLED_S:
             problems.append(f"The oldest entry has waited for {age_s:,.0f} s. Check that the app runs with --link.")
@@ -170,6 +171,7 @@ async def move_problems(
         # In this order: a running relay marks a copy as due before it discards changes.
         changed, head = await outbox.changed_sources(), await outbox.read()
         sources = [await inspect_source(database, outbox.schema, each) for each in tables]
+        due = [each.table.source for each in sources if await _is_copy_due(outbox, each)]
     problems = []
     if state is not None:
         is_lagging = may_lag and not state.is_restored and (state.batch < head.batch or state.token == head.token)
@@ -184,7 +186,7 @@ async def move_problems(
         name = source.table.source
         if source.risk:
             problems.append(source.risk)
-        elif _is_copy_due(head, source) or (state is not None and name in state.uncopied):
+        elif name in due or (state is not None and name in state.uncopied):
             problems.append(f"A copy of {name} is due.")
         elif name in changed:
             problems.append(f"Changes of {name} wait in the outbox.")
@@ -217,8 +219,8 @@ async def _left_behind(
     return {name: each for name, each in parts.items() if each}
 
 
-def _is_copy_due(head: OutboxHead, source: SourceTable) -> bool:
-    return not head.token or head.resumes or source.fingerprint != head.fingerprints.get(source.table.source)
+async def _is_copy_due(outbox: LinkOutbox, source: SourceTable) -> bool:
+    return not outbox.head.token or outbox.head.resumes or await source.has_gap(outbox)
 
 
 async def _check_not_moved(outbox: LinkOutbox, sources: Sequence[SourceTable]) -> None:
@@ -250,7 +252,7 @@ async def _unfollowed_problems(outbox: LinkOutbox, code: Registry, *, with_chang
         if (table := await captured_table(outbox.database, outbox.schema, name)) is None:
             continue
         source = await inspect_source(outbox.database, outbox.schema, table)
-        has_gap = bool(source.relation) and source.fingerprint != head.fingerprints[name]
+        has_gap = bool(source.relation) and await source.has_gap(outbox)
         if has_gap or (with_changes and name in await outbox.changed_sources()):
             problems.append(
                 f"The app may lack changes of {name}, which this code doesn't follow. If it has not moved yet, "

@@ -58,8 +58,8 @@ _PATIENCE_S: Final = 5.0
 _OVERLOADED_S: Final = 120.0
 """How long a link that progresses may hold the queues."""
 
-_LISTED_NS: Final = 3_600 * 10**9
-"""How long overtaken calls need attention."""
+LISTED_NS: Final = 3_600 * 10**9
+"""How long overtaken calls and bulk updates need attention."""
 
 _NEVER_NS: Final = 2**63
 
@@ -91,13 +91,15 @@ class LinkCatchUp:
         self._now_s = asyncio.get_running_loop().time
         self.began_s = self._renewed_s = self._now_s()
         self.has_stopped, self._held_since_s = False, math.inf
+        self.failing_since_s = math.inf
+        """The time at which the unfinished copy first failed."""
         self._is_outdated: bool | None = None
         self._closed_tables: dict[str, bool] | None = None
         self._queues: dict[int, _GatedQueue] = {}
         self._watermark_ns = self._due_ns = self._step_ns = self._logged_ns = 0
         self._delivered_ns = self._confirmed_ns = 0
         """All calls from before these times are enqueued, and have run."""
-        self._commands = self._confirmed_commands = self._pending_ns = 0
+        self._link, self._confirmed_commands = StoredLink(), 0
         self._awaits_timers, self._is_overtaking = True, False
         self._overtaken_ns, self._overtaken = 0, _OvertakenCalls()
 
@@ -112,13 +114,18 @@ class LinkCatchUp:
 
     # The relay's progress.
 
+    @property
+    def holds_timers(self) -> bool:
+        """True if a timer may be overdue."""
+        return self._passes_timer(self.now_ns())
+
     def is_after_timer(self, entry: LinkEntry) -> bool:
         """Return True for a call that must wait for `run_timers_before`."""
-        return self._passes_timer(self.now_ns()) and self._passes_timer(_time_of(entry))
+        return self.holds_timers and self._passes_timer(created_ns(entry))
 
     async def run_timers_before(self, entry: LinkEntry) -> None:
         """Run the delivered commands, and then the timers that were due before an entry."""
-        await self.advance(min(_time_of(entry), self.now_ns()))
+        await self.advance(min(created_ns(entry), self.now_ns()))
 
     async def advance(self, time_ns: int) -> None:
         """Take note that all calls from before a time are delivered. If timers wait for them, run both in turn."""
@@ -140,14 +147,16 @@ class LinkCatchUp:
             self._deliveries.note()
 
     def note_link(self, link: StoredLink) -> None:
-        """Take note of the commands that the link has enqueued."""
-        self._commands, self._pending_ns = link.commands, link.pending_ns
+        """Take note of a step's outcome. Each step of a batch or a copy is progress."""
+        if (link.last_step, link.garbage) != (self._link.last_step, self._link.garbage) and not self._keeps_failing:
+            self._deliveries.note()
+        self._link = link
 
     def note_batch(self, entries: Sequence[LinkEntry]) -> None:
         """Report the calls of a delivered batch that timers have overtaken."""
         if self._delivered_ns >= self._overtaken_ns:
             return
-        if times := [each for each in map(_time_of, entries) if 0 < each < self._overtaken_ns]:
+        if times := [each for each in map(created_ns, entries) if 0 < each < self._overtaken_ns]:
             calls, first_ns, last_ns, _ = self._overtaken if self._lists_calls else _OvertakenCalls()
             period = min(first_ns, *times), max(last_ns, *times)
             self._overtaken = _OvertakenCalls(calls + len(times), *period, self.now_ns())
@@ -155,12 +164,14 @@ class LinkCatchUp:
 
     async def wait_for_commands(self, poll_s: float = _POLL_S) -> None:
         """Wait until the linked commands that are enqueued have run. Raises NotAccepted."""
-        node, since_ns = self._node, self._pending_ns
+        node, first = self._node, self._link.first_pending_key
         gate = (await _LEASE.of(node.partitions[0], (0, 0), on_leader=True)).gate
         until_ns = gate.time_ns if gate.held_until_ns else 0
         await under_one_map(
             node,
-            lambda *_: wait_for_inbox(node, self._names, since_ns, self._runs.note, poll_s=poll_s, until_ns=until_ns),
+            lambda *_: wait_for_inbox(
+                node, self._names, 0, self._runs.note, poll_s=poll_s, until_ns=until_ns, first_linked=first
+            ),
         )
 
     async def confirm_calls(self) -> None:
@@ -171,7 +182,7 @@ class LinkCatchUp:
             await asyncio.sleep(_RENEW_S / 2)
 
     async def _confirm(self, poll_s: float) -> None:
-        delivered_ns, commands = self._delivered_ns, self._commands
+        delivered_ns, commands = self._delivered_ns, self._link.commands
         if self._names and commands != self._confirmed_commands:
             await self.wait_for_commands(poll_s)
             self._confirmed_commands = commands
@@ -267,6 +278,11 @@ class LinkCatchUp:
         self._watermark_ns = time_ns
 
     @property
+    def _keeps_failing(self) -> bool:
+        """True if a copy may be starting over for ever. The timeouts of workflows have no other bound."""
+        return self._now_s() - self.failing_since_s >= _OVERLOADED_S
+
+    @property
     def _has_given_up(self) -> bool:
         is_overloaded = self._now_s() - self._held_since_s >= _OVERLOADED_S
         return self.has_stopped or self._deliveries.has_stalled or self._runs.has_stalled or is_overloaded
@@ -282,7 +298,7 @@ class LinkCatchUp:
 
     @property
     def _lists_calls(self) -> bool:
-        return self._overtaken.calls > 0 and self.now_ns() < self._overtaken.noted_ns + _LISTED_NS
+        return self._overtaken.calls > 0 and self.now_ns() < self._overtaken.noted_ns + LISTED_NS
 
     def _timers_finding(self) -> Finding:
         return Finding(
@@ -305,7 +321,8 @@ class LinkCatchUp:
         )
 
 
-def _time_of(entry: LinkEntry) -> int:
+def created_ns(entry: LinkEntry) -> int:
+    """Return the time of a call, or 0 for any other entry."""
     created = entry.created_at if isinstance(entry, LinkedCall) else None
     return (created - queue.EPOCH) // created.resolution * 1_000 if created else 0
 

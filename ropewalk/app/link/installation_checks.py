@@ -15,7 +15,7 @@ SELECT DISTINCT tgrelid::regclass::text, proowner::regrole::text, pg_proc.oid IN
 FROM {OWN_TRIGGERS} AND starts_with(proname, 'capture_') ORDER BY 1"""
 
 _OUTDATED: Final = """
-SELECT FROM pg_proc WHERE oid = to_regproc('{schema}.keep_calls') AND strpos(prosrc, 'is_replica') = 0"""
+SELECT 1 FROM pg_proc WHERE oid = to_regproc('{schema}.keep_calls') AND strpos(prosrc, 'is_replica') = 0"""
 
 _PARTIAL_READERS: Final = """
 WITH tables AS (
@@ -44,7 +44,8 @@ async def check_installation(database: LinkedDatabase, schema: str) -> tuple[lis
     if await database.run(_OUTDATED.format(schema=schema)):
         warnings.append(
             "The triggers are of an earlier release. They work, but can stop logical replication, and miss a change "
-            "that a function makes within a statement. Run `ropewalk link` again, which needs no copy."
+            "that a function makes within a statement. Run `ropewalk link` again, which needs no copy, and also "
+            "creates the table of `once_in`."
         )
     if roles := ", ".join(role for [role] in await database.run(_PARTIAL_READERS.format(schema=schema))):
         warnings.append(

@@ -1,8 +1,8 @@
 """An app's outbox in PostgreSQL, read as a chain of numbered batches.
 
-Ids don't commit in order, so there is no cursor on them. A batch claims the lowest ids that are visible, and they are
-deleted once the app has them. A long transaction's entries simply join a later batch. Changes of one row keep their
-order, since each takes its id under the row's lock.
+Ids don't commit in order, so no cursor on them is stored. A batch claims whole transactions, in the order of
+`link.commit_order`, and they are deleted once the app has them. One that is still open simply joins a later batch.
+A large one has consecutive batches of its own, whose tokens name it.
 
 A long transaction also keeps deleted entries from being vacuumed. So that no poll has to pass them all, it looks only
 at what the last poll left, and at the transactions that have ended since.
@@ -27,14 +27,13 @@ from ropewalk.app.following.messages import (
     LinkState,
     RowDeletion,
     RowUpsert,
+    TransactionBounds,
     Truncation,
 )
+from ropewalk.app.limits import LINK_WHOLE_CHANGES
+from ropewalk.app.link.commit_order import FETCH_BYTES, FETCH_ROWS, OutboxScan, WaitingTransaction
 from ropewalk.app.link.database import LinkedDatabase
 from ropewalk.errors import NotAccepted, Rejected
-
-FETCH_ROWS: Final = 2_000
-FETCH_BYTES: Final = 4 * 1_048_576
-"""A batch or a page ends with the row that reaches either limit."""
 
 FETCH_ENCODING: Final = "CASE getdatabaseencoding() WHEN 'SQL_ASCII' THEN 'SQL_ASCII' ELSE 'UTF8' END"
 """SQL_ASCII stores any bytes. As text, one invalid row would fail its whole batch or page."""
@@ -56,24 +55,39 @@ _FIRST_ID: Final = """(SELECT min(id) FROM (
 
 _POLL: Final = f"""
 SELECT date_part('epoch', clock_timestamp()) - date_part('epoch', created_at),
-    id, pg_current_snapshot()::text, pg_postmaster_start_time()::text
+    id, pg_current_snapshot()::text, pg_postmaster_start_time()::text,
+    CASE WHEN id IS NOT NULL THEN (SELECT id FROM {{schema}}.outbox ORDER BY id DESC LIMIT 1) END
 FROM (SELECT) always LEFT JOIN {{schema}}.outbox ON id = {_FIRST_ID}"""
 
-_CLAIM: Final = f"""
-batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARRAY(
-    SELECT id FROM (
-        SELECT id, sum(size) OVER (ORDER BY id) - size AS bytes_before FROM (
-            SELECT id, coalesce(octet_length(data), 0) AS size FROM {{schema}}.outbox
-            WHERE id >= {_FIRST_ID} ORDER BY id LIMIT {FETCH_ROWS}
-        ) oldest
-    ) sized WHERE bytes_before < {FETCH_BYTES} ORDER BY id)"""
+_PAGE: Final = f"""
+SELECT max(through_id), string_agg('["' || transaction || '",' || (
+        SELECT id FROM {{schema}}.outbox WHERE transaction BETWEEN parts.transaction AND parts.transaction
+        ORDER BY transaction DESC, id DESC LIMIT 1) || ',[' || ids || '],' || changes || ',' || size || ']', ','
+    ) FILTER (WHERE pg_visible_in_snapshot(transaction, %(snapshot)s)
+        OR NOT pg_visible_in_snapshot(transaction, (SELECT pg_current_snapshot())))
+FROM (
+    SELECT transaction, max(id) AS through_id, string_agg(id::text, ',') AS ids,
+        count(nullif(kind, 'call')) AS changes, coalesce(sum(octet_length(data)), 0) AS size
+    FROM (SELECT * FROM {{schema}}.outbox WHERE id > %(after_id)s AND id <= %(until_id)s
+        ORDER BY id LIMIT {FETCH_ROWS}) page
+    GROUP BY transaction) parts"""
+"""The next entries of an `OutboxScan`, by transaction. Those of a restored dump may seem to be of the future.
+
+Here and below, a range of one transaction keeps the planner from walking the primary key.
+"""
+
+_NEXT_OF_LARGE: Final = f"""
+SELECT id, coalesce(octet_length(data), 0) FROM {{schema}}.outbox
+WHERE (transaction, id) >= (%(transaction)s, %(first_id)s) AND transaction <= %(transaction)s
+ORDER BY transaction, id LIMIT {FETCH_ROWS + 1}"""
 
 _ENTRIES: Final = f"""
 SELECT kind, source, convert_to(data, {FETCH_ENCODING}), convert_to(old_key, {FETCH_ENCODING}),
-    CASE kind WHEN 'call' THEN entry.id || to_char(created_at AT TIME ZONE 'UTC', ' YYYYMMDDHH24MISSUS') ELSE '' END
-FROM (SELECT unnest(claimed) AS id FROM {{schema}}.state WHERE token = %(token)s) claimed
+    CASE kind WHEN 'call' THEN entry.id || to_char(created_at AT TIME ZONE 'UTC', ' YYYYMMDDHH24MISSUS') ELSE '' END,
+    transaction::text
+FROM unnest((SELECT claimed FROM {{schema}}.state WHERE token = %(token)s)) WITH ORDINALITY AS claimed (id, place)
 LEFT JOIN LATERAL (SELECT * FROM {{schema}}.outbox WHERE id = claimed.id LIMIT 1) entry ON true
-ORDER BY claimed.id"""
+ORDER BY place"""
 """A call's origin includes its time, since a restored sequence gives the same ids to new calls."""
 
 _IS_UNMOVED: Final = """token = %(token)s AND (claimed IS NOT NULL) = %(is_pending)s
@@ -98,6 +112,7 @@ SELECT 1 FROM deleted HAVING count(*) = %(limit)s"""
 """Claimed changes keep their positions, as changes of no table. It returns a row if more may be left."""
 
 _CALLS: Final = msgspec.json.Decoder(LinkedCall)
+_PARTS: Final = msgspec.json.Decoder(list[WaitingTransaction])
 _JSON: Final = msgspec.json.Decoder(msgspec.Raw)
 
 
@@ -118,6 +133,19 @@ class OutboxHead(msgspec.Struct, frozen=True):
     """True if the outbox is a new table, as after pg_restore."""
     fingerprints: dict[str, str]
 
+    @property
+    def open_transaction(self) -> str:
+        """The id of the transaction that the next batch continues, if any."""
+        return _notes_in(self.token)[0]
+
+
+class PendingBatch(NamedTuple):
+    """The entries for the app, and the tables whose triggers have `requested` a copy."""
+
+    entries: list[LinkEntry]
+    bounds: TransactionBounds
+    requested: set[str]
+
 
 class _Poll(NamedTuple):
     """The lowest id in a snapshot. Another `server`, as behind a pooler, may have reused its transaction ids."""
@@ -125,6 +153,7 @@ class _Poll(NamedTuple):
     first_id: int | None = None
     snapshot: str | None = None
     server: str = ""
+    last_id: int | None = None
 
 
 class LinkOutbox:
@@ -133,6 +162,7 @@ class LinkOutbox:
     def __init__(self, database: LinkedDatabase, schema: str) -> None:
         self.database, self.schema = database, schema
         self.head, self._poll = OutboxHead(0, "", "", False, False, False, {}), _Poll()
+        self._scan = OutboxScan()
 
     async def read(self) -> OutboxHead:
         """Refresh `head`. Raises NotLinked."""
@@ -145,33 +175,72 @@ class LinkOutbox:
         if not rows:
             raise NotLinked("The database has no outbox for this app. Create it with `ropewalk link MODULE:APP URL`.")
         if (head := OutboxHead(*rows[0])) != self.head:
-            self.head, self._poll = head, _Poll()
+            self.head, self._poll, self._scan = head, _Poll(), OutboxScan()
         return head
 
     async def oldest_age_s(self) -> float | None:
         """Return the age of the first entry, or None if the outbox is empty."""
         [[age_s, *poll]] = await self._run(_POLL, **self._poll._asdict())
-        self._poll = _Poll(*poll)
+        before, self._poll = self._poll, _Poll(*poll)
+        if age_s is None or self._poll.server != before.server:
+            self._scan = OutboxScan()
         return None if age_s is None else max(0.0, age_s)
 
     async def claim(self) -> None:
-        """Make the oldest entries the next batch."""
-        await self._update(_CLAIM, next_token=new_token(), **self._poll._asdict())
+        """Make the next transactions, or the next part of a large one, a batch. Call `oldest_age_s` first."""
+        if self.head.open_transaction:
+            await self._claim_part(*_notes_in(self.head.token))
+        elif (taken := await self._next_transactions()) and not taken[0].fits_batch:
+            await self._claim_part(taken[0].id, taken[0].changes > LINK_WHOLE_CHANGES)
+        else:
+            await self._claim(new_token(), [id_ for each in taken for id_ in sorted(each.entry_ids)])
+
+    async def _next_transactions(self) -> list[WaitingTransaction]:
+        poll = self._poll
+        if self._scan.has_ended and poll.first_id is not None and poll.last_id is not None:
+            self._scan = OutboxScan(poll.snapshot, poll.first_id - 1, poll.last_id)
+        while not (taken := (scan := self._scan).take()) and not scan.has_ended:
+            [[through_id, parts]] = await self._run(
+                _PAGE, snapshot=scan.snapshot, after_id=scan.after_id, until_id=scan.until_id
+            )
+            scan.add_page(through_id or scan.until_id, _PARTS.decode(f"[{parts or ''}]"))
+        return taken
+
+    async def _claim_part(self, transaction: str, is_bulk: bool) -> None:
+        rows = await self._run(_NEXT_OF_LARGE, transaction=transaction, first_id=self._poll.first_id or 0)
+        ids, size = [], 0
+        for id_, own_size in rows[:FETCH_ROWS]:
+            ids.append(id_)
+            if (size := size + own_size) >= FETCH_BYTES:
+                break
+        token = f"{new_token()}:{transaction if len(ids) < len(rows) else ''}:{'bulk' * is_bulk}"
+        await self._claim(token, ids)
 
     async def claim_heartbeat(self) -> None:
         """Make a heartbeat the next batch."""
-        await self._update(
-            "batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = ARRAY[]::bigint[]",
-            next_token=f"{_base_of(self.head.token)}.{new_token()}",
-        )
+        await self._claim(f"{_base_of(self.head.token)}.{new_token()}", [])
 
-    async def entries(self) -> tuple[list[LinkEntry], set[str]]:
-        """Return the pending batch: its entries for the app, and the tables whose triggers ask for a copy."""
+    async def _claim(self, token: str, ids: list[int]) -> None:
+        assignments = "batch = batch + 1, previous_token = token, token = %(next_token)s, claimed = %(ids)s"
+        await self._update(assignments, next_token=token, ids=f"{{{','.join(map(str, ids))}}}")
+
+    async def entries(self) -> PendingBatch:
+        """Return the pending batch."""
         if not (rows := await self._run(_ENTRIES, token=self.head.token)):
             # An empty batch must not be confused with one that a failover behind a pooler has lost.
             await self._update("batch = batch")
-        entries = [_entry(*row) for row in rows if row[0] != "copy"]
-        return entries, {source for kind, source, *_ in rows if kind == "copy"}
+        entries, edges, requested = list[LinkEntry](), [], set()
+        (last, _), (goes_on, is_bulk) = _notes_in(self.head.previous_token), _notes_in(self.head.token)
+        for kind, source, data, old_key, origin, transaction in rows:
+            if transaction not in (last, None):
+                edges.append(len(entries))
+                last = transaction
+            if kind == "copy":
+                requested.add(source)
+            else:
+                entries.append(_entry(kind, source, data, old_key, origin))
+        bounds = TransactionBounds(edges if goes_on else [*edges, len(entries)], is_bulk)
+        return PendingBatch(entries, bounds, requested)
 
     async def acknowledge(self) -> None:
         """Delete the pending batch."""
@@ -181,6 +250,7 @@ class LinkOutbox:
         """Begin a new chain after a batch. Claimed entries go back to the queue."""
         assignments = "batch = %(batch)s, token = %(next_token)s, claimed = NULL, resumes = false"
         await self._update(assignments, batch=batch, next_token=token)
+        self._scan = OutboxScan()
 
     async def store_fingerprint(self, source: str, fingerprint: str) -> None:
         """Store the fingerprint for which the app's table and its waiting changes are complete."""
@@ -239,6 +309,7 @@ class LinkOutbox:
     async def discard_changes(self, source: str) -> None:
         """Drop a table's waiting changes. It then needs a copy, which only this relay can mark as complete."""
         await self.store_fingerprint(source, new_token())
+        self._scan = OutboxScan()
         [[last_id]] = await self._run("SELECT max(id) FROM {schema}.outbox")
         # Each round starts at the lowest id, or a late commit might keep only the earlier change of a row.
         while await self._run(_DISCARD, source=source, last_id=last_id, limit=_DISCARD_ROWS, **self._expected()):
@@ -277,6 +348,12 @@ def lacks_only_heartbeats(head: OutboxHead, app: LinkState) -> bool:
 
 def _base_of(token: str) -> str:
     return token.partition(".")[0]
+
+
+def _notes_in(token: str) -> tuple[str, bool]:
+    """Return the id of the transaction that goes on after a batch, if any, and whether it is a bulk update's."""
+    transaction, _, size = _base_of(token).partition(":")[2].partition(":")
+    return transaction, size == "bulk"
 
 
 def _is_in_step(head: OutboxHead, app: LinkState) -> bool:

@@ -1,18 +1,14 @@
-"""The interface through which a link's relay hands batches and copies to an app. It cuts them into bounded steps.
+"""The interface through which a link's relay hands batches and copies to an app, in the steps of `link.steps`.
 
-A command is only enqueued by its step. So a step that removes rows first waits until the earlier commands have run.
-An update doesn't wait, or a hot row would allow only one call for each record.
-
-Promise:    each entry of a batch takes effect once, also with two relays; no deletion overtakes a command.
-Not given:  that the entries of one transaction take effect together.
+Promise:    each entry of a batch takes effect once, also with two relays. Functions see whole transactions, and a
+            linked command its own up to its place.
+Not given:  whole transactions during a copy, or for a bulk update of a table that is not `atomic`.
 Checked by: tests/app/following/
 """
 
+import asyncio
 import os
-import re
 from collections.abc import AsyncIterable, Sequence
-from contextlib import suppress
-from itertools import accumulate
 from typing import Final, cast
 
 import msgspec
@@ -26,34 +22,30 @@ from ropewalk.app.following.messages import (
     LINK_STEP,
     BeginCopy,
     EndLink,
-    InvalidEntry,
     LinkAction,
     LinkCursor,
-    LinkedCall,
     LinkEntry,
     LinkState,
     LinkStep,
     ResetLink,
-    RowDeletion,
     RowUpsert,
     StoredLink,
     SweepRows,
     TakeEntries,
+    TransactionBounds,
+    TransactionSize,
     Truncation,
 )
-from ropewalk.app.following.values import COLUMNS, decoder_of
 from ropewalk.app.limits import (
-    LINK_ENTRY_BYTES_MAX,
     LINK_PENDING_COMMANDS,
-    LINK_STEP_BYTES,
     LINK_STEP_ENTRIES,
-    NESTING_MAX,
 )
 from ropewalk.app.link.catch_up import LinkCatchUp
+from ropewalk.app.link.steps import PlannedStep, StepPlanner
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import APP_CODE, Registry
-from ropewalk.app.rows.codecs import INVALID
 from ropewalk.core.machine import NO_ID
+from ropewalk.core.partitioning import count_of
 from ropewalk.errors import Rejected
 from ropewalk.runtime.node import Node
 
@@ -64,12 +56,10 @@ _DIVISIBLE: Final = ("too_large", "timeout")
 """The refusals that a smaller step may avoid."""
 
 _POLL_S: Final = 0.001
-_ADDED_BYTES: Final = 80
-"""Room for the tag and the origin of a call that `enqueue_in` has accepted."""
 
-_DEPTH_MAX: Final = NESTING_MAX + 2
-_NOT_BRACKETS: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^][{}"]++')
-_ENTRY: Final[msgspec.json.Decoder[LinkEntry]] = msgspec.json.Decoder(LinkEntry)
+_CLOSED_S: Final = 2.0
+_READERS_TURN_S: Final = 0.12
+"""After tables were closed for `_CLOSED_S` in all, they stay open for longer than a waiting call's pause."""
 
 
 class LinkReceiver:
@@ -77,14 +67,17 @@ class LinkReceiver:
 
     def __init__(self, node: Node, catch_up: LinkCatchUp | None = None) -> None:
         self._node, self._code = node, cast(Registry, APP_CODE.of(node.service))
-        self._decoders = {each.follows: decoder_of(each) for each in self._code.tables.values() if each.follows}
+        self._sources = {each.follows for each in self._code.tables.values() if each.follows}
         self._limit, self._catch_up = LINK_STEP_ENTRIES, catch_up
         self.state = LinkState(StoredLink())
+        self.exposed_tables: set[str] = set()
+        """The tables whose readers could see part of a bulk update. The relay reports and removes them."""
+        self._closed_s = self._replied_s = self._opened_s = 0.0
 
     @property
     def moved_sources(self) -> list[str]:
         """The sources of the tables that the app has taken over, unless another table follows them."""
-        return sorted({*self.moved_tables.values()} - self._decoders.keys())
+        return sorted({*self.moved_tables.values()} - self._sources)
 
     @property
     def moved_tables(self) -> dict[str, str]:
@@ -110,14 +103,25 @@ class LinkReceiver:
         """Stop the warnings about a missing link. The cursor stays, so the link can go on later."""
         await self._send(EndLink())
 
-    async def deliver(self, batch: int, token: str, entries: Sequence[LinkEntry]) -> None:
-        """Apply the next batch, or the rest of the last. Raises Refuse for any other."""
+    async def deliver(
+        self,
+        batch: int,
+        token: str,
+        entries: Sequence[LinkEntry],
+        bounds: TransactionBounds | None = None,
+        is_first_try: bool = False,
+    ) -> None:
+        """Apply the next batch, or the rest of the last. Raises Refuse for any other.
+
+        Only a first try runs commands before they are logged, so the queue still finds one that ends its process.
+        """
         cursor = self.state.stored.cursor
         if (batch, token) == (cursor.batch, cursor.token):
             if cursor.taken is not None:
-                await self._take(entries, cursor)
+                await self._take(entries, cursor, bounds)
         elif batch == cursor.batch + 1 and cursor.taken is None:
-            await self._take(entries, LinkCursor(batch, token))
+            in_turns = is_first_try and count_of(self._node.partitioning) == 1
+            await self._take(entries, LinkCursor(batch, token), bounds, in_turns=in_turns)
         else:
             raise Refuse("link_position", f"Batch {batch} doesn't continue the app's batch {cursor.batch}.")
 
@@ -131,88 +135,65 @@ class LinkReceiver:
         """Make a table equal to the rows in `pages`. It keeps its earlier rows until they are replaced or swept."""
         await self._send(BeginCopy(source, column_types or {}, enum_labels or {}))
         async for page in pages:
-            await self._take([RowUpsert(source, Raw(row)) for row in page], None)
+            await self._take([RowUpsert(source, Raw(row)) for row in page], None, None)
         if self.state.stored.pending:
             await self._wait_for_commands()
         await self._sweep(source)
 
-    async def _take(self, given: Sequence[LinkEntry], cursor: LinkCursor | None) -> None:
-        entries, start = list(given), (cursor and cursor.taken) or 0
+    async def _take(
+        self,
+        entries: Sequence[LinkEntry],
+        cursor: LinkCursor | None,
+        bounds: TransactionBounds | None,
+        *,
+        in_turns: bool = False,
+    ) -> None:
+        def action(step: PlannedStep, *, has_waited: bool) -> TakeEntries:
+            after = cursor and LinkCursor(cursor.batch, cursor.token, step.stop if step.stop < len(entries) else None)
+            part = planner.entries[step.start : step.stop]
+            return TakeEntries(part, after, has_waited, size if step.leaves_open else None)
+
+        bounds = bounds or TransactionBounds(range(len(entries) + 1))
+        size = TransactionSize.BULK if bounds.is_bulk else TransactionSize.ORDINARY
+        planner, start = StepPlanner(self._code, entries, bounds, self._catch_up), (cursor and cursor.taken) or 0
         while True:
-            if self._catch_up and start < len(entries) and self._catch_up.is_after_timer(entries[start]):
-                await self._catch_up.run_timers_before(entries[start])
-            stop, removes = self._next_step(entries, start)
-            part, pending = entries[start:stop], self.state.stored.pending
-            if waits := pending >= (1 if removes else LINK_PENDING_COMMANDS):
+            is_open = self.state.open_transaction is not None
+            if self._catch_up and (call := planner.call_after_timer(start, is_open=is_open)):
+                await self._catch_up.run_timers_before(call)
+            first, *later = steps = planner.next_steps(start, self._limit, is_open=is_open, in_turns=in_turns)
+            if waits := self.state.stored.pending >= (1 if first.waits or later else LINK_PENDING_COMMANDS):
                 await self._wait_for_commands()
-            if removes and isinstance(first := part[0], Truncation):
-                await self._send(BeginCopy(first.source))
-                await self._sweep(first.source)
-            after = cursor and LinkCursor(cursor.batch, cursor.token, stop if stop < len(entries) else None)
-            if refusal := await self._try(TakeEntries(part, after, waits), len(part)):
-                if len(part) == 1:
-                    entries[start] = self._given_up(part[0], refusal)
-            elif (start := stop) >= len(entries):
+            await self._give_readers_a_turn()
+            if entries and isinstance(entry := entries[start], Truncation) and entry.source in self._sources:
+                await self._send(BeginCopy(entry.source, leaves_open=size))
+                await self._sweep(entry.source)
+            then, count = [LinkStep(action(each, has_waited=True)) for each in later], steps[-1].stop - start
+            if refusal := await self._try(action(first, has_waited=waits), count, then):
+                if count == 1:
+                    problem = "It exceeds the size or the time that a command may take."
+                    if (reduced := planner.reduced(planner.entries[start], problem)) == planner.entries[start]:
+                        raise refusal
+                    planner.entries[start] = reduced
+            elif (start := (self.state.stored.cursor.taken or len(entries)) if later else first.stop) >= len(entries):
                 return
 
-    def _next_step(self, entries: list[LinkEntry], start: int) -> tuple[int, bool]:
-        """Return where a step ends, and whether it removes rows. Entries that no step can hold are replaced."""
-        stop, size, removes, has_commands = min(start + self._limit, len(entries)), 0, False, False
-        for at in range(start, stop):
-            if at > start and self._catch_up and self._catch_up.is_after_timer(entries[at]):
-                return at, removes
-            json = msgspec.json.encode(entries[at])
-            if problem := _problem_of(json):
-                entries[at] = self._reduced(entries[at], problem)
-                json = msgspec.json.encode(entries[at])
-            entry, size = entries[at], size + len(json)
-            is_removal = self._is_removal(entry)
-            if at > start and (size > LINK_STEP_BYTES or type(entry) is Truncation or (is_removal and has_commands)):
-                return at, removes
-            removes |= is_removal
-            if type(entry) is Truncation:
-                return at + 1, removes
-            has_commands |= type(entry) is LinkedCall and entry.name in self._code.commands and not entry.at
-        return stop, removes
-
-    def _is_removal(self, entry: LinkEntry) -> bool:
-        if isinstance(entry, LinkedCall | InvalidEntry) or (decoder := self._decoders.get(entry.source)) is None:
-            return False
-        if not isinstance(entry, RowUpsert):
-            return True
-        with suppress(*INVALID):
-            return decoder.key_columns(COLUMNS.decode(entry.old)) != decoder.key_columns(COLUMNS.decode(entry.row))
-        return False
-
-    def _given_up(self, entry: LinkEntry, refusal: Refuse) -> LinkEntry:
-        if (reduced := self._reduced(entry, "It exceeds the size or the time that a command may take.")) == entry:
-            raise refusal
-        return reduced
-
-    def _reduced(self, entry: LinkEntry, problem: str) -> LinkEntry:
-        """Return a short entry for one that can't be applied: a row's key, or a dead letter."""
-        if isinstance(entry, RowUpsert | RowDeletion) and (decoder := self._decoders.get(entry.source)):
-
-            def key_in(row: Raw) -> Raw:
-                is_null = bytes(row) == b"null"
-                return row if is_null else Raw(msgspec.json.encode(decoder.key_columns(COLUMNS.decode(row))))
-
-            with suppress(*INVALID):
-                reduced: LinkEntry = RowDeletion(entry.source, key_in(entry.row))
-                if isinstance(entry, RowUpsert):
-                    reduced = RowUpsert(entry.source, key_in(entry.row), key_in(entry.old), problem)
-                if not _problem_of(msgspec.json.encode(reduced)):
-                    return reduced
-        name = getattr(entry, "name", getattr(entry, "source", ""))
-        return InvalidEntry(f"An entry of the outbox for {name[:64]!r} was dropped. {problem}")
+    async def _give_readers_a_turn(self) -> None:
+        """Keep a series of large transactions from starving the calls that wait for their tables."""
+        if self._closed_s and not self.state.has_closed_tables:
+            left_s = self._opened_s + _READERS_TURN_S - asyncio.get_running_loop().time()
+            if left_s <= 0 or self._closed_s >= _CLOSED_S:
+                self._closed_s = 0
+                await asyncio.sleep(left_s)
 
     async def _wait_for_commands(self) -> None:
         if self._catch_up:
             await self._catch_up.wait_for_commands()
             return
         names = [name for name, each in self._code.commands.items() if not each.is_internal]
-        node, since_ns = self._node, self.state.stored.pending_ns
-        await under_one_map(node, lambda *_: wait_for_inbox(node, names, since_ns, poll_s=_POLL_S))
+        node, link = self._node, self.state.stored
+        await under_one_map(
+            node, lambda *_: wait_for_inbox(node, names, poll_s=_POLL_S, first_linked=link.first_pending_key)
+        )
 
     async def _sweep(self, source: str) -> None:
         while any(
@@ -228,10 +209,10 @@ class LinkReceiver:
         while self.state.stored.garbage:
             await self._submit(LinkStep())
 
-    async def _try(self, action: LinkAction, count: int) -> Refuse | None:
+    async def _try(self, action: LinkAction, count: int, then: Sequence[LinkStep] = ()) -> Refuse | None:
         """Send a step of `count` entries or rows, and adapt the size of the next. Return why it was too large."""
         try:
-            await self._send(action)
+            await self._send(action, then)
         except Refuse as refusal:
             if refusal.code not in _DIVISIBLE:
                 raise
@@ -240,13 +221,18 @@ class LinkReceiver:
         self._limit = min(LINK_STEP_ENTRIES, self._limit + 1 + self._limit // 8)
         return None
 
-    async def _send(self, action: LinkAction) -> None:
-        await self._submit(LinkStep(action, os.urandom(16), self.state.stored.last_step))
+    async def _send(self, action: LinkAction, then: Sequence[LinkStep] = ()) -> None:
+        await self._submit(LinkStep(action, os.urandom(16), self.state.stored.last_step, then))
 
     async def _submit(self, step: LinkStep) -> None:
         call = Call(LINK_STEP, msgspec.json.encode(step))
         reply, _ = await send_built_in(self._node, call, NO_ID, None, self._node.partitions[0])
-        self.state = msgspec.json.decode(reply, type=LinkState)
+        now_s = asyncio.get_running_loop().time()
+        if self.state.has_closed_tables:
+            self._closed_s, self._opened_s = self._closed_s + now_s - self._replied_s, now_s
+        self.state, self._replied_s = msgspec.json.decode(reply, type=LinkState), now_s
+        if self.state.open_transaction:
+            self.exposed_tables.update(self.state.open_transaction.exposed)
         if self._catch_up:
             self._catch_up.note_link(self.state.stored)
 
@@ -256,18 +242,3 @@ async def end_link(node: Node) -> None:
     receiver = LinkReceiver(node)
     if (await receiver.read()).token:
         await receiver.end()
-
-
-def _problem_of(json: bytes) -> str:
-    """Return why an encoded entry would fail its whole step, or an empty text."""
-    if len(json) > LINK_ENTRY_BYTES_MAX + _ADDED_BYTES:
-        return f"It has {len(json)} bytes, over the limit of {LINK_ENTRY_BYTES_MAX}."
-    if json.count(b"[") + json.count(b"{") > _DEPTH_MAX:
-        steps = (1 if each in b"[{" else -1 for each in _NOT_BRACKETS.sub(b"", json))
-        if max(accumulate(steps), default=0) > _DEPTH_MAX:
-            return f"It is nested deeper than {NESTING_MAX} levels."
-    try:
-        _ENTRY.decode(json.decode())
-    except INVALID as error:
-        return f"It can't be read: {error}."
-    return ""

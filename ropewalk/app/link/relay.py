@@ -16,23 +16,28 @@ Checked by: tests/app/link/test_relay.py
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping
+import math
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from ropewalk.app.background.link_progress import begin_progress
 from ropewalk.app.calls.outbox_writers import link_schema
-from ropewalk.app.following.messages import FollowedTable, LinkedCall
-from ropewalk.app.link.catch_up import LinkCatchUp
+from ropewalk.app.following.messages import FollowedTable, LinkedCall, LinkEntry, RowUpsert
+from ropewalk.app.following.values import COLUMNS
+from ropewalk.app.limits import LINK_WHOLE_CHANGES
+from ropewalk.app.link.catch_up import LISTED_NS, LinkCatchUp
 from ropewalk.app.link.commit_pruning import prune_commits
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.ddl import capture_function
 from ropewalk.app.link.freeze import writable_tables
 from ropewalk.app.link.outbox import LinkOutbox, NotLinked, divergence_of, lacks_only_heartbeats, new_token
 from ropewalk.app.link.receiver import LinkReceiver
-from ropewalk.app.link.sources import SourceTable, catalog_version, inspect_source, unfit_problem
+from ropewalk.app.link.sources import SourceTable, catalog_versions, inspect_source, unfit_problem
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.link.take_back import closed_tables
 from ropewalk.app.link.unfinished_work import report_unfinished_work, work_request_time
+from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import Rejected, RopewalkError, sentence
@@ -94,12 +99,17 @@ class _OutboxRelay:
         self._receiver = LinkReceiver(node, self.catch_up)
         self._sources: dict[str, SourceTable] = {}
         self._outage: Finding | None = None
-        self._logged = self._catalog = ""
+        self._logged = ""
+        self._checked: dict[str, int] = {}
+        """The `catalog_versions` from before the last complete check."""
         self._owes_batch = self._is_taking_back = False
+        self._copies = 0
         self._last_writes: dict[int, int] = {}
         self._owed_heartbeats, self._next_heartbeat_s = 0, 0.0
         self._unfit: Mapping[str, int] | None = None
         self._unfrozen: dict[str, Finding] = {}
+        self._exposed_ns: dict[str, int] = {}
+        """The last time at which readers could see part of a bulk update, by table."""
 
     def findings(self) -> Iterator[Finding]:
         yield self._outage or Finding(
@@ -115,7 +125,20 @@ class _OutboxRelay:
             if source.risk:
                 yield Finding.from_text("link", f"{self._app}/{name}", source.risk)
         yield from self._unfrozen.values()
+        yield from map(self._bulk_finding, filter(self._was_exposed, self._exposed_ns))
         yield from self.catch_up.findings()
+
+    def _was_exposed(self, table: str) -> bool:
+        return self._now_ns() < self._exposed_ns.get(table, -LISTED_NS) + LISTED_NS
+
+    def _bulk_finding(self, table: str) -> Finding:
+        return Finding(
+            "link",
+            f"{self._app}/{table} bulk",
+            f"Readers of the table {table} of {self._app} may have seen part of a transaction.",
+            f"It has over {LINK_WHOLE_CHANGES:,} changes, so the link applies it in steps.",
+            "If they must wait instead, declare the table with atomic=True. Or commit smaller transactions.",
+        )
 
     def note_failure(self, error: RopewalkError) -> None:
         if isinstance(error, NotLinked) and any(link.cursor.token for link in local_links(self._node)):
@@ -212,10 +235,18 @@ class _OutboxRelay:
             await outbox.restart(app.batch, app.token)
         return True
 
-    async def _check_tables(self, outbox: LinkOutbox, requested: Collection[str] = ()) -> bool:
+    async def _check_tables(
+        self, outbox: LinkOutbox, requested: Collection[str] = (), *, only_altered: bool = False
+    ) -> bool:
         """Make the copies that are due or `requested`. Return False if the app lacks one that can't be made."""
-        self._catalog = await catalog_version(outbox.database, outbox.schema, self._sources.values())
-        for name, table in self._tables.items():
+        state = self._receiver.state
+        if state.has_closed_tables and not (requested or state.uncopied):
+            # A copy would show half of this transaction, which was checked before it began.
+            return True
+        versions = await catalog_versions(outbox.database, outbox.schema, self._sources.values())
+        unaltered = dict(versions.items() & self._checked.items()) if only_altered and not requested else {}
+        tables, self._checked = {name: each for name, each in self._tables.items() if name not in unaltered}, {}
+        for name, table in tables.items():
             source, before = await inspect_source(outbox.database, outbox.schema, table), self._sources.get(name)
             self._sources[name] = source
             if source.risk and (before is None or before.risk != source.risk):
@@ -224,10 +255,15 @@ class _OutboxRelay:
                 await outbox.store_fingerprint(name, "")
         if self._waits_for(self._receiver.state.uncopied):
             return False
-        for name, source in self._sources.items():
-            has_gap = name in requested or source.fingerprint != outbox.head.fingerprints.get(name)
-            if not source.problem and (has_gap or name in self._receiver.state.uncopied):
+        for name in tables:
+            if (source := self._sources[name]).problem:
+                continue
+            has_gap = name in requested or await source.has_gap(outbox)
+            if has_gap or name in self._receiver.state.uncopied:
                 await self._copy(outbox, source, has_gap=has_gap)
+            elif source.fingerprint != outbox.head.fingerprints[name]:
+                await outbox.store_fingerprint(name, source.fingerprint)
+        self._checked = versions
         return True
 
     async def _check_freezes(self, outbox: LinkOutbox) -> None:
@@ -277,21 +313,22 @@ class _OutboxRelay:
         ends_s = clock() + duration_s
         while clock() < ends_s and not self._receiver.state.uncopied:
             asked_s, asked_ns, age_s = clock(), self.catch_up.now_ns(), await outbox.oldest_age_s()
-            if age_s is None or 0 < age_s < asked_s - self.catch_up.began_s:
+            has_time = age_s is None or 0 < age_s < asked_s - self.catch_up.began_s
+            if has_time and not self._receiver.state.has_closed_tables:
                 await self.catch_up.advance(asked_ns - int((age_s or 0) * 1e9))
             self._progress.current_s = asked_s - (age_s or 0)
             self._current_ns = int(max(self._current_ns, self._now_ns() - (age_s or 0) * 1e9))
             # During a take-back, calls stay in the outbox: it may yet roll back.
             may_claim = not outbox.head.is_pending and not self._is_taking_back
             # Even an empty batch exposes a later restore to a time before a copy or a move.
-            if (age_s is not None or self._owes_batch) and may_claim:
+            if (age_s is not None or self._owes_batch or outbox.head.open_transaction) and may_claim:
                 await outbox.claim()
                 self._owes_batch = False
             elif may_claim:
                 await self._claim_due_heartbeat(outbox, clock())
             if not outbox.head.is_pending:
                 await asyncio.sleep(_POLL_S)
-            elif not await self._deliver(outbox):
+            elif not await self._deliver(outbox, is_first_try=may_claim):
                 await asyncio.sleep(_CHECK_S)
                 return
             self._outage, self._logged, self._progress.progressed_s = None, "", clock()
@@ -303,24 +340,37 @@ class _OutboxRelay:
             await outbox.claim_heartbeat()
             self._owed_heartbeats, self._next_heartbeat_s = self._owed_heartbeats - 1, now_s + _CHECK_S
 
-    async def _deliver(self, outbox: LinkOutbox) -> bool:
+    async def _deliver(self, outbox: LinkOutbox, *, is_first_try: bool = False) -> bool:
         """Deliver the pending batch. Return False if it must wait for a table."""
-        entries, requested = await outbox.entries()
-        has_calls = any(isinstance(entry, LinkedCall) for entry in entries)
+        (entries, bounds, requested), receiver, copies = await outbox.entries(), self._receiver, self._copies
+        requested |= self._lacking_columns(entries)
         # The batch's transactions have committed, so the catalog shows any change of theirs that fired no trigger.
-        if requested or (has_calls and await self._has_catalog_changed(outbox)):
-            if not await self._check_tables(outbox, requested):
-                return False
-            entries, _ = await outbox.entries()
-        if has_calls and self._waits_for(self._tables):
+        if not await self._check_tables(outbox, requested, only_altered=True):
             return False
-        await self._receiver.deliver(outbox.head.batch, outbox.head.token, entries)
+        if self._copies != copies:
+            entries, bounds, _ = await outbox.entries()
+        # A large transaction may have calls further on, and must not wait with closed tables.
+        may_call = outbox.head.open_transaction or any(isinstance(entry, LinkedCall) for entry in entries)
+        if may_call and not receiver.state.has_closed_tables and self._waits_for(self._tables):
+            return False
+        await receiver.deliver(outbox.head.batch, outbox.head.token, entries, bounds, is_first_try)
+        while receiver.exposed_tables:
+            if not self._was_exposed(table := receiver.exposed_tables.pop()):
+                LOG.warning("%s", self._bulk_finding(table).text)
+            self._exposed_ns[table] = self._now_ns()
         await outbox.acknowledge()
         self.catch_up.note_batch(entries)
         return True
 
-    async def _has_catalog_changed(self, outbox: LinkOutbox) -> bool:
-        return self._catalog != await catalog_version(outbox.database, outbox.schema, self._sources.values())
+    def _lacking_columns(self, entries: Sequence[LinkEntry]) -> set[str]:
+        """Return the tables that were written while a column had another name. Such rows have no old key."""
+        columns, lacking = {name: {*each.columns} for name, each in self._tables.items()}, set()
+        for entry in entries:
+            if type(entry) is RowUpsert and entry.source in columns and bytes(entry.old) == b"null":
+                with suppress(*INVALID):
+                    if not COLUMNS.decode(entry.row).keys() >= columns[entry.source]:
+                        lacking.add(entry.source)
+        return lacking
 
     async def _copy(self, outbox: LinkOutbox, source: SourceTable, *, has_gap: bool) -> None:
         name, self._outage = source.table.source, None
@@ -333,6 +383,10 @@ class _OutboxRelay:
                 yield page
 
         LOG.info("The link of %s is copying %s.", self._app, name)
-        await self._receiver.copy(name, pages(), source.column_types, source.enum_labels)
-        await outbox.store_fingerprint(name, source.fingerprint)
-        self._owes_batch = True
+        try:
+            await self._receiver.copy(name, pages(), source.column_types, source.enum_labels)
+            await outbox.store_fingerprint(name, source.fingerprint)
+        except RopewalkError:
+            self.catch_up.failing_since_s = min(self.catch_up.failing_since_s, asyncio.get_running_loop().time())
+            raise
+        self._owes_batch, self._copies, self.catch_up.failing_since_s = True, self._copies + 1, math.inf

@@ -39,12 +39,14 @@ STRICT_FREEZES: Final = f"""{OWN_TRIGGERS}
 
 REPLICA_RULES_SQL: Final = f"""
 -- True on a subscriber that has only a copy of this schema. Its publisher's triggers have done their work.
-CREATE OR REPLACE FUNCTION {{schema}}.is_replica() RETURNS boolean
-LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $ropewalk$ BEGIN
-    RETURN EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass('{{schema}}.outbox'))
-        OR NOT EXISTS (SELECT FROM {{schema}}.state WHERE outbox = to_regclass('{{schema}}.outbox'));
-END $ropewalk$;
-GRANT EXECUTE ON FUNCTION {{schema}}.is_replica TO PUBLIC;
+IF to_regproc('{{schema}}.is_replica') IS NULL THEN
+    CREATE FUNCTION {{schema}}.is_replica() RETURNS boolean
+    LANGUAGE plpgsql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $ropewalk$ BEGIN
+        RETURN EXISTS (SELECT FROM pg_subscription_rel WHERE srrelid = to_regclass('{{schema}}.outbox'))
+            OR NOT EXISTS (SELECT FROM {{schema}}.state WHERE outbox = to_regclass('{{schema}}.outbox'));
+    END $ropewalk$;
+    GRANT EXECUTE ON FUNCTION {{schema}}.is_replica TO PUBLIC;
+END IF;
 
 -- Such a subscriber must be able to copy a frozen table.
 DO $ropewalk$

@@ -1,9 +1,6 @@
 """The followed tables as PostgreSQL has them: their problems, their fingerprints, and their rows for a copy.
 
-Some changes fire no trigger: a rewritten column, a detached partition, a write while triggers were disabled. Each
-leaves a trace in the catalog, if only a new `xmin`. A table's fingerprint covers those traces.
-
-Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py
+Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py, tests/app/link/test_migrations.py
 """
 
 from collections.abc import AsyncIterator, Collection
@@ -13,9 +10,11 @@ import msgspec
 
 from ropewalk.app.exports.export import quoted_name
 from ropewalk.app.following.messages import FollowedTable
+from ropewalk.app.link.commit_order import FETCH_BYTES, FETCH_ROWS
 from ropewalk.app.link.database import LinkedDatabase
 from ropewalk.app.link.ddl import IS_FROZEN, capture_function, column_list, literal
-from ropewalk.app.link.outbox import FETCH_BYTES, FETCH_ENCODING, FETCH_ROWS
+from ropewalk.app.link.fingerprints import TableTraces, compare_fingerprint, encode_fingerprint
+from ropewalk.app.link.outbox import FETCH_ENCODING, LinkOutbox
 
 _INSPECT: Final = f"""
 WITH RECURSIVE triggers AS (
@@ -29,7 +28,7 @@ WITH RECURSIVE triggers AS (
     SELECT inhrelid FROM pg_inherits, root WHERE inhparent = root.oid
     UNION SELECT i.inhrelid FROM pg_inherits i, children WHERE inhparent = children.inhrelid
 ), columns AS (
-    SELECT a.xmin, attname, attnum, attnotnull, atttypid, attgenerated FROM pg_attribute a, root
+    SELECT a.xmin, a.* FROM pg_attribute a, root
     WHERE attrelid = root.oid AND attnum > 0 AND attname = ANY (%(columns)s)
 ), types AS (
     SELECT atttypid AS oid FROM columns
@@ -72,19 +71,72 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
         ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = ANY (ARRAY(TABLE types)) ORDER BY oid),
         ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = ANY (ARRAY(TABLE composites))
               ORDER BY attrelid, attnum),
-        ARRAY(SELECT pg_relation_filenode(inhrelid) FROM children ORDER BY 1))) AS fingerprint
+        ARRAY(SELECT pg_relation_filenode(inhrelid) FROM children ORDER BY 1))) AS checksum,
+    json_build_object(
+        'identity', md5(concat(
+            root.oid, ' ', to_regclass(%(outbox)s)::oid,
+            ARRAY(SELECT xmin::text FROM triggers WHERE tgrelid = root.oid ORDER BY 1),
+            ARRAY(SELECT (attname, xmin) FROM pg_attribute WHERE attrelid = ANY (ARRAY(TABLE composites))
+                  ORDER BY attrelid, attnum))),
+        'file', relfilenode::text,
+        'columns', (SELECT coalesce(json_object_agg(attname, ARRAY[
+            concat(attnum, ' ', nullif(nullif(atttypid, 'text'::regtype), 'varchar'::regtype)),
+            xmin::text,
+            left(md5(ROW(atttypid, atttypmod, attnotnull, attstattarget, attstorage, attidentity, attgenerated,
+                attcollation, attacl, attoptions,
+                (SELECT oid FROM pg_attrdef WHERE (adrelid, adnum) = (attrelid, attnum)),
+                (SELECT description FROM pg_description
+                 WHERE (objoid, classoid, objsubid) = (attrelid, 'pg_class'::regclass, attnum)))::text), 8)
+            ]), '{{}}') FROM columns),
+        'labels', ARRAY(SELECT left(md5(concat(oid, ' ', xmin, ' ', enumlabel)), 16) FROM pg_enum
+                        WHERE enumtypid = ANY (ARRAY(TABLE types)) ORDER BY oid),
+        'partitions', (SELECT coalesce(json_object_agg(inhrelid, left(md5(concat(
+            (SELECT relfilenode FROM pg_class WHERE oid = inhrelid),
+            ARRAY(SELECT xmin::text FROM pg_trigger WHERE tgrelid = inhrelid AND tgfoid = to_regproc(%(function)s)
+                  ORDER BY 1))), 16)), '{{}}') FROM children),
+        'outbox_file', concat((SELECT relfilenode FROM pg_class WHERE oid = to_regclass(%(outbox)s))),
+        'outbox_guard', concat((
+            SELECT concat(t.xmin, ' ', p.xmin) FROM pg_trigger t JOIN pg_proc p ON p.oid = tgfoid
+            WHERE tgrelid = to_regclass(%(outbox)s) AND tgname = 'keep_calls' AND tgenabled = 'A'
+                AND strpos(prosrc, 'fingerprints') > 0))) AS traces
 ) facts
 """
+"""The traces have `relfilenode`, since `pg_relation_filenode` may be newer than the snapshot of the columns."""
+
+_EMPTY_PARTITIONS: Final = """
+SELECT born.xmin::text FROM pg_class part JOIN pg_attribute born ON born.attrelid = part.oid AND born.attnum = -1
+WHERE part.oid = ANY (%(partitions)s) AND relkind IN ('r', 'p') AND relfilenode IN (0, part.oid) AND EXISTS (
+    SELECT FROM pg_trigger t JOIN pg_depend d ON (classid, objid, refobjid) = ('pg_trigger'::regclass, t.oid, tgfoid)
+    WHERE tgrelid = part.oid AND tgfoid = to_regproc(%(function)s)
+        AND t.xmin = d.xmin AND t.cmin::text::bigint <= d.cmin::text::bigint
+) AND CASE WHEN EXISTS (
+    SELECT FROM pg_attribute a WHERE attrelid = part.oid AND attinhcount > 0
+        AND a.xmin = born.xmin AND a.cmin = born.cmin
+) THEN true ELSE pg_relation_size(part.oid) = 0 END
+"""
+"""The creating transactions of the partitions all of whose rows have fired our trigger.
+
+Such a partition has its first file, and a trigger that was never altered. Either it has no page, or it was created
+as a partition: ATTACH alters all its columns in a later command.
+"""
+
+_DOUBTFUL_CHANGE: Final = """
+SELECT id FROM {schema}.outbox WHERE source = %(source)s
+    AND (%(is_any)s OR xmin = ANY (%(creators)s::xid[]) OR transaction::xid = ANY (%(creators)s::xid[]))
+ORDER BY id LIMIT 1
+"""
+"""The transaction that creates a partition can truncate it without a trace."""
 
 _CATALOG_VERSION: Final = """
-SELECT concat(pg_relation_filenode(to_regclass(%(outbox)s)), ' ', sum(hashtextextended(xmin::text, 0))) FROM (
-    SELECT xmin FROM pg_class WHERE oid = ANY (%(oids)s)
-    UNION ALL SELECT xmin FROM pg_attribute WHERE attrelid = ANY (%(oids)s)
-    UNION ALL SELECT xmin FROM pg_trigger WHERE tgrelid = ANY (%(oids)s)
-    UNION ALL SELECT xmin FROM pg_inherits WHERE inhparent = ANY (%(oids)s)
-    UNION ALL SELECT xmin FROM pg_enum WHERE enumtypid = ANY (%(oids)s)
-    UNION ALL SELECT xmin FROM pg_proc WHERE proname = ANY (%(functions)s)
-) traces
+SELECT json_object_agg(owner, version) FROM (SELECT owner, sum(hashtextextended(xmin::text, 0)) AS version FROM (
+    SELECT oid AS owner, xmin FROM pg_class WHERE oid = ANY (%(oids)s)
+    UNION ALL SELECT attrelid, xmin FROM pg_attribute WHERE attrelid = ANY (%(oids)s)
+    UNION ALL SELECT tgrelid, xmin FROM pg_trigger WHERE tgrelid = ANY (%(oids)s)
+    UNION ALL SELECT inhparent, xmin FROM pg_inherits WHERE inhparent = ANY (%(oids)s)
+    UNION ALL SELECT enumtypid, xmin FROM pg_enum WHERE enumtypid = ANY (%(oids)s)
+    UNION ALL SELECT 0, xmin FROM pg_proc WHERE proname = ANY (%(functions)s)
+    UNION ALL SELECT 0, xmin FROM pg_class WHERE oid = to_regclass(%(outbox)s)
+) traces GROUP BY owner) versions
 """
 
 _PAGE: Final = """
@@ -114,7 +166,13 @@ class SourceTable(msgspec.Struct, frozen=True):
     misses_replica_writes: bool = False
     column_types: dict[str, str] | None = None
     enum_labels: dict[str, list[str]] | None = None
-    fingerprint: str = ""
+    checksum: str = ""
+    traces: TableTraces = TableTraces()
+
+    @property
+    def fingerprint(self) -> str:
+        """The text to store once the app's table and its waiting changes are complete."""
+        return encode_fingerprint(self.checksum, self.traces)
 
     @property
     def defect(self) -> str:
@@ -152,6 +210,24 @@ class SourceTable(msgspec.Struct, frozen=True):
             "session_replication_role = replica. Run `ropewalk link`, which also has the table copied again."
         )
 
+    async def has_gap(self, outbox: LinkOutbox) -> bool:
+        """Return True if rows may have changed without a trigger since the fingerprint in an outbox's head."""
+        source, creators = self.table.source, []
+        questions = compare_fingerprint(outbox.head.fingerprints.get(source, ""), self.checksum, self.traces)
+        if questions is None:
+            return True
+        if partitions := questions.new_partitions:
+            function = capture_function(outbox.schema, self.table)
+            rows = await outbox.database.run(_EMPTY_PARTITIONS, partitions=partitions, function=function)
+            if len(creators := [each for [each] in rows]) < len(partitions):
+                return True
+        elif not questions.needs_no_changes:
+            return False
+        query = _DOUBTFUL_CHANGE.format(schema=outbox.schema)
+        return bool(
+            await outbox.database.run(query, source=source, is_any=questions.needs_no_changes, creators=creators)
+        )
+
     async def pages(self, database: LinkedDatabase) -> AsyncIterator[list[bytes]]:
         """Yield all rows as JSON. Each page is a transaction of its own, so a copy holds up no vacuum or DDL."""
         index = self.unique_index or []
@@ -187,17 +263,17 @@ async def captured_table(database: LinkedDatabase, schema: str, source: str) -> 
     return msgspec.structs.replace(table, **captured) if captured else None
 
 
-async def catalog_version(database: LinkedDatabase, schema: str, sources: Collection[SourceTable]) -> str:
-    """Return a text that changes with these tables' fingerprints, and is cheap enough to read for each batch."""
+async def catalog_versions(database: LinkedDatabase, schema: str, sources: Collection[SourceTable]) -> dict[str, int]:
+    """Return a number for each table that changes with its fingerprint. This is cheap enough for each batch."""
     if not sources:
-        return ""
-    [[version]] = await database.run(
+        return {}
+    [[versions]] = await database.run(
         _CATALOG_VERSION,
         outbox=f"{schema}.outbox",
         oids=[oid for source in sources for oid in source.oids],
         functions=[capture_function(schema, source.table).partition(".")[2] for source in sources],
     )
-    return str(version)
+    return {each.table.source: sum((versions or {}).get(oid, 0) for oid in ("0", *each.oids)) for each in sources}
 
 
 async def inspect_source(database: LinkedDatabase, schema: str, table: FollowedTable) -> SourceTable:
@@ -211,4 +287,5 @@ async def inspect_source(database: LinkedDatabase, schema: str, table: FollowedT
         captured=msgspec.json.encode(captured).decode(),
         **captured,
     )
-    return SourceTable(table, **(rows[0][0] if rows else {}))
+    facts = rows[0][0] if rows else {}
+    return SourceTable(table, traces=msgspec.convert(facts.pop("traces", {}), TableTraces), **facts)

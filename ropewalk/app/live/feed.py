@@ -24,7 +24,7 @@ from ropewalk.app.calls.watchers import Update, Watcher
 from ropewalk.app.limits import LIVE_CLOCK_S, LIVE_PAUSE_S
 from ropewalk.app.live.shared_runs import SharedRuns
 from ropewalk.app.messages import REROUTE, Call, encode_query
-from ropewalk.app.store.read_sets import CLOCK
+from ropewalk.app.store.read_sets import CLOCK, split_reads
 from ropewalk.app.store.write_log import WatchedMachine, WriteLog
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
@@ -67,7 +67,7 @@ _NO_CURSOR: Final = _Cursor(_NO_TERM, 0)
 
 
 class _Moved(Exception):
-    """The end of a watcher's time in a feed, because of a split."""
+    """The end of a watcher's time in a feed, because of a split or a link's open transaction."""
 
 
 class _Membership(Watcher):
@@ -243,7 +243,7 @@ class _Feed:
         except RopewalkError as error:
             self.runs.end(query, _unanswered(partition) if isinstance(error, OutcomeUnknown) else error)
         else:
-            if read.answer == REROUTE:
+            if REROUTE in read.answer and split_reads(read.answer)[0] == REROUTE:
                 self.runs.end(query, _Moved())
             self._newest_read = max(self._newest_read, read.position)
             self._new_bytes += len(read.answer)

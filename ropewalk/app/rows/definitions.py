@@ -133,6 +133,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     is_replicated: bool = False
     follows: str = ""
     """The table in PostgreSQL that owns the rows, if any: see `app.following`."""
+    is_atomic: bool = False
+    """True if the readers of a followed table wait for a transaction of any size."""
     accepts_stale: bool = False
     """True if the app takes over a followed table even though its rows may differ from their source."""
     unenforced: list[set[str]] = []

@@ -7,6 +7,7 @@
     the idempotency key of an enqueued command              by its checksum
     the records of repairs and imports                      partition 0, which runs their commands
     all keys of a replicated table                          in every partition
+    a link's open transaction                               in every partition
 
 Partitions migrate on their own, so their prefixes and generations may differ. Between them, a table or index is named
 by `Keyspace.id`, which is equal where their definitions are.
@@ -26,6 +27,7 @@ from ropewalk.app.store.keys import END, descending, first_value
 from ropewalk.app.store.schema import (
     GENERATION_BYTES,
     JOURNAL,
+    OPEN_TRANSACTION,
     PREFIX_BYTES,
     QUEUE,
     QUEUE_KEYS,
@@ -96,9 +98,12 @@ class Placement:
         spaces += [Keyspace(QUEUE_KEYS, Content.MARKERS, QUEUE_KEYS, "(queue)")]
         spaces += [Keyspace(REQUESTS, Content.REQUESTS, REQUESTS, "(request ids)")]
         spaces += [Keyspace(JOURNAL, Content.JOURNAL, JOURNAL, "(repairs and imports)")]
+        spaces += [Keyspace(OPEN_TRANSACTION, Content.JOURNAL, OPEN_TRANSACTION, "(link)", is_replicated=True)]
         self.by_id = {each.id: each for each in spaces}
         self.by_prefix = {each.prefix: each for each in spaces}
         self.replicated = tuple(each.prefix for each in spaces if each.is_replicated and each.content is Content.ROWS)
+        if any(each.table and each.table.schema.follows for each in spaces):
+            self.replicated += (OPEN_TRANSACTION,)
         self.by_first_value = {
             each.prefix
             for each in spaces

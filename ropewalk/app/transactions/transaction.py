@@ -16,7 +16,7 @@ from typing import Any, Final, NoReturn
 
 from ropewalk.app.errors import AppUsageError, Refuse, user_line
 from ropewalk.app.limits import NESTING_MAX, RESULT_BYTES_MAX, ROW_BYTES_MAX
-from ropewalk.app.messages import Call
+from ropewalk.app.messages import LINK_STEP, MID_TRANSACTION, Call
 from ropewalk.app.rows.codec import MARK, TAG_BYTES, TAG_START
 from ropewalk.app.rows.codecs import INVALID, reason_of
 from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
@@ -26,6 +26,7 @@ from ropewalk.app.rows.row_tracking import FEW_ROWS, ChangeDetector, TrackedRow,
 from ropewalk.app.rows.unknown_fields import UnknownMember, with_fields
 from ropewalk.app.sharding.view import View
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey
+from ropewalk.app.store.open_transaction import open_transaction
 from ropewalk.app.store.overlay import CommandOverlay, scan
 from ropewalk.app.store.schema import GENERATION_BYTES
 from ropewalk.core.callers import Caller
@@ -163,6 +164,10 @@ class Transaction:
             )
         if self.view is not None and table.schema.is_moving:
             refuse_moving(table)
+        if definition.follows and table not in self._rows and (self.call is None or self.call.name != LINK_STEP):
+            unfinished = open_transaction(self.store)
+            if unfinished is not None and unfinished.holds_back(definition.name, self.seed):
+                raise Deferred(MID_TRANSACTION)
         return table
 
     def table_of_row(self, table: StoredTable, key: bytes) -> StoredTable:

@@ -1,9 +1,12 @@
 """A seeded load of transactions on a linked PostgreSQL, while it and the app's nodes get SIGKILL.
 
-    python -m tests.app.following.kills --seeds 20 --engine nats --partitions 4
+    python -m tests.app.following.kills --seeds 20 --engine nats --partitions 4 --accounts 11000
 
 Each call is also a row of the table `called`, so PostgreSQL itself says which have committed. A seed fixes each
 client's statements and the order of the kills, but not their timing.
+
+Each command checks a rule across two followed tables. Each kill meets a migration, an update of all accounts, and a
+job that has committed with `once_in`.
 """
 
 import argparse
@@ -26,17 +29,36 @@ from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx
-from tests.app.following.rentals import APP
+from tests.app.following.ledger import APP, CHECKED_ACCOUNTS
 from tests.cli.running import ropewalk, running
 from tests.storage.postgresql.conftest import running_server
 from tests.waiting import until_sync
 
-CODE, RENT = "tests.app.following.rentals:APP", APP.code.commands["rent"]
+CODE, AUDIT, SHIP = "tests.app.following.served_ledger:APP", APP.code.commands["audit"], APP.code.jobs["ship"]
 CLIENTS, CUSTOMERS, BACKLOG_MAX = 4, 60, 100
 SCHEMA = """
     CREATE TABLE customer (id int PRIMARY KEY, email text UNIQUE, tags text[] NOT NULL DEFAULT '{}');
     CREATE TABLE called (id text PRIMARY KEY);
-    INSERT INTO customer SELECT n, n FROM generate_series(30, 1200) n"""
+    INSERT INTO customer SELECT n, n FROM generate_series(30, 700) n;
+    CREATE TABLE shipped (id text);
+    CREATE TABLE finished (id text);
+    CREATE TABLE debit (id int PRIMARY KEY, amount int DEFAULT 0, memo varchar(9) DEFAULT '');
+    CREATE TABLE credit (LIKE debit INCLUDING ALL) PARTITION BY RANGE (id);
+    CREATE TABLE credit_first PARTITION OF credit FOR VALUES FROM (0) TO (1000000);
+    CREATE TABLE price (LIKE debit INCLUDING ALL);
+    INSERT INTO price SELECT generate_series(1, 50)"""
+BULK_UPDATES = [
+    "UPDATE debit SET amount = amount + 1; UPDATE credit SET amount = amount + 1",
+    "LOCK debit; UPDATE debit SET amount = amount + 1; DELETE FROM credit; INSERT INTO credit TABLE debit",
+    "LOCK debit; UPDATE debit SET amount = amount + 1; TRUNCATE debit; INSERT INTO debit TABLE credit",
+]
+HARMLESS_MIGRATIONS = [
+    "ALTER TABLE credit ALTER memo TYPE varchar({})",
+    "ALTER TABLE credit ALTER amount SET DEFAULT {}",
+    "CREATE TABLE credit_{0} PARTITION OF credit FOR VALUES FROM (-{0}) TO (1 - {0})",
+]
+REWRITE = "ALTER TABLE price ALTER amount TYPE int USING amount + 1"
+"""Readers don't wait for a copy, so this table is not part of the rule."""
 
 
 class KillableServer:
@@ -91,27 +113,37 @@ def rent(connection, id_, customer, email=None):
         f"INSERT INTO customer VALUES (%s, %s, %s) ON CONFLICT (id) DO {update}", (customer, email, [id_])
     )
     connection.execute("INSERT INTO called VALUES (%s)", (id_,))
-    RENT.enqueue_in(connection, id_, customer)
+    AUDIT.enqueue_in(connection, id_, 0, customer)
 
 
-def transact(connection, random, ids):
+def transfer(connection, id_, account):
+    """Enqueue a command that is refused unless it runs between two changes."""
+    connection.execute("UPDATE debit SET amount = amount + 7 WHERE id = %s", (account,))
+    connection.execute("INSERT INTO called VALUES (%s)", (id_,))
+    AUDIT.enqueue_in(connection, id_, 7)
+    connection.execute("UPDATE credit SET amount = amount + 7 WHERE id = %s", (account,))
+
+
+def transact(connection, random, ids, is_copied):
     """Run a transaction, or a savepoint inside one. Conflicts and chance roll it back."""
     with suppress(psycopg.errors.UniqueViolation, psycopg.errors.LockNotAvailable), connection.transaction():
         for _ in range(random.randint(1, 3)):
             chance, customer, other = random.random(), random.randrange(CUSTOMERS), random.randrange(CUSTOMERS)
-            if chance < 0.6:
+            if chance < 0.15 and is_copied.is_set():
+                transfer(connection, next(ids), customer % len(CHECKED_ACCOUNTS))
+            elif chance < 0.6:
                 rent(connection, next(ids), customer, str(other))
             elif chance < 0.7:
                 connection.execute("DELETE FROM customer WHERE id = %s", (customer,))
             elif chance < 0.8:
                 connection.execute("UPDATE customer SET id = %s WHERE id = %s", (other, customer))
             else:
-                transact(connection, random, ids)
+                transact(connection, random, ids, is_copied)
         if random.random() < 0.2:
             raise psycopg.Rollback
 
 
-def load(url, name, has_ended):
+def load(url, name, is_copied, has_ended):
     random, ids = Random(name), (f"{name}-{number}" for number in count())
     while not has_ended.wait(0.02):
         with (
@@ -124,7 +156,7 @@ def load(url, name, has_ended):
                     connection.execute("SELECT count(*) FROM ropewalk_link_rentals.outbox").fetchone()[0]
                     < BACKLOG_MAX
                 ):
-                    transact(connection, random, ids)
+                    transact(connection, random, ids, is_copied)
 
 
 def engine_urls(kind, folder, stack):
@@ -140,9 +172,9 @@ def engine_urls(kind, folder, stack):
     return [f"nats://{servers.addresses[0]}?replicas=1&name={name}&folder={folder / name}" for name in "ab"]
 
 
-def run_seed(seed, *, engine="sqlite", partitions=4, rounds=1):
+def run_seed(seed, *, engine="sqlite", partitions=4, rounds=1, accounts=300):
     """Kill each side `rounds` times, check the outcome, and return the number of calls."""
-    random, has_ended = Random(seed), Event()
+    random, is_copied, has_ended = Random(seed), Event(), Event()
 
     def serve(url):
         words = "--engine", url, "--partitions", str(partitions), "--link", team.url
@@ -159,20 +191,51 @@ def run_seed(seed, *, engine="sqlite", partitions=4, rounds=1):
             rent(connection, name, -1)
         until_sync(lambda: name in ask("runs"), every_s=0.2)
 
+    def check_directly():
+        """Check the rule as a caller, and return the number of answers."""
+        answers = 0
+        while not has_ended.wait(0.05):
+            with suppress(httpx.TransportError):
+                command = http.post(f"{nodes[-1].url}/commands/audit", json={"id": ""})
+                query = http.post(f"{nodes[-1].url}/queries/difference", json={})
+                assert "expects" not in command.text, command.text
+                assert not query.is_success or query.json()["answer"] == 0, query.text
+                answers += command.is_success and query.is_success
+        return answers
+
+    def await_shipment(name):
+        with psycopg.connect(team.url) as connection:
+            SHIP.enqueue_in(connection, name, team.url)
+        until_sync(team, f"SELECT 1 FROM shipped WHERE id = '{name}'", every_s=0.1)
+
     with TemporaryDirectory() as made, ExitStack() as stack, httpx.Client() as http:
         (folder := Path(made)).chmod(0o755)
         (team := KillableServer(folder / "team")).start()
         stack.callback(team.stop)
         team(SCHEMA)
+        team(f"INSERT INTO debit SELECT generate_series(0, {accounts}); INSERT INTO credit TABLE debit")
         assert (linked := ropewalk("link", CODE, team.url)).returncode == 0, linked.stderr
-        urls, pool = engine_urls(engine, folder, stack), stack.enter_context(ThreadPoolExecutor(CLIENTS))
+        urls, pool = engine_urls(engine, folder, stack), stack.enter_context(ThreadPoolExecutor(CLIENTS + 1))
         stack.callback(has_ended.set)
-        clients = [pool.submit(load, team.url, f"{seed}.{number}", has_ended) for number in range(CLIENTS)]
+        clients = [pool.submit(load, team.url, f"{seed}.{number}", is_copied, has_ended) for number in range(CLIENTS)]
         nodes = [serve(url) for url in urls]
-        for number, victim in enumerate(random.sample([None, *range(len(urls))] * rounds, (1 + len(urls)) * rounds)):
+        await_call("first")
+        is_copied.set()
+        direct = pool.submit(check_directly)
+        victims = random.sample([None, *range(len(urls))] * rounds, (1 + len(urls)) * rounds)
+        for number, victim in enumerate(victims):
             with suppress(psycopg.OperationalError), psycopg.connect(team.url) as long:
                 rent(long, f"long-{number}", -2)
-                has_ended.wait(random.random() / 3)
+                long.execute("SELECT pg_advisory_lock(1)")
+                await_shipment(f"parcel-{number}")
+                changes = [
+                    random.choice(HARMLESS_MIGRATIONS).format(10 + number),
+                    random.choice(BULK_UPDATES),
+                    REWRITE,
+                ]
+                for change in random.sample(changes, len(changes)):
+                    team(change)
+                has_ended.wait(random.random() * (1 / 3 + accounts / 5_000))
                 if victim is None:
                     team.kill()
                     team.start()
@@ -182,13 +245,19 @@ def run_seed(seed, *, engine="sqlite", partitions=4, rounds=1):
                     nodes[victim] = serve(urls[victim])
                 await_call(f"overtakes-{number}")
         has_ended.set()
+        assert direct.result() > 0
         for each in clients:
             each.result()
         await_call("last")
         called = dict(team("SELECT id, 1 FROM called"))
         assert any(each.startswith("long-") for each in called)
         until_sync(lambda: len(ask("runs")) >= len(called) or http.get(f"{nodes[0].url}/aside").json()["items"])
-        assert ask("runs") == called
+        assert ask("runs") == called, http.get(f"{nodes[0].url}/aside").text
+        assert ask("totals") == [
+            team(f"SELECT sum(amount) FROM {each}")[0][0] for each in ("debit", "credit", "price")
+        ]
+        until_sync(lambda: len(team("SELECT DISTINCT id FROM finished")) == len(victims), every_s=0.2)
+        assert team("SELECT count(*) FROM shipped") == [(len(victims),)]
         assert ask("emails") == dict(team("SELECT id::text, email FROM customer"))
         assert http.get(f"{nodes[0].url}/aside").json()["items"] == []
         return len(called)
@@ -197,7 +266,7 @@ def run_seed(seed, *, engine="sqlite", partitions=4, rounds=1):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--engine", choices=["sqlite", "nats", "postgresql"], default="sqlite")
-    for name, default in ("seed", 0), ("seeds", 1), ("partitions", 4), ("rounds", 3):
+    for name, default in ("seed", 0), ("seeds", 1), ("partitions", 4), ("rounds", 3), ("accounts", 300):
         parser.add_argument(f"--{name}", type=int, default=default)
     options = vars(parser.parse_args())
     for seed in range(first := options.pop("seed"), first + options.pop("seeds")):

@@ -13,6 +13,7 @@ from ropewalk import App
 from ropewalk.app.background import event_delivery, link_progress
 from ropewalk.app.cross_partition import queries
 from ropewalk.app.link import catch_up
+from ropewalk.app.link.sources import SourceTable
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import LINK_GATE
@@ -228,6 +229,24 @@ async def test_overtaken_calls_are_reported_even_after_a_restart(shop, monkeypat
         await until(lambda: "overtaken" in problems(node))
         for text in problems(node), caplog.text:
             assert f"overtaken 3 of the linked calls of seats. The calls are from {first:%F %T} to" in text
+
+
+async def test_a_copy_that_outlasts_a_stall_lets_no_timer_overtake(shop, monkeypatch):
+    async def slow_pages(source, database):
+        for _ in range(4):
+            for progress in link_progress._PROGRESS.values():
+                progress.progressed_s -= 400
+                stalls.append(progress.has_stalled)
+            async for page in pages(source, database):
+                yield page
+
+    reopen, pages, stalls = await outage(shop, 1), SourceTable.pages, []
+    shop("INSERT INTO customer VALUES (9, 'eve'); ALTER TABLE customer ALTER name TYPE text USING upper(name)")
+    link_progress._PROGRESS.clear()
+    monkeypatch.setattr(link_progress, "_STALLED_S", 1_000)
+    monkeypatch.setattr(SourceTable, "pages", slow_pages)
+    async with reopen(shop.url):
+        assert (await history_of(7), {*stalls}) == (IN_ORDER, {False})
 
 
 async def test_a_lease_lapses_into_a_hold_which_lapses_without_a_relay():

@@ -6,6 +6,7 @@ first_link.sql is the output of `ropewalk link --print` in release 0.5.0.
 import asyncio
 import re
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 
@@ -108,18 +109,14 @@ def test_a_function_inside_a_statement_leaves_the_last_value(app, team):
 
 @pytest.mark.parametrize("removes", [False, True])
 def test_no_writer_waits_while_the_script_waits_for_a_vacuum(team, removes):
-    async def main():
-        action = partial(remove, force=False) if removes else install
-        with psycopg.connect(team.url) as vacuum:
-            vacuum.execute("LOCK customer IN SHARE UPDATE EXCLUSIVE MODE")
-            script = asyncio.create_task(action(team.url, APP.name, APP.code))
-            query = "SELECT mode FROM pg_locks WHERE NOT granted AND relation = 'customer'::regclass"
-            assert await asyncio.to_thread(until_sync, lambda: team(query)) == [["ShareUpdateExclusiveLock"]]
-        await script
-
     if removes:
         team.link(APP)
-    asyncio.run(main())
+    with ThreadPoolExecutor(1) as pool, psycopg.connect(team.url) as vacuum:
+        vacuum.execute("LOCK customer IN SHARE UPDATE EXCLUSIVE MODE")
+        script = pool.submit(team.link, APP, partial(remove, force=False) if removes else install)
+        query = "SELECT mode FROM pg_locks WHERE NOT granted AND relation = 'customer'::regclass"
+        assert until_sync(team, query) == [["ShareUpdateExclusiveLock"]]
+    script.result()
 
 
 def test_a_printed_script_is_one_statement_and_keeps_the_lock_timeout(team):

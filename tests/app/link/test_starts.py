@@ -262,6 +262,8 @@ def test_a_resume_after_a_restore_of_the_database_keeps_older_and_current_data_a
     [[batch, token]] = team(f"SELECT batch, token FROM {state}")
     team(f"UPDATE {state} SET batch = 1, token = 'of an early backup'")
     catch_up(team, team.link(moved, resume), engine)
+    # `batch` may be a heartbeat that the app never got, and the app must pass it.
+    catch_up(team, moved, engine)
     with pytest.raises(Rejected, match="older copy"), moved.open(f"sqlite:{tmp_path}/older", link=team.url):
         pass
     team(f"UPDATE {state} SET batch = {batch}, token = '{token}'")
