@@ -36,7 +36,7 @@ from ropewalk.app.findings import unknown_job_findings
 from ropewalk.app.following.ownership import follow
 from ropewalk.app.jobs import Job, QueuedFunction, is_job_id, scheduled_call, scheduled_job
 from ropewalk.app.limits import HISTORY_DAYS_MAX
-from ropewalk.app.link.start_checks import reporting_missing_link
+from ropewalk.app.link.start_checks import check_moves, reporting_missing_link
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.preflight.start import check_start
 from ropewalk.app.registry import APP_CODE, JOB_BACKEND, Registry
@@ -929,7 +929,7 @@ class App:
     async def _check_start(
         self, partitions: Sequence[Partition], engine: Engine, running: Sequence[Partition], *, link: str = ""
     ) -> None:
-        await check_start(self._other_apps, partitions, engine, running, link)
+        await check_start(self._other_apps, partitions, engine, running, partial(check_moves, url=link))
 
     def _check_together(self, others: "Sequence[App | Service]") -> None:
         if not isinstance(others, Sequence) or not all(isinstance(each, App | Service) for each in others):

@@ -5,11 +5,10 @@ Checked by: tests/app/test_preflight.py, test_job_deploys.py, test_connected.py
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import cast
 
 from ropewalk.app.deploys.deploy_checks import changed_functions
-from ropewalk.app.link.start_checks import check_moves
 from ropewalk.app.machine import AppMachine
 from ropewalk.app.preflight.check import StoredApp, check_deploy, has_subscriptions
 from ropewalk.app.registry import Registry
@@ -23,7 +22,6 @@ from ropewalk.storage.engine import Engine
 from ropewalk.storage.roster import PlacingEngine
 
 LOG = logging.getLogger("ropewalk")
-"""The first version that keeps stamps, of an app's machine and of its companions'."""
 
 
 async def check_start(
@@ -31,7 +29,7 @@ async def check_start(
     replicas: Sequence[Partition],
     engine: Engine,
     running: Sequence[Partition],
-    link: str,
+    check_moves: Callable[[Sequence[AppMachine]], Awaitable[None]],
 ) -> None:
     """Raise Rejected unless the code of an app's recovered replicas may start: see `START_CHECK`."""
     partitions = [each for each in replicas if not cast(AppMachine, each.machine).topology.is_dormant]
@@ -50,7 +48,7 @@ async def check_start(
         queue, journal = await affected_logs(code, partitions, engine)
     check_deploy(code, StoredApp(machines, partitions, queue, journal, others))
     # Last, since it freezes tables in PostgreSQL.
-    await check_moves(machines, link)
+    await check_moves(machines)
 
 
 def _affected(code: Registry, machines: Sequence[AppMachine], apps: Sequence[Service]) -> Sequence[Service]:
