@@ -75,6 +75,7 @@ from ropewalk.runtime.rewind import ahead_warnings
 from ropewalk.runtime.rpc_server import RpcServer
 from ropewalk.runtime.scatter_gather import ask_each, list_keys, merge_tokens
 from ropewalk.runtime.service import Companion, NoKey, Service
+from ropewalk.runtime.stored_companions import stored_companions, with_stored_companions
 from ropewalk.runtime.topology import TopologyView
 from ropewalk.runtime.worker import Stage, Worker
 from ropewalk.storage.engine import Engine, InspectableEngine
@@ -213,6 +214,7 @@ async def open_nodes(
             await check_shared_logs(shared, services, roster)
         if worker is None:
             services = [await as_stored(each, engine, roster) for each in services]
+            services = with_stored_companions(services, await stored_companions(services, engine))
         everything = [each for service in services for each in service.together()]
         for service in everything:
             BEFORE_START.of(service)(everything)

@@ -26,6 +26,7 @@ from ropewalk.app.sql.layout import layout_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.console.discovery import Sources
 from ropewalk.errors import Rejected
+from ropewalk.runtime.backup import open_backup
 from ropewalk.runtime.restore import read_backup, restore
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
@@ -370,6 +371,23 @@ async def assert_all_is_found(engine, cents):
         assert not await listed(node, 8)
         assert sorted(new.done) == ["mail -1", "mail 1", "remind 1"]
         assert (await new.issued.call(), (await new.versions.call(0))[0]) == ([1], new.row(0, cents, "gift"))
+
+
+def test_waiting_work_needs_attention_and_is_in_a_backup_of_code_without_jobs():
+    async def main():
+        old = await roll_back(engine := MemoryEngine())
+        async with opened(old, engine) as node:
+            assert "Runs of the job mail of shop wait" in (await listed(node, 1))["jobs"]
+            await old.charge.call([0])
+            entries = await listed(node, 120)
+            assert "runs of remind wait" in entries["timers"]
+            assert "follow_up" in entries["jobs"]
+            assert "the table Coupon" in entries["migration"]
+            async with open_backup(node) as backup:
+                await restore(backup.frames(), restored := MemoryEngine(), on_part=len)
+        await assert_all_is_found(restored, 6)
+
+    run_virtual(main())
 
 
 def test_stored_data_from_during_a_rollback_goes_forward():
