@@ -63,7 +63,7 @@ from ropewalk.app.serving.url_arguments import check_not_in_url
 from ropewalk.app.transactions.queue import EPOCH
 from ropewalk.app.workflows import AnswerRun
 from ropewalk.coordination.jobs.client import SUFFIX
-from ropewalk.coordination.jobs.messages import Declined, JobState, LeasedJob, QueueSettings, Stamped
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, JobState, LeasedJob, QueueSettings, Stamped
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, JOB_KINDS, RUNS_JOBS, with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext
 from ropewalk.coordination.workflows.flow import STEP
@@ -276,6 +276,8 @@ def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], 
     name, arguments = leased.queue, leased.arguments
     if name == COMMAND_STEPS.name:
         step = msgspec.json.decode(arguments, type=CommandStep)
+        if step.command not in code.commands and leased.stamp[:RELEASE_BYTES] in leased.newer:
+            raise Declined(f"This code has no command {step.command}.")
         try:
             name = step.command
             arguments = code.commands[name].arguments.converted(bytes(step.arguments), leased.stamp, TIMER).json

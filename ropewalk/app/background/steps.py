@@ -85,6 +85,7 @@ async def _run(
     MISTAKES.set(mistakes)
     run, json = cast(replay.Replay, flow._asks), to_json(given)
     NEWER_RELEASES.set(run.newer)
+    run.release = b"" if run.input_stamp.startswith(code.release) else code.release
     try:
         arguments, is_migrated = workflow.arguments_of_run(json, run.input_stamp)
         run.compares_arguments = not is_migrated

@@ -77,7 +77,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
         would_start=True,
         problems=list(dict.fromkeys(problems)),
         changes=list(dict.fromkeys(changes)),
-        workflows=[] if copy.journal is None else list(replay_findings(code, copy.journal)),
+        workflows=[] if copy.journal is None else list(replay_findings(code, copy.journal, schemas[0])),
         unchecked=omitted,
         can_roll_back=not obstacles,
         rollback_obstacles=list(dict.fromkeys(obstacles)),

@@ -218,13 +218,13 @@ def _journal_problems(
 
 def _entry_problem(code: Registry, entry: Entry, changed: Mapping[str, TableSchema], deploy: Deploy) -> str:
     """Return why this code can't read a step's result or an answer, as the end of a sentence, or an empty text."""
-    stamp = decoded(entry.stamp) if entry.stamp else None
+    stamp = decoded(entry.value_stamp) if entry.value_stamp else None
     try:
         if stamp and entry.what is What.DONE and stamp.source in code.functions:
-            code.functions[stamp.source].results.read_recorded(as_json(entry.value), entry.stamp or b"", deploy)
-        elif entry.stamp:
+            code.functions[stamp.source].results.read_recorded(as_json(entry.value), entry.value_stamp, deploy)
+        elif entry.value_stamp:
             # Only a replay knows the type that reads it.
-            convert(as_json(entry.value), entry.stamp, undeclared(code), STEP, deploy=deploy)
+            convert(as_json(entry.value), entry.value_stamp, undeclared(code), STEP, deploy=deploy)
         elif entry.what is What.ANSWERED:
             old_marks.check_answer(entry.digest, code, deploy.schema)
     except INVALID as error:

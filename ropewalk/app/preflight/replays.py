@@ -10,17 +10,19 @@ from ropewalk.app.background.steps import definitions_of
 from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.preflight.jobs import entries_of, unended_runs
 from ropewalk.app.registry import Registry
+from ropewalk.app.store.schema import Schema
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.core.machine import Machine
 
 
-def replay_findings(code: Registry, journal: Machine) -> Iterator[str]:
+def replay_findings(code: Registry, journal: Machine, schema: Schema) -> Iterator[str]:
     """Name the unfinished runs that would get stuck, grouped by their reason, and then yield the warnings."""
     workflows, changed, varying = definitions_of(code), Counter[str](), Counter[str]()
+    newer = tuple(each for each in schema.releases if code.is_newer(each, schema))
     stuck: dict[str, list[str]] = {}
     for run in unended_runs(journal, with_stuck=True):
         if (workflow := workflows.get(run.workflow)) and (
-            reason := misfit_of(workflow, run.id, entries_of(journal, run.id), changed, varying)
+            reason := misfit_of(workflow, run.id, entries_of(journal, run.id), changed, varying, newer)
         ):
             stuck.setdefault(reason, []).append(run.id)
     for reason, (first, *others) in list(stuck.items())[:CONFLICTS_MAX]:

@@ -353,6 +353,8 @@ class _Run:
         stamp: bytes = b"",
     ) -> None:
         """Write a journal entry, feed it to the workflow function, and then call `then`."""
+        if not stamp and (step or what is What.COMPENSATING):
+            stamp = self._replay.release
 
         def noted(number: int) -> None:
             self._notes -= 1

@@ -14,16 +14,23 @@ _WARNINGS_MAX: Final = 20
 
 
 def misfit_of(
-    workflow: Workflow, id_: str, journal: Iterable[Entry], changed: Counter[str] | None, varying: Counter[str] | None
+    workflow: Workflow,
+    id_: str,
+    journal: Iterable[Entry],
+    changed: Counter[str] | None,
+    varying: Counter[str] | None,
+    newer: tuple[bytes, ...] = (),
 ) -> str:
     """Return why a workflow doesn't match a journal (oldest entry first), or an empty string.
 
     `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
-    `varying` counts the fields that have another value at each replay.
+    `varying` counts the fields that have another value at each replay. A run may wait for the `newer` releases.
     """
-    replay = replayed(id_, workflow, journal)
+    replay = replayed(id_, workflow, journal, newer)
     replay.check_new_steps()
     replay.close()
+    if replay.is_declined and newer:
+        return ""
     if varying is not None:
         varying.update(replay.varying_fields)
     if changed is not None:

@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import Stamped
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Stamped
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
 from ropewalk.coordination.workflows.limits import (
@@ -193,8 +193,11 @@ class Replay:
         self.input_stamp = self.step_stamp = self.result_stamp = b""
         """The stamps of the input, of the step's result that is being decoded, and of the `result`."""
         self.newer: tuple[bytes, ...] = ()
+        self.release = b""
+        """The id of this code, unless it has started the run."""
+        self._has_newer_entries = False
         self.is_declined = False
-        """True if the `misfit` is a value of one of the `newer` releases, whose workers can continue the run."""
+        """True if the `misfit` is a value or step of the `newer` releases, whose workers can continue the run."""
         self.misfit = ""
         self.is_over = False
         self.cancelled = ""
@@ -218,6 +221,8 @@ class Replay:
             self._unchecked.append(entry)
         if entry.what in (What.BEGUN, What.COMPENSATING) and entry.value != UNDO_KEYS:
             self.has_undo_keys = False
+        if self.newer and entry.stamp:
+            self._has_newer_entries |= entry.stamp[:RELEASE_BYTES] in self.newer
         match entry.what:
             case What.DONE | What.REFUSED | What.GAVE_UP | What.SLEPT:
                 if ask := self._found(entry):
@@ -265,7 +270,7 @@ class Replay:
             case What.CANCELLED:
                 self._cancel(entry)
             case What.COMPENSATING if self.refusal is None:
-                self._fail(f"The run is being undone ({entry.why}), but the code here does not refuse it.")
+                self._mismatch(f"The run is being undone ({entry.why}), but the code here does not refuse it.")
             case _:
                 return
         self._go_on()
@@ -417,11 +422,11 @@ class Replay:
         if ask is None:
             new = ", ".join([each.name for each in self.new if each.ended is None and not each.begun])
             instead = f"asks for {new}" if new else "asks for nothing more"
-            self._fail(f"The journal has step {entry.step} next, but the code here {instead}.")
+            self._mismatch(f"The journal has step {entry.step} next, but the code here {instead}.")
             return None
         if entry.digest != ask.digest and entry.digest not in _equal_digests(ask.what):
             if self.compares_arguments:
-                self._fail(f"Step {entry.step} was called with other arguments than the code here gives it.")
+                self._mismatch(f"Step {entry.step} was called with other arguments than the code here gives it.")
                 return None
             self.changed_steps.append(entry.step)
         ask.digest = entry.digest
@@ -440,7 +445,7 @@ class Replay:
             case What.SLEPT | What.TIMED_OUT:
                 ask.future.set_result(None)
             case _:
-                self.step_stamp = entry.stamp or b""
+                self.step_stamp = entry.value_stamp
                 try:
                     ask.future.set_result(_result_of(ask.what, entry.value))
                 except _UNWRITABLE as error:
@@ -496,15 +501,21 @@ class Replay:
         except WorkflowUsageError as error:
             self._fail(f"The function's result {error}")
 
+    def _mismatch(self, why: str) -> None:
+        """Fail because the journal has other steps. If newer code has written to it, the run waits for that."""
+        self.is_declined |= self._has_newer_entries
+        self._fail(why)
+
     def _fail(self, why: str) -> None:
         if not self.misfit:
             self.misfit = readable(why)[:WORDS_CHARS_MAX]
             self.is_over = True
 
 
-def replayed(id_: str, workflow: Workflow, journal: Iterable[Entry]) -> Replay:
+def replayed(id_: str, workflow: Workflow, journal: Iterable[Entry], newer: tuple[bytes, ...] = ()) -> Replay:
     """Replay a journal, and return the resulting `Replay`."""
     replay = Replay(id_, workflow)
+    replay.newer = newer
     for entry in journal:
         replay.take(entry)
     return replay

@@ -14,6 +14,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES
+
 
 class State(StrEnum):
     """The state of a run. A stuck run waits for an operator; the last three states are final."""
@@ -75,7 +77,12 @@ class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     who: str = ""
     before: str = ""
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
-    """How an app has written the `value`."""
+    """How an app has written the `value`. A step without one names only its release, if another began the run."""
+
+    @property
+    def value_stamp(self) -> bytes:
+        """The stamp, unless it names only a release."""
+        return self.stamp if self.stamp and len(self.stamp) > RELEASE_BYTES else b""
 
 
 class Past(msgspec.Struct, frozen=True, tag="past", gc=False):
