@@ -240,6 +240,8 @@ class AppTest:
             if app is not None and code not in self._codes:
                 self.deployed.enter_context(app.using_backend(self))
                 self._codes.append(code)
+                for command in code.commands.values():
+                    command.is_run_by_jobs |= bool(code.workflows)
             self._code, self._partitions = code, partitions
             self._group.codes[self._name] = code
             self._waiting.clear()

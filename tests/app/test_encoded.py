@@ -265,7 +265,7 @@ def test_deploys_add_rotate_and_remove_an_encoding_in_rows_and_their_history(fir
         assert deploy(Annotated[first, SEALED]) == ({"secret"}, False)
         other = Annotated[str, Encoded(OTHER_BOX.encrypt, OTHER_BOX.decrypt)]
         for hint in (str, other):
-            with pytest.raises(Rejected, match="`x` of Row"):
+            with pytest.raises(Rejected, match=r"`x` of Row|of Row: `x`"):
                 deploy(hint)
         assert deploy(Annotated[str, Encoded(both.encrypt, both.decrypt)], upgrade=rotate) == ({"secret!"}, False)
         assert deploy(other, upgrade=rotate) == ({"secret!"}, False)

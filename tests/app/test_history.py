@@ -20,6 +20,7 @@ from ropewalk import App, Refuse, open_engine, open_node
 from ropewalk.app import AppUsageError, Version
 from ropewalk.app.admin.table_views import row_history
 from ropewalk.app.embedded import EmbeddedBackend
+from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.exports.rehearsal import rehearse
 from ropewalk.app.limits import ROW_BYTES_MAX
 from ropewalk.app.store.keys import encode_key, first_value
@@ -190,7 +191,7 @@ def test_a_schema_check_says_what_the_history_would_lose(options, change):
     with b.app.test() as test:
         for cents in (0, 1):
             b.put.call_sync(1, cents)
-        copy = SimpleNamespace(machines=[machine_of(test)], partitions=[])
+        copy = AppCopy("books", 0, [machine_of(test)])
         assert change in " ".join(rehearse(copy, books(**options).app.code, partitions=1).changes)
 
 

@@ -81,11 +81,11 @@ def reconciled(stored: Schema, code: Registry, store: Readable) -> Schema:
     numbers = iter(range(stored.last_number + 1, 2**24))
     is_earlier = earlier_version(stored, code) is not None
     is_known = has_run(stored, code)
-    # Earlier code that has never run starts only if the tables that it lacks are empty.
+    # Earlier code starts only if the tables that this leaves out are empty.
     tables = {
         name: replace(each, is_unknown=True)
         for name, each in stored.tables.items()
-        if is_earlier and (is_known or each.backfill is None)
+        if is_earlier and (each.backfill is None or (is_known and not each.is_moving))
     }
     is_locked = bool(store.page(LOCKS, LOCKS_END, limit=1))
     for name, definition in code.tables.items():
