@@ -1,0 +1,25 @@
+"""A few generated histories of deploys, and planted bugs that they must find. `make prove` runs many more."""
+
+import pytest
+
+from tests.deploys.histories import DeployHistory
+
+
+@pytest.mark.parametrize("seed", [26, 29])
+def test_each_value_is_right_or_is_refused(seed):
+    history = DeployHistory(seed)
+    assert history.run() == [], f"Repeat it with: python -m tests.deploys --seed {seed}"
+    assert history.totals["rollbacks"]
+    assert history.totals["runs of other workers"]
+
+
+@pytest.mark.parametrize(
+    ("target", "bug", "violation"),
+    [
+        ("rows.definitions.StoredTable.unknown_fields", lambda *_: {}, " read "),
+        ("registry.Registry.is_newer", lambda *_: False, " ran "),
+    ],
+)
+def test_a_planted_bug_is_found(target, bug, violation, monkeypatch):
+    monkeypatch.setattr(f"ropewalk.app.{target}", bug)
+    assert any(violation in each for each in DeployHistory(26).run())
