@@ -3,7 +3,8 @@
 import dataclasses
 import random
 from copy import deepcopy
-from functools import partial
+from decimal import Decimal
+from functools import cached_property, partial
 from itertools import count
 from types import SimpleNamespace
 from typing import Annotated
@@ -265,6 +266,44 @@ def test_extra_fields_and_root_models_are_validated():
         assert read().model_dump() == {"id": 1, "tags": ["a&amp;", "b&amp;"], "size": 5}
 
 
+@dataclasses.dataclass
+class CachingLine:
+    units: int
+    cents = cached_property(lambda line: line.units * 10)
+
+
+@dataclasses.dataclass
+class AssigningLine:
+    units: int
+
+    def __post_init__(self):
+        self.cents = self.units * 10
+
+
+class PrivateLine(BaseModel):
+    units: int
+    _cents: int = 0
+    cents = property(lambda line: line._cents)
+
+    def model_post_init(self, _):
+        self._cents = self.units * 10
+
+
+@pytest.mark.parametrize(
+    ("line", "derived"),
+    [(CachingLine, None), (CachingLine, "total"), (AssigningLine, "total"), (PrivateLine, "total")],
+)
+def test_a_hook_sees_the_current_attributes_of_a_nested_object(line, derived):
+    def add_up(row):
+        row.total = sum(each.cents for each in row.lines)
+
+    order, _ = styled("dataclass", {"id": int, "lines": list[line], "total": int}, add_up)
+    with table_of(order, derived=derived) as (table, do, read):
+        do(lambda: table.add(order(1, [line(units=1), line(units=5)], 0)))
+        do(lambda: setattr(table[1].lines[0], "units", 2))
+        assert read().total == 70
+
+
 def priced(row):
     row.total, row.first, row.edits = sum(row.items), len(row.items), row.edits + 1
 
@@ -297,6 +336,43 @@ def test_a_row_keeps_its_unlisted_fields_as_an_argument_and_derived_ones_are_ind
         save.call_sync(cart)
         extend.call_sync()
         assert ([(each.total, each.first, each.edits) for each in test.rows(carts)], seen) == ([(7, 1, 2)], [(7, 1)])
+
+
+@pytest.mark.parametrize("style", ["after", "dataclass", "struct"])
+@pytest.mark.parametrize("rest", [4, "4"])
+def test_an_argument_keeps_its_unlisted_fields_if_a_value_needs_converting(style, rest):
+    hints = {"id": int, "owed": Decimal, "borrowed": Decimal}
+    app, (loan_type, _) = App("loans"), styled(style, hints, lambda row: setattr(row, "borrowed", row.owed))
+    loans = app.table(loan_type, derived=[])
+
+    @app.command
+    def save(loan: loan_type) -> None:
+        loans.put(loan)
+
+    with app.test() as test:
+        loan = loan_type(id=1, owed=Decimal(9), borrowed=Decimal(0))
+        loan.owed = rest
+        save.call_sync(loan)
+        loan.owed = "much"
+        with pytest.raises(Refuse, match="invalid_argument"):
+            save.call_sync(loan)
+        assert [(each.owed, each.borrowed) for each in test.rows(loans)] == [(4, 9)]
+
+
+@pytest.mark.parametrize("style", ["sqlmodel", "sqlmodel_post_init"])
+def test_the_hook_of_a_sqlmodel_argument_may_assign(style):
+    app, (cart_type, _) = App("carts"), styled(style, CART, priced)
+    carts, fields = app.table(cart_type, derived=["total"]), dict.fromkeys(CART, 0) | {"items": [3, 4]}
+
+    @app.command
+    def save(cart: cart_type) -> None:
+        carts.put(cart)
+
+    with app.test() as test:
+        save.call_sync(cart_type(**fields))
+        save.call_sync(fields | {"id": 1})
+        save.call_sync(test.rows(carts)[0])
+        assert [(each.total, each.edits) for each in test.rows(carts)] == [(7, 1)] * 2
 
 
 @pytest.mark.parametrize("kind", KINDS)

@@ -440,13 +440,18 @@ def _encoded(codec: Codec, value: Any, code: AppCode, *, may_have_aged: bool) ->
     tables = [each.codec for each in code.tables.values()]
     declared = tuple(cls for cls in codec.classes for each in tables if each.declares_hooks_of(cls))
     has_declared = declared and any(
-        isinstance(each, declared) and _validates_itself(each) for each in all_rows(value)
+        isinstance(each, declared) and (_validates_itself(each) or marks_of(each).constructed)
+        for each in all_rows(value)
     )
-    if has_declared and not _survives_validation(codec, value) and codec.fits_exactly(value):
-        # The receiver's validation would keep all that hooks and `__init__` assign.
-        value = codec.exact.validated_copy(value, tables=tables)
-        if not _survives_validation(codec, value):
-            return b"", codec.exact.dump(value)
+    if has_declared and not _survives_validation(codec, value):
+        # The receiver's validation would keep all that hooks and `__init__` assign. It may convert more types.
+        fits = codec.fits_exactly(value)
+        with suppress(*() if fits else INVALID):
+            copy = codec.exact.validated_copy(value, tables=tables)
+            if fits or codec.fits_exactly(copy):
+                if not _survives_validation(codec, copy):
+                    return b"", codec.exact.dump(copy)
+                value = copy
     try:
         json = _sent(codec, value) if codec.is_plain else _faithful(codec, value, may_have_aged=may_have_aged)
         if json is not None:

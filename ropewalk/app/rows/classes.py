@@ -107,6 +107,21 @@ class RowClass:
             for name, value in values.items():
                 assign(row, name, value)
 
+    def copy_attributes(self, source: Any, row: Any) -> None:
+        """Give a row the attributes of another that are not fields."""
+        if private := getattr(source, "__pydantic_private__", None):
+            _set(row, "__pydantic_private__", dict(private))
+        for name, value in getattr(source, "__dict__", {}).items():
+            if name not in self.hints and name != "_sa_instance_state":
+                vars(row)[name] = value
+
+    @cached_property
+    def cached_properties(self) -> list[str]:
+        """The names under which an instance caches the results of its methods."""
+        members = {name: each for cls in reversed(self.cls.__mro__) for name, each in vars(cls).items()}
+        names = [name for name, each in members.items() if isinstance(each, cached_property)]
+        return [name for name in names if name not in self.hints] if self.cls.__dictoffset__ else []
+
     def initialized(self, values: dict[str, Any]) -> Any:
         """Return an instance on which `__post_init__` or `model_post_init` has run."""
         row = self.build(values)

@@ -41,7 +41,7 @@ class DeclaredHooks(HookRule):
     """The hooks of a row with these `derived` fields, or of an object that is nested in its field `outer`."""
 
     def __init__(self, derived: Collection[str], outer: str = "") -> None:
-        self._derived, self._outer = derived, outer
+        self._derived, self._outer, self.is_nested = derived, outer, bool(outer)
 
     def inside(self, name: str) -> HookRule:
         return self if self._outer else type(self)(self._derived, name)
@@ -123,6 +123,9 @@ class _HookRun:
         if not (self._is_changed or self._lacks_validators or not form.rules.has_hooks):
             return self._after_field_validators(self._values)
         row = form.rules.run_stages(copied(self._values), self._after_field_validators, self._after_post_init)
+        if self._rule.is_nested and self._changed and form.rules.has_hooks:
+            # The outer hooks may read them.
+            form.row_class.copy_attributes(row, self._row)
         # A `wrap` validator may skip the inner stages.
         valid = self._after_field_validators(self._values) if self._valid is None else self._valid
         result = self._merged(valid, form.row_class.values(row), keeps_all=self._lacks_validators)

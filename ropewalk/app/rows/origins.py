@@ -8,6 +8,7 @@ Checked by: tests/app/test_row_types.py
 
 import dataclasses
 import inspect
+import sys
 from collections import deque
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping
 from contextlib import suppress
@@ -282,7 +283,7 @@ def watch(row_class: RowClass, custom: set[str] | None) -> None:
     _WATCHED.add(cls)
     if row_class.is_model:
         _wrap(cls, "__init__", _init_table if row_class.is_mapped else _init)
-        _wrap(cls, "__setattr__", _assign_to_model)
+        _wrap(cls, "__setattr__", _assign_to_table if row_class.is_mapped else _assign_to_model)
         _wrap(cls, "model_copy", _copy_model)
         _wrap(cls, "__copy__", _duplicate_model)
         _wrap(cls, "__deepcopy__", _duplicate_model)
@@ -398,6 +399,13 @@ def _duplicate_model(duplicate: Callable[..., Any], model: Any, /, *arguments: A
     if (origins := TRACKED.get()) is not None and id(model) in origins:
         origins[id(new)] = origins[id(model)]._replace(owner=new)
     return _tracked(new)
+
+
+def _assign_to_table(assign: Callable[..., None], model: Any, name: str, value: Any) -> None:
+    # Pydantic replaces `__dict__` before it runs the hooks, and SQLModel's method fails without its state.
+    if "_sa_instance_state" not in vars(model) and name in (declared_fields(type(model)) or ()):
+        assign = sys.modules["pydantic"].BaseModel.__setattr__
+    _assign_to_model(assign, model, name, value)
 
 
 def _assign_to_model(assign: Callable[..., None], model: Any, name: str, value: Any) -> None:

@@ -62,8 +62,11 @@ def validate(
     for name, value in values.items():
         try:
             for each in () if type(value) in SCALARS else nested_rows(value):
-                inner = form.nested.get((name, type(each)))
+                inner = form.nested.get((name, type(each))) or forms.record(type(each))
                 is_altered |= validate(forms, each, origins, rule.inside(name), inner, rule_of)
+                # The outer hooks must not read what was cached before the change.
+                for cached in inner.row_class.cached_properties:
+                    vars(each).pop(cached, None)
         except ValueError as error:
             raise located(error, name) from error
     changed = differing(values, origin.values) if origin else set()
