@@ -352,12 +352,12 @@ def test_a_deploy_checks_the_calls_in_another_app_s_outbox(tmp_path, monkeypatch
 
     async def main():
         delay_mail(monkeypatch, unreachable=unreachable)
-        opening, buy = version("SLOW FAST")
+        opening, buy = version("FAST SLOW")
         async with opening:
             await buy.using(deadline_s=60).call()
         unreachable.clear()
         with pytest.raises(Rejected, match="depot can't start"):
-            async with version("FAST SLOW")[0]:
+            async with version("FAST")[0]:
                 pass
         async with version("SLOW FAST AIR")[0], asyncio.timeout(120):
             await until(lambda: received)

@@ -175,3 +175,20 @@ def test_an_upgrade_converts_or_waits_for_an_event_that_would_fit_only_after_it(
         assert first.seen + second.seen == [row(1, 500) if has_stamps else FEE(1, 5)]
 
     run_virtual(main())
+
+
+def test_a_subscriber_that_has_missed_a_rename_and_many_events_starts():
+    first, second, engine = connected(FEE, FEE(1, 5)), connected(RENAMED_FEE, RENAMED_FEE(2, 7)), MemoryEngine()
+    first.shop.table(FEE)
+    second.shop.table(RENAMED_FEE, renamed={"x": "y"})
+
+    async def main():
+        await run_both(first, engine)
+        async with first.shop.open(engine):
+            await first.sell.call()
+            for _ in range(EVENTS_BYTES_KEPT // 2**17):
+                await first.pad.call()
+        await run_both(second, engine)
+        assert second.seen == [RENAMED_FEE(1, 5)]
+
+    run_virtual(main())

@@ -15,6 +15,7 @@ import pytest
 
 from ropewalk import App, this_step
 from ropewalk.app.deploys.migrations import _reconciled_table, progress_warnings
+from ropewalk.app.evolution.rows import RowMigration
 from ropewalk.app.following.messages import LinkAction, stored_link
 from ropewalk.app.messages import SplitStep
 from ropewalk.app.store.schema import SCHEMA, Schema
@@ -77,7 +78,9 @@ def test_only_other_rules_than_the_stored_ones_start_a_pass():
     for rules, has_pass in (("0a1b", False), ("2c3d", True)):
         definition = books(FIELDS).app.code.tables["Account"]
         vars(definition)["row_rules"] = rules
-        after = _reconciled_table(before, definition, count(9), has_rows=True, inherits=False)
+        after = _reconciled_table(
+            before, definition, count(9), RowMigration(definition), has_rows=True, inherits=False
+        )
         assert (after.backfill is not None) == has_pass
 
 

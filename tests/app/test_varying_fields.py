@@ -181,9 +181,9 @@ def test_the_command_warns_of_the_field_only_for_the_new_code():
             BEFORE.settle.start_sync(BEFORE.row(id=1))
         until_sync(lambda: "1 run fits" in check("OLD").output, every_s=0.05)
         assert "Warning" not in check("OLD").output
-        warned = check("NEW")
-    assert warned.exit_code == 0
-    assert "Rental.ref would have another value at each replay. Runs: 1." in " ".join(warned.output.split())
+        refused = check("NEW")
+    assert refused.exit_code == 1
+    assert "`ref` of Rental would have another value" in " ".join(refused.output.split())
 
 
 def test_a_field_that_results_always_omit_neither_stops_a_run_nor_replays_it():

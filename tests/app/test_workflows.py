@@ -220,7 +220,7 @@ def test_a_run_survives_a_restart_and_a_deploy_that_lacks_it_is_refused(tmp_path
     engine, (app, approval) = f"sqlite:{tmp_path}", version(onboarding().approval.function)
     with app.open(engine):
         run = approval.start_sync(DAY_S)
-    for function, cause in (None, "no such workflow"), (retyped, "`wait_s` is invalid"):
+    for function, cause in (None, "no such workflow"), (retyped, "`wait_s` has no unit"):
         with pytest.raises(Rejected, match=cause), version(function)[0].open(engine):
             pass
     with app.open(engine):

@@ -103,22 +103,30 @@ def _problems(subscription: _Subscription, *, is_own: bool) -> Iterator[str]:
     deploy = deploy_of(source, [(each.schema, each.store) for each in sources]) if source else Deploy(Schema())
     for call in chain(_received(subscription), _unread(subscription)):
         if call is None:
-            if (
-                not _has_only_grown(stored.parameters.get(handler.name), code.parameter_types[handler.name])
-                or is_migrated
-            ):
+            before, now = stored.parameters.get(handler.name), code.parameter_types[handler.name]
+            if is_migrated or not _has_only_grown(before, now, _migrated_rows(code, source or code)):
                 yield "Its types have changed, and they are too old to check at a start."
         elif reason := event_problem(handler, call, code, stored, deploy):
             yield reason
 
 
-def _has_only_grown(before: ParameterTypes | None, now: ParameterTypes) -> bool:
-    """Return True if parameters have only gained members, and have only gained or only lost fields."""
+def _migrated_rows(*apps: Registry) -> set[str]:
+    tables = [each for code in apps for each in code.tables.values()]
+    return {each.row_type.__name__ for each in tables if each.renamed or each.dropped or each.upgrade}
+
+
+def _has_only_grown(before: ParameterTypes | None, now: ParameterTypes, migrated: set[str]) -> bool:
+    """Return True if parameters have only gained members, and have only gained or only lost fields.
+
+    The fields of the `migrated` classes don't count.
+    """
     if before is None:
         return True
     has_members = all(each.items() <= now.enums.get(path, each).items() for path, each in before.enums.items())
     has_classes = all(now.classes.get(path, each) == each for path, each in before.classes.items())
-    is_nested = before.classes.keys() <= now.classes.keys() or now.classes.keys() <= before.classes.keys()
+    inside = tuple(f"{path}." for path, names in now.classes.items() if migrated.intersection(names))
+    old, new = ({path for path in each.classes if not path.startswith(inside)} for each in (before, now))
+    is_nested = old <= new or new <= old
     return has_members and has_classes and is_nested and not any(moved_fields(before.positions, now.positions))
 
 

@@ -5,6 +5,7 @@ from contextlib import contextmanager
 import pytest
 
 from ropewalk.app.calls.arguments import Arguments
+from ropewalk.app.evolution.shapes import Shape
 from ropewalk.app.evolution.stamps import Declared, Stamp, encoded
 
 
@@ -13,7 +14,9 @@ def without_stamps(*, keeps_upgrades=True):
     """Write arguments, results and events without their types, and optionally without their rows' upgrades."""
 
     def stamp_of(declared, _):
-        return declared.code.release + encoded(Stamp(app=declared.stamp().app)) if keeps_upgrades else b""
+        # With no shape at all, a result would count as plain data, which names no upgrades.
+        stamp = Stamp(shapes={"Unused": Shape()}, app=declared.stamp().app)
+        return declared.code.release + encoded(stamp) if keeps_upgrades else b""
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Declared, "stamp_of", stamp_of)
