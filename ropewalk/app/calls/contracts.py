@@ -77,6 +77,8 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     result: Stamp
     version: SchemaVersion | None = None
     is_exact: bool = False
+    has_tables: bool = True
+    """False for a client that defines only functions. It is no newer release of an app that has tables."""
 
 
 class OtherCode(NamedTuple):
@@ -122,7 +124,7 @@ class Contracts:
         return self._text_of(Contract(declared.stamp(actual), Stamp()))
 
     def _text_of(self, contract: Contract) -> str:
-        release = bytes(RELEASE_BYTES)
+        release, contract = bytes(RELEASE_BYTES), replace(contract, has_tables=bool(self._code.tables))
         # They parse source files, which a deploy may have replaced. The version is then unknown.
         with suppress(Exception):
             if contract.arguments.app.rows or contract.result.app.rows:
@@ -152,6 +154,7 @@ class Contracts:
         known = {types_digest(each.arguments.root, each.arguments.shapes) for each in (*listed, self.own())}
         is_foreign = types_digest(contract.arguments.root, contract.arguments.shapes) not in known
         is_ahead = is_foreign and bool(listed) and contract.arguments.app.number >= code.chain.number
+        is_ahead = is_ahead and (contract.has_tables or not code.tables)
         return OtherCode(contract, is_ahead or code.is_newer(stamp[:RELEASE_BYTES], code.accepted_schema), is_foreign)
 
     def caller_of(self, stamp: bytes | str) -> OtherCode | None:

@@ -19,7 +19,7 @@ from ropewalk.app.evolution.labels import Labeller
 from ropewalk.app.evolution.migrating import Deploy, MissedChanges, apply_migration, rename_fields
 from ropewalk.app.evolution.parts import Record, inside_out
 from ropewalk.app.evolution.resolver import LostField, Reading, Resolver, check_constant
-from ropewalk.app.evolution.shapes import ARGUMENTS, Catalog, name_of
+from ropewalk.app.evolution.shapes import ARGUMENTS, Catalog, name_of, parts_of
 from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp, classes_in_tables, decoded
 from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
@@ -102,6 +102,10 @@ def convert_back(json: bytes, own: Declared, caller: Stamp, *, is_foreign: bool)
         data = decode_exactly(json)
         root = Labeller(stamp, Catalog(), "", (), len(json)).label(data, stamp.root, None, None, stored=False)
         for each in inverse:
+            # A newer field may have taken a former name.
+            for part in inside_out(root):
+                if isinstance(part, Record) and each.target in part.names:
+                    rename_fields(part, {}, {*each.renamed.values()} - each.renamed.keys())
             apply_migration(root, each)
         for part in inside_out(root):
             if isinstance(part, Record) and (shape := caller.shapes.get(part.names[0])):
@@ -132,6 +136,13 @@ def _is_current(changes: MissedChanges) -> bool:
     # As JSON, since the order of fields counts.
     is_alike = is_alike and all(to_json(stamp.shapes.get(key)) == to_json(reader.shapes[key]) for key in shared)
     return is_alike and changes.is_empty
+
+
+def _choices(types: Stamp | Declared) -> set[str]:
+    """Return the members of a type's enums, literals and unions."""
+    kinds = [each for each in parts_of(types.root, types.shapes) if type(each) is list]
+    listed = {repr(member) for each in kinds if each[0] in ("literal", "union") for member in each[1:]}
+    return listed.union(*(each.members for each in types.shapes.values()))
 
 
 @contextmanager
@@ -184,7 +195,9 @@ class _Conversion:
         if self._loader is not None and resolver.expected:
             self._check_unions(resolved, resolver, self._loader)
         json = json if resolved == data and not is_migrated else self._encoded(resolved)
-        if self._loader is not None and changes.is_newer:
+        # A client with its own, looser types must hear that a value is invalid, and not wait for a deploy.
+        may_be_stub = reading.is_foreign and not reading.waits and _choices(stamp) <= _choices(reader)
+        if self._loader is not None and changes.is_newer and not may_be_stub:
             self._loader.load(json)
         return Converted(json, is_migrated or resolver.has_moved, needs_validators, self._changed)
 
@@ -273,5 +286,13 @@ class _Conversion:
                 data[TAG] = name
             with suppress(*INVALID):
                 names = missing()
-        if names:
-            raise Unconvertible(f"A {min(names)} would be read as another member of its union. List that one last.")
+        if not names:
+            return
+        problem = f"A {min(names)} would be read as another member of its union. List that one last."
+        is_changed = any(self._reader.shapes.get(key, each) != each for key, each in self._stamp.shapes.items())
+        if is_changed or self._stamp.root is not None or not self._reading.is_foreign:
+            raise Unconvertible(problem)
+        # The event's handler may always have had this union.
+        warn_once(problem.replace("would be", "is"))
+        for data, _ in resolver.untagged:
+            data.pop(TAG, None)

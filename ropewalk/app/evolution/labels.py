@@ -84,7 +84,7 @@ class Labeller(msgspec.Struct, dict=True):
             own = self.reader.shapes.get(name_after(kind, self.missed), Shape())
             inner = self._rewound([name_after(each, self.missed) for each in names], own)[1].fields
             part = self._instance(data, names, shapes[kind], overrides, inner, stored=stored, hidden=hidden)
-        elif type(guess) is str and guess in self.reader.shapes and (kind in (None, ANY) or kind[0] == "dict"):
+        elif type(guess) is str and guess in self.reader.shapes and _may_be_instance(kind, hints):
             names, shape = self._guessed(guess)
             untyped = replace(shape, fields=dict.fromkeys(shape.fields), defaults={})
             part = self._instance(data, names, untyped, overrides, shape.fields, stored=stored, hidden=hidden)
@@ -101,7 +101,8 @@ class Labeller(msgspec.Struct, dict=True):
         if (tag := data[TAG]) in _SCALAR_TAGS:
             return Scalar(data)
         module, _, path = tag.rpartition(":")
-        name, actual = name_of(path.rpartition(".")[2]), None
+        name = name_of(path.rpartition(".")[2])
+        actual: Kind = None
         options = members_of(declared, self.stamp.shapes)
         if alike := [each for each in options if type(each) is str and name_of(each) == name]:
             actual = alike[-1 if "#" in tag else 0]
@@ -114,6 +115,8 @@ class Labeller(msgspec.Struct, dict=True):
             declared, hint = None, self.reader.of_class(cls) if cls else None
         elif tag in (ANY, "other"):
             declared = hint = None
+        elif collections := [each for each in options if type(each) is list and each[0] == name]:
+            actual = ["union", *collections]
         other = {key: each for key, each in data.items() if key not in (TAG, VALUE)} if VALUE in data else {}
         return Tagged(tag, self.label(untagged(data), declared, actual, hint, stored=stored), other)
 
@@ -256,6 +259,11 @@ def collection_among(options: Sequence[Kind], *, is_dict: bool, length: int) -> 
         return kinds[0] if kinds else None
     unions = [["union", *(inner_kind(each, at) for each in kinds)] for at in range(2 if is_dict else length)]
     return [heads[-1], *unions]
+
+
+def _may_be_instance(kind: Kind, hints: Sequence[Kind]) -> bool:
+    """Return True if the writer had no type for some data, or a dict where the reader has none."""
+    return kind in (None, ANY) or (kind[0] == "dict" and not collection_among(hints, is_dict=True, length=0))
 
 
 def _chosen(data: Any, options: list[Kind], shapes: Shapes, *, is_exact: bool) -> tuple[Kind, set[str]]:

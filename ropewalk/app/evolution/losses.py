@@ -39,7 +39,8 @@ def scalar_loss(data: Any, before: str, now: Collection[str], name: str) -> str:
     if not (numbers := NUMBERS.intersection(now)):
         times = times_from_numbers([before], now)
         is_unix_time = times == ["datetime"] and Decimal(str(data)) >= UNIX_TIME_MIN
-        return f"the number in `{name}` has no unit, which a {times[0]} needs" if times and not is_unix_time else ""
+        needs_unit = times and not is_unix_time and (times != ["timedelta"] or Decimal(str(data)))
+        return f"the number in `{name}` has no unit, which a {times[0]} needs" if needs_unit else ""
     return loss_between(data, float(data) if numbers == {"float"} else Decimal(str(data)), name)
 
 

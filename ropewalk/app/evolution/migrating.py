@@ -12,6 +12,7 @@ from ropewalk.app.evolution.labels import renamed_shape
 from ropewalk.app.evolution.parts import (
     Entries,
     Member,
+    Origins,
     Part,
     Record,
     Scalar,
@@ -117,6 +118,13 @@ class MissedChanges:
             shared = {*self.reader.classes.values()} & classes_in_tables(code)
             names = {name_after(each, missed) for each in names} | {name_of(each.__name__) for each in shared}
             missed = [each for each in missed if each in code.chain.concerning(names) and _effect_of(each) not in own]
+            theirs = [each.upgrade for each in code.chain.entries]
+            upgraded = {each.target for each in self.migrations if each.upgrade not in (None, *theirs)}
+            if twice := [each for each in missed if each.upgrade and each.target in upgraded]:
+                raise Unconvertible(
+                    f"Both {self.code.name} and {code.name} would upgrade its {twice[0].target}. Leave that to "
+                    f"{code.name}, or give both entries the same function."
+                )
         self.migrations += missed
         classes, inverse = {table: cls for cls, table in stamp.rows.items()}, inverse_renames(missed)
         for name, table in code.tables.items():
@@ -231,8 +239,8 @@ def apply_migration(root: Part, migration: Migration) -> bool:
             rename_fields(part, migration.renamed, migration.dropped)
             part.names, is_met = [name_after(each, [migration]) for each in part.names], True
             if migration.upgrade is not None:
-                data = _upgraded(migration.upgrade, plain(part, by_name=True), title)
-                merge_fields(data, part, by_name=True)
+                data = _upgraded(migration.upgrade, plain(part, origins := Origins(), by_name=True), title)
+                merge_fields(data, part, origins, by_name=True)
                 part.names[0], part.is_upgraded = data.get(TAG, part.names[0]), True
     return is_met
 

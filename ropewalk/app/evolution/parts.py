@@ -5,9 +5,12 @@ Checked by: tests/app/evolution/test_migrations.py
 
 from collections.abc import Iterator
 from contextlib import suppress
+from copy import deepcopy
+from functools import partial
 from typing import Any, Final, NoReturn
 
 import msgspec
+from msgspec.structs import replace
 
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.shapes import Kind, Shape
@@ -22,7 +25,7 @@ _UNTYPED: Final = RowCodec(Any)
 class Part(msgspec.Struct, kw_only=True, eq=False):
     """A part of a value. The writer has `declared` a type for its place, of which it has one `kind`, if known.
 
-    It `is_new` if an upgrade has made it.
+    It `is_new` if an upgrade has made or moved it.
     """
 
     kind: Kind = None
@@ -89,7 +92,7 @@ class Record(Part):
 
 
 class _Hidden:
-    """Stands in an upgrade's input for a value that a serializer has changed. It can only be passed on."""
+    """Stands in an upgrade's input for a value that is not in its type's form. It can only be passed on."""
 
     def __init__(self, part: Scalar) -> None:
         self.part = part
@@ -98,10 +101,36 @@ class _Hidden:
         return self
 
     def _refuse(self, *_: object) -> NoReturn:
-        raise Unconvertible("it can't reach a field that a serializer has changed")
+        cause = "only a validator can read" if self.part.hides is None else "a serializer has changed"
+        raise Unconvertible(f"it can't reach a field that {cause}")
 
     __bool__ = __eq__ = __hash__ = __str__ = __format__ = __int__ = __float__ = __iter__ = __getitem__ = _refuse
     __add__ = __radd__ = __sub__ = __mul__ = __rmul__ = __truediv__ = __floordiv__ = __lt__ = __gt__ = _refuse
+
+
+class Origins:
+    """The parts behind an upgrade's input, by identity. So a value that it moves keeps its class or member."""
+
+    def __init__(self) -> None:
+        self._parts: dict[int, tuple[object, Part]] = {}
+
+    def noted(self, data: Any, part: Part) -> Any:
+        """Return a part's plain data as an object that no other part has."""
+        if type(data) is dict and TAG in data:
+            # Its tag identifies a copy too, as in `{**line, "count": 2}`.
+            data[TAG] = self.noted(data[TAG], part)
+        elif type(data) is str and len(data) > 1:
+            # Python shares shorter texts.
+            data = data[0] + data[1:]
+        elif type(data) not in (dict, list):
+            return data
+        self._parts[id(data)] = data, part
+        return data
+
+    def part_of(self, data: Any) -> Part | None:
+        """Return the part that some of the upgrade's output came from."""
+        found = self._parts.get(id(data)) or (isinstance(data, dict) and self._parts.get(id(data.get(TAG))))
+        return found[1] if found else None
 
 
 def children(part: Part) -> list[Part]:
@@ -123,52 +152,71 @@ def inside_out(part: Part) -> Iterator[Part]:
     yield part
 
 
-def plain(part: Part, *, by_name: bool) -> Any:
+def plain(part: Part, origins: Origins | None = None, *, by_name: bool) -> Any:
     """Return a part for an upgrade: with classes, members and positions `by_name`, or else as a row has them."""
+    data = _plain(part, origins, by_name=by_name)
+    is_bare = isinstance(part, Scalar) and type(part.data) is not dict
+    return data if origins is None or is_bare else origins.noted(data, part)
+
+
+def _plain(part: Part, origins: Origins | None, *, by_name: bool) -> Any:
     match part:
         case Scalar():
             return _plain_scalar(part, has_tags=not by_name)
         case Member():
             return part.data if not by_name else [*part.names] if part.shape.layout == "flag" else part.names[0]
         case Items():
-            return [plain(each, by_name=by_name) for each in part.items]
+            return [plain(each, origins, by_name=by_name) for each in part.items]
         case Entries():
-            pairs = [[plain(each, by_name=by_name) for each in pair] for pair in part.entries]
+            pairs = [[plain(each, origins, by_name=by_name) for each in pair] for pair in part.entries]
             if part.as_pairs and not by_name:
                 return tagged("pairs", pairs)
             return {key_text(key): each for key, each in pairs}
         case Tagged():
-            inner = plain(part.inner, by_name=by_name)
+            inner = plain(part.inner, origins, by_name=by_name)
             return inner if by_name else tagged(part.tag, inner) | part.other
         case Record():
-            fields = {name: plain(each, by_name=by_name) for name, each in part.fields.items()}
+            fields = {name: plain(each, origins, by_name=by_name) for name, each in part.fields.items()}
             return {TAG: part.names[0], **fields} if by_name else laid_out(fields, part.shape)
     raise TypeError(part)
 
 
-def merged(data: Any, before: Part | None, *, by_name: bool) -> Part:
-    """Return the parts of an upgrade's output. Those that it has not changed stay the same objects."""
+def merged(data: Any, before: Part | None, origins: Origins | None, *, by_name: bool) -> Part:
+    """Return the parts of an upgrade's output. Those that it has neither changed nor moved stay the same objects."""
+    origin = (origins and origins.part_of(data)) or before
+    part = _merged(data, origin, origins, by_name=by_name)
+    if origin is not before:
+        # It may be in two places now, and a later migration must change each once.
+        part = deepcopy(part, {id(each.shape): each.shape for each in inside_out(part) if hasattr(each, "shape")})
+        for each in inside_out(part):
+            each.is_new, each.declared = True, None
+    return part
+
+
+def _merged(data: Any, before: Part | None, origins: Origins | None, *, by_name: bool) -> Part:
+    merge = partial(merged, origins=origins, by_name=by_name)
     if isinstance(data, _Hidden):
         return data.part
     if before is not None and _is_equal(data, plain(before, by_name=by_name)):
         return before
     if isinstance(before, Tagged) and by_name:
-        inner = merged(data, before.inner, by_name=True)
-        is_alike = inner is before.inner or (type(inner) is type(before.inner) and type(inner) in (Items, Entries))
-        return Tagged(before.tag, inner, before.other, is_new=True) if is_alike else inner
+        inner = _merged(data, before.inner, origins, by_name=True)
+        is_alike = type(inner) is type(before.inner) and type(inner) in (Items, Entries, Record)
+        has_class = getattr(inner, "names", None) == getattr(before.inner, "names", None)
+        return replace(before, inner=inner) if is_alike and has_class else inner
     if isinstance(data, list | tuple) and not hasattr(data, "_fields"):
         earlier = dict(enumerate(before.items if isinstance(before, Items) else ()))
-        return Items([merged(each, earlier.get(at), by_name=by_name) for at, each in enumerate(data)], is_new=True)
+        return Items([merge(each, earlier.get(at)) for at, each in enumerate(data)], is_new=True)
     if not isinstance(data, dict) or VALUE in data or (TAG in data and not by_name):
         is_json = type(data) in NATIVE or isinstance(data, dict)
         return Scalar(
             data if is_json else msgspec.json.decode(RowCodec.plain(_UNTYPED.dump(data))), is_new=by_name and is_json
         )
     if isinstance(before, Record) and data.get(TAG, before.names[0]) == before.names[0]:
-        merge_fields(data, before, by_name=by_name)
-        return before
+        merge_fields(data, record := replace(before), origins, by_name=by_name)
+        return record
     if TAG in data:
-        merge_fields(data, record := Record([data[TAG]], Shape(), {}, is_new=True), by_name=by_name)
+        merge_fields(data, record := Record([data[TAG]], Shape(), {}, is_new=True), origins, by_name=by_name)
         return record
     pairs = before.entries if isinstance(before, Entries) else []
     known: dict[str, tuple[Part | None, Part | None]] = {
@@ -177,11 +225,11 @@ def merged(data: Any, before: Part | None, *, by_name: bool) -> Part:
     entries = []
     for key, each in data.items():
         old_key, old = known.get(key, (None, None))
-        entries.append((old_key or merged(key, None, by_name=by_name), merged(each, old, by_name=by_name)))
+        entries.append((old_key or merge(key, None), merge(each, old)))
     return Entries(entries, isinstance(before, Entries) and before.as_pairs, is_new=True)
 
 
-def merge_fields(data: dict[str, Any], record: Record, *, by_name: bool) -> None:
+def merge_fields(data: dict[str, Any], record: Record, origins: Origins | None = None, *, by_name: bool) -> None:
     """Give a record the fields that an upgrade has returned."""
     before, names = record.fields, [name for name in data if name != TAG and name not in record.shape.head]
     changed = {
@@ -189,8 +237,12 @@ def merge_fields(data: dict[str, Any], record: Record, *, by_name: bool) -> None
         for name in names
         if name not in before or not _is_equal(data[name], plain(before[name], by_name=by_name))
     }
+    # An argument in public JSON can't have the tags of one in its stored form.
+    public = changed - record.stored if record.stored else set()
     record.fields = {
-        name: merged(data[name], before.get(name), by_name=by_name) if name in changed else before[name]
+        name: merged(data[name], before.get(name), None if name in public else origins, by_name=by_name)
+        if name in changed
+        else before[name]
         for name in names
     }
     record.changed, record.omitted, record.unset = (
@@ -224,6 +276,8 @@ def _plain_scalar(part: Scalar, *, has_tags: bool) -> Any:
     if type(part.kind) is str and part.kind in _LAX_TYPES:
         with suppress(msgspec.ValidationError):
             return msgspec.convert(data, _LAX_TYPES[part.kind], strict=False)
+        if part.declared in (None, part.kind) and type(data) is str and not has_tags:
+            return _Hidden(part)
     return data if has_tags or is_encoded(data) else without_tags(data)
 
 

@@ -28,8 +28,10 @@ from ropewalk.app.evolution.parts import (
     inside_out,
     key_text,
     laid_out,
+    merged,
+    plain,
 )
-from ropewalk.app.evolution.shapes import ARGUMENTS, Kind, Shape, Shapes, name_of
+from ropewalk.app.evolution.shapes import ANY, ARGUMENTS, Kind, Shape, Shapes, name_of
 from ropewalk.app.rows.classes import RowClass
 from ropewalk.app.rows.codecs import varying_defaults
 from ropewalk.app.rows.forms import TAG, same, tagged, without_tags
@@ -95,6 +97,9 @@ class Resolver(msgspec.Struct, dict=True):
             case Tagged():
                 tag = re.sub(r"\w+(?![\w.]*:)", lambda word: name_after(word[0], self.missed), part.tag)
                 name = name_of(re.split("[:.]", tag)[-1])
+                is_subclass = isinstance(part.inner, Record) and name not in options and self._keys(options, ("",))
+                if part.is_new and len(options) == 1 and kind not in (None, ANY) and not (is_subclass or part.other):
+                    return self.resolve(part.inner, kind, path, stored=stored, judges=judges)
                 is_named = (
                     name in self.shapes and f"{name}#2" not in self.shapes and not self._is_narrowed(part, options)
                 )
@@ -102,10 +107,17 @@ class Resolver(msgspec.Struct, dict=True):
                 return inner if type(inner) is dict and inner.get(TAG) == tag else tagged(tag, inner) | part.other
             case Record():
                 key = self._class_of(part, part.names[0], options, ("", "array", "root"), path, judges=judges)
+                if key and not (judges or part.is_new or self.is_related(part.names[0], key)):
+                    # Another program's class may be a root model's view of the same JSON.
+                    key = key if (self.shapes[key].layout == "root") == (part.shape.layout == "root") else None
                 data = self._record(part, key, options, path, stored=stored, judges=judges)
                 return self._in_union(part, key, options, data, stored=stored, judges=judges)
             case Member():
                 key = self._class_of(part, part.enum, options, ("enum", "flag"), path, judges=judges)
+                if part.is_new and name_of(key or "") != part.enum:
+                    # The upgrade has moved its name to a place of another type.
+                    named = merged(plain(part, by_name=True), None, None, by_name=True)
+                    return self.resolve(named, kind, path, stored=stored, judges=judges)
                 data = part.data if key is None else self._member(part, key, path, judges=judges)
                 return self._in_union(part, key, options, data, stored=stored, judges=judges)
             case Items():
@@ -165,10 +177,15 @@ class Resolver(msgspec.Struct, dict=True):
 
     def _scalar(self, part: Scalar, options: Sequence[Kind], path: str, *, stored: bool, judges: bool) -> Any:
         data, kind = part.data, part.kind
-        if part.is_new and type(data) is str and "str" not in options:
+        if part.is_new and options == ["str"] and part.hides is None:
+            return plain(part, by_name=True) if type(data) is dict else data
+        if type(data) is str and "str" not in options and any(each.upgrade for each in self.missed):
             for key in self._keys(options, ("enum", "flag")):
-                if data in self.shapes[key].members:
-                    return decode_exactly(self.shapes[key].members[data])
+                members = self.shapes[key].members
+                # An upgrade returns a text unchanged if that is a member's name already.
+                is_name = part.is_new or (kind == "str" and _SORTED(data).decode() not in members.values())
+                if data in members and is_name:
+                    return decode_exactly(members[data])
         if not judges or type(kind) is not str or part.hides is not None or data is None:
             return data
         if kind not in options:
@@ -225,8 +242,9 @@ class Resolver(msgspec.Struct, dict=True):
             fields = {
                 name: self.resolve(each, inner, path, stored=stored, judges=False)
                 for name, each in part.fields.items()
+                if name not in part.omitted or part.shape.layout or part.is_new or _is_upgraded(each)
             }
-            return laid_out(fields, part.shape)
+            return fields if part.is_new else laid_out(fields, part.shape)
         shape, data = self.shapes[key], {}
         judges = judges or self.is_related(part.names[0], key)
         for name, each in self._by_field(part, shape, path).items():
@@ -250,6 +268,8 @@ class Resolver(msgspec.Struct, dict=True):
         ]
         spelled = {new: old for new, old in part.spelled.items() if shape.aliases.get(old) == new and not stored}
         head = (shape.head if name_of(key) == part.names[0] else part.shape.head) if part.has_head else {}
+        # The reader may have a field for a struct's tag.
+        head = {name: each for name, each in part.shape.head.items() if name in shape.fields} | head
         data = head | {name if part.is_upgraded else spelled.get(name, name): each for name, each in data.items()}
         if (changed or part.is_upgraded) and key in self.classes:
             is_whole = not any(isinstance(each, Scalar) and each.hides is not None for each in inside_out(part))

@@ -157,18 +157,22 @@ class Catalog:
         shape.bases = class_names(cls)[1:]
         declared, varying = declarations(row_class.hint) or {}, varying_defaults(cls)
         infos = getattr(cls, "__pydantic_fields__", {})
+        paths = {name: _alias_paths(each.alias) for name, each in declared.items()}
         for name, key in names.items():
+            is_excluded = getattr(infos.get(name), "exclude", False)
+            # An excluded field's default may be a secret, and a field with a path only seems to be omitted.
+            is_recorded = not is_excluded and all(len(each) == 1 for each in paths.get(name, ()))
             # The app's factories may raise anything, and a required field raises ValueError.
             with suppress(Exception):
                 is_constant = key not in varying or _is_constant_model(getattr(infos.get(name), "default_factory", 0))
-                if is_constant and (json := default_json(row_class.default(name, {}))):
+                if is_constant and (json := default_json(row_class.default(name, {}))) and is_recorded:
                     shape.defaults[key] = json.decode()
                 else:
                     shape.optional.append(key)
             is_changed = name in form.rules.serialized or getattr(form.rules, "has_serializer", False)
-            if is_changed or getattr(infos.get(name), "exclude", False):
+            if is_changed or is_excluded:
                 shape.serialized.append(key)
-        aliases = {each.alias: name for name, each in declared.items() if isinstance(each.alias, str)}
+        aliases = {path[0]: name for name, each in paths.items() for path in each if len(path) == 1}
         aliases |= self._former_names(cls)
         shape.aliases = {old: new for old, new in aliases.items() if old not in shape.fields and new in shape.fields}
         return shape
@@ -270,6 +274,11 @@ def _open_fields(cls: Any) -> list[tuple[str, str]] | None:
         for name, (key, kind) in zip(names, shape.fields.items(), strict=False)
         if ANY in parts_of(kind, shapes) or has_open_union(kind, shapes)
     ]
+
+
+def _alias_paths(alias: Any) -> list[list[Any]]:
+    """Return the places in JSON at which Pydantic looks for a field with a `validation_alias`."""
+    return [getattr(each, "path", [each]) for each in getattr(alias, "choices", [alias]) if each]
 
 
 def _is_constant_model(factory: Any) -> bool:
