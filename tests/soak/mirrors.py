@@ -23,7 +23,9 @@ from tests.storage.postgresql.conftest import running_server
 PARSERS = {
     "amount": lambda value: Decimal(str(value)),
     "until": lambda value: _in_utc(datetime.fromisoformat(str(value))),
-    **dict.fromkeys(["digits", "postings"], lambda value: json.loads(value) if isinstance(value, str) else value),
+    **dict.fromkeys(
+        ["amounts", "digits", "postings"], lambda value: json.loads(value) if isinstance(value, str) else value
+    ),
 }
 """For the columns that a mirror and an export spell differently."""
 
