@@ -6,10 +6,12 @@ Pure:       no I/O, clock or randomness.
 Checked by: tests/app/evolution/test_workers.py
 """
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import msgspec
+
+from ropewalk.coordination.jobs.messages import Poll
 
 _KEPT: Final = 64
 
@@ -20,13 +22,15 @@ class Releases(msgspec.Struct):
     """The releases that a partition has `seen`, oldest first, and the `current` one of the nodes.
 
     `types` has a checksum of each queue's types, which is empty once they have changed. `declined` has the id of the
-    job that a queue's workers last left to others, and their reason.
+    job that a queue's workers last left to others, and their reason. Until it ends, `takers` has their release, and a
+    worker of another one.
     """
 
     seen: list[bytes] = []
     current: bytes = b""
     types: dict[str, bytes] = {}
     declined: dict[str, tuple[str, str]] = {}
+    takers: dict[str, tuple[bytes, str]] | msgspec.UnsetType = msgspec.UNSET
 
     def add(self, release: bytes) -> None:
         """Take note of a release, unless it is known."""
@@ -44,3 +48,21 @@ class Releases(msgspec.Struct):
         self.add(release)
         later = dict.fromkeys([*self.seen[self.seen.index(release) + 1 :], self.current])
         return tuple([each for each in later if each not in (release, b"")])
+
+    def decline(self, queue: str, id_: str, reason: str, release: bytes) -> None:
+        """Take note that a worker of a release has left a job to others."""
+        self.declined[queue], self.takers = (id_, reason), self.takers or {}
+        if queue not in self.takers or self.takers[queue][0] != release:
+            self.takers[queue] = release, ""
+
+    def queues_for(self, poll: Poll, is_present: Callable[[str], bool]) -> Sequence[str]:
+        """Return a poll's queues, without those that it must leave to a taker, which might lose every race."""
+        takers, withheld = self.takers or {}, set()
+        for queue, (release, taker) in list(takers.items()):
+            if queue not in self.declined:
+                del takers[queue]
+            elif poll.release == release and taker and is_present(taker):
+                withheld.add(queue)
+            elif poll.release not in (release, b"") and queue in poll.queues:
+                takers[queue] = release, poll.worker
+        return [each for each in poll.queues if each not in withheld]

@@ -142,7 +142,7 @@ class Transitions:
         self._were_ready: dict[str, bool] = {}
         self._lanes_passed = 0
         self._newer: tuple[bytes, ...] = ()
-        self._last_stamp = b""
+        self._last_stamp = self._polling_release = b""
         self.cause = 0
         self.sent: list[tuple[Message, int]] = []
         self.events: list[Event] = []
@@ -321,6 +321,7 @@ class Transitions:
         if known is not None and poll.number < known.last_poll:
             return Polled()
         is_repeat = known is not None and poll.number == known.last_poll
+        self._polling_release = poll.release
         self._newer = self._releases().newer_than(poll.release) if poll.release and self._is_version_5 else ()
         refused = [(each.id, each.attempt) for each in poll.results if not self._record(poll.worker, each)]
         holding, jobs = set(poll.holding), []
@@ -354,6 +355,12 @@ class Transitions:
         releases = self._catalog.releases = self._catalog.releases or Releases()
         return releases
 
+    def _queues_for(self, poll: Poll) -> Sequence[str]:
+        releases, workers = self._catalog.releases, self._catalog.workers
+        if not releases or not releases.takers:
+            return poll.queues
+        return releases.queues_for(poll, lambda name: name in workers and bool(workers[name].queues))
+
     def _register(self, poll: Poll) -> None:
         """Note which queues a worker can run, and forget the workers that are silent."""
         workers = self._catalog.workers
@@ -366,7 +373,7 @@ class Transitions:
     def _lease_jobs(self, poll: Poll, jobs: list[LeasedJob], until_ns: int) -> None:
         """Add new leases to `jobs`: the highest priority first, and among equals the queue served longest ago."""
         known = self._catalog.queues
-        queues = [self._queue(name) for name in poll.queues if name in known and known[name].is_ready]
+        queues = [self._queue(name) for name in self._queues_for(poll) if name in known and known[name].is_ready]
         size = sum(len(job.arguments) + len(job.stamp) for job in jobs)
         taken = {*poll.holding, *((each.id, each.attempt) for each in poll.results)}
         while len(jobs) < poll.limit and size < limits.POLL_BYTES and len(self._catalog.leases) < limits.RUNNING_MAX:
@@ -581,7 +588,7 @@ class Transitions:
             job.note = lease.cancelled_by
             self._end(job, JobState.CANCELLED)
         elif is_declined and self._is_version_5:
-            self._releases().declined[job.queue] = job.id, error
+            self._releases().decline(job.queue, job.id, error, self._polling_release)
             self._schedule(job, self._now_ns + min(lease.attempt, limits.DECLINED_PAUSE_MAX_S) * _S)
         elif outcome is AttemptOutcome.RELEASED:
             self._schedule(job, 0)

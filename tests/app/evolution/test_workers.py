@@ -86,3 +86,12 @@ def test_a_worker_without_stamps_gets_jobs_only_while_their_types_are_unchanged(
         test.restart((new := release("job", value, migrations, is_first=False)).app)
         new.function.start_sync(value)
         assert len(test._worker.submit(Poll("0.5.0", ["take"], 9, 1_000)).jobs) == count
+
+
+def test_an_old_worker_that_always_asks_first_does_not_keep_a_job_from_a_new_one():
+    with (new := release("job", OLD, CENTS, is_first=False)).app.test(work=False) as test:
+        new.function.start_sync(OLD)
+        polls = Poll("old", ["take"], 9, 9_000), Poll("new", ["take"], 9, 9_000, release=new.app.code.release)
+        for counts in [0, 0], [0, 1]:
+            assert [len(test._worker.submit(each).jobs) for each in polls] == counts
+            test.advance(seconds=2)
