@@ -214,7 +214,9 @@ class _Conversion:
         if not self._reading.is_foreign:
             return True
         code, former = self._changes.code, name_after(name, inverse_renames(self._changes.migrations))
-        is_near = code is self._reader.code or code.accepted_schema is not None
+        is_near = (
+            code is self._reader.code or code.accepted_schema is not None or self._reader.code.runs_with(code.name)
+        )
         module = self._stamp.modules.get(former)
         return module is not None and ((is_near and module == cls.__module__) or cls in classes_in_tables(code))
 
