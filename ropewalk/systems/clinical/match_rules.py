@@ -32,7 +32,8 @@ _NO_NAME: Final = re.compile(
     r"(baby|infant|newborn|twin|triplet|unknown|unnamed).*|.*(girl|boy).?|(fe)?male|b[bg]|.?"
 )
 _PLACEHOLDER: Final = re.compile(
-    r"(unknown|unidentified|unnamed|anonymous|trauma).*|(unk|anon|noname|patient|test|[fl]nu|x{2,})\d*|\d+"
+    r"(unknown|unidentified|unnamed|anonymous|trauma|babygirl|babyboy).*"
+    r"|(unk|anon|noname|patient|test|[fl]nu|x{2,})\d*|\d+"
 )
 """Given or family names that registrars enter for a patient whose name they don't know."""
 
