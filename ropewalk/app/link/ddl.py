@@ -154,8 +154,14 @@ BEGIN
     END IF;
     -- Triggers fire when their statement ends. So one that a function or trigger ran inside this statement may have
     -- changed the row again, and sent that first. Its call stack then ends with ours, whose first line is this one.
-    GET DIAGNOSTICS call_stack = PG_CONTEXT;
-    IF last_stack <> '' OR strpos(call_stack, chr(10)) > 0 THEN
+    IF last_stack = '' OR last_stack <> statement_timestamp()::text THEN
+        GET DIAGNOSTICS call_stack = PG_CONTEXT;
+    END IF;
+    IF call_stack IS NULL OR octet_length(call_stack) > 8000 THEN
+        -- A stack quotes its statements, which may list all their rows. Reading each row again is then cheaper.
+        rereads := true;
+        last_stack := set_config('{function}_stack', statement_timestamp()::text, true);
+    ELSIF last_stack <> '' OR strpos(call_stack, chr(10)) > 0 THEN
         call_stack := concat(call_stack, chr(10), statement_timestamp());
         call_stack := substr(call_stack, strpos(call_stack, chr(10)));
         IF call_stack <> last_stack THEN

@@ -98,6 +98,10 @@ def test_a_function_inside_a_statement_leaves_the_last_value(app, team):
             "UPDATE customer SET id = id + 10 RETURNING put(id - 10), erase(id)",
             "DO $$DECLARE n int; BEGIN WITH w AS (DELETE FROM customer RETURNING id) "
             "SELECT count(put(id)) INTO n FROM w; END$$",
+            f"DO $$DECLARE n int; BEGIN WITH w AS (DELETE {' ' * 9_000} FROM customer RETURNING id) "
+            "SELECT count(put(id)) INTO n FROM w; END$$",
+            "CREATE FUNCTION long(int) RETURNS void LANGUAGE plpgsql "
+            f"AS 'BEGIN PERFORM put({' ' * 9_000} $1); END'; DELETE FROM customer RETURNING long(id)",
         ]:
             team(statement)
             wait_until_equal(app, team)
