@@ -22,12 +22,15 @@ def main(count, first, only):
     failed, totals = [], Counter()
     for done, seed in enumerate(range(first, first + count) if only is None else [only], 1):
         history = DeployHistory(seed)
-        violations = history.run()
-        if only is not None:
-            click.echo("\n".join(map(str, history.releases + history.trace)))
-        if violations:
-            failed.append(seed)
-            click.echo(f"--seed {seed}: {violations[0]}")
+        violations = ["It has raised an exception."]
+        try:
+            violations = history.run()
+        finally:
+            if only is not None:
+                click.echo("\n".join(map(str, history.releases + history.trace)))
+            if violations:
+                failed.append(seed)
+                click.echo(f"--seed {seed}: {violations[0]}")
         totals += history.totals
         if done % 20 == 0:
             click.echo(f"{done} of {count} histories", err=True)

@@ -4,7 +4,6 @@ A real node runs in virtual time, with a worker and a client of other releases. 
 Each value must be right, or be refused for a reason that the model knows. At the end, all work must have run.
 """
 
-import traceback
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from copy import deepcopy
@@ -12,7 +11,8 @@ from dataclasses import dataclass, field
 from itertools import count
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import patch
+
+import pytest
 
 from ropewalk import Refuse
 from ropewalk.app import AppUsageError
@@ -59,11 +59,7 @@ class DeployHistory:
     def run(self):
         """Return the violations."""
         with seeded(self.seed):
-            try:
-                run_virtual(self.play())
-            except Exception as error:  # noqa: BLE001 - the other seeds go on
-                self.violations.append(repr(error))
-                self.trace.append(traceback.format_exc())
+            run_virtual(self.play())
         return self.violations
 
     def note(self, kind, detail=""):
@@ -78,7 +74,8 @@ class DeployHistory:
     # Deploys.
 
     async def play(self):
-        with patch("time.time_ns", virtual_loop().now_ns):
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("time.time_ns", virtual_loop().now_ns)
             number = 0
             for _ in range(STARTS):
                 await self.start(self.releases[number], self.serve)
@@ -281,13 +278,12 @@ async def connected(app, node):
         opened.append(opening())
         return SimpleNamespace(resource=lambda: handoff, close=lambda: None)
 
-    with (
-        patch.object(remote, "BackgroundLoop", on_this_loop),
-        patch.object(transport, "is_plain", lambda _: False),
-        patch.object(
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(remote, "BackgroundLoop", on_this_loop)
+        patch.setattr(transport, "is_plain", lambda _: False)
+        patch.setattr(
             transport, "async_http_client", lambda url, **_: httpx.AsyncClient(transport=edge, base_url=url)
-        ),
-        app.connect("http://localhost"),
-    ):
-        async with opened[0] as handoff:
-            yield
+        )
+        with app.connect("http://localhost"):
+            async with opened[0] as handoff:
+                yield
