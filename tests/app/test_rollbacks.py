@@ -342,6 +342,7 @@ def of(hint, **changes):
         (lambda: (shop(), of(str, unique=["part"])), "with the unique index part"),
         (lambda: (shop(), of(datetime, expires="part")), "with `expires`"),
         (lambda: (shop(), shop(NOTE, kind=with_hook, derived=["note"])), "`note` is derived"),
+        (lambda: (shop(kind=model("ignore")), shop(NOTE, kind=model("allow"))), "allows extra fields"),
         (lambda: (shop(), with_reference(shop(NOTE))), "reference from Line"),
         (lambda: (shop(), shop(replicated=True)), "changed `replicated`"),
         (lambda: (shop(follows="orders"), shop(NOTE, follows="orders")), "which follows"),

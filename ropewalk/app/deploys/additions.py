@@ -45,6 +45,8 @@ def other_changes(earlier: TableSchema, later: TableSchema, codec: RowCodec) -> 
             yield f"`{path}` is derived, and would go stale"
         elif path.rpartition(".")[0] not in objects or path.partition(".")[0] in key:
             yield f"`{path}` is inside a collection, a union, a recursive class, an encoded field or the key"
+    if earlier.extras is not None and {"", *earlier.types}.intersection(later.extras or ()) - {*earlier.extras}:
+        yield "a class now allows extra fields"
     if earlier.key != later.key:
         yield "the key has other fields"
 

@@ -40,6 +40,7 @@ from ropewalk.app.rows.codecs import reason_of, varying_defaults
 from ropewalk.app.rows.definitions import IndexDefinition, StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.rows.fingerprints import class_names, positions_of
 from ropewalk.app.rows.legacy import collected_differences
+from ropewalk.app.rows.records import RecordForm
 from ropewalk.app.rows.replaced_values import keep_replaced, replaced_values
 from ropewalk.app.rows.unknown_fields import UnknownMember
 from ropewalk.app.store.keys import END, field_names
@@ -200,6 +201,11 @@ def _description_of(definition: TableDefinition) -> dict[str, Any]:
         "positions": positions_of(definition.codec),
         "stored_names": stored_names(definition.row_type),
         "derived": list(definition.codec.derived or ()),
+        "extras": [
+            path
+            for path, form in definition.codec.paths
+            if isinstance(form, RecordForm) and form.row_class.has_extras
+        ],
         "private": _private_fields(definition),
         **definition.field_types._asdict(),
     }

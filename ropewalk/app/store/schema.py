@@ -255,6 +255,8 @@ class TableSchema(msgspec.Struct, frozen=True):
     """Of the last upgrade's body as first seen, if known. It may differ for equivalent code, so it only warns."""
     derived: list[str] = []
     """The fields that hooks are declared to keep up to date."""
+    extras: list[str] | None = None
+    """The paths of the objects that allow extra fields. None if an earlier release wrote the schema."""
     is_unknown: bool = False
     """True while the leader's code lacks this table: see `deploys.rollbacks`."""
     unknown: Additions | None = None
