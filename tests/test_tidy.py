@@ -7,7 +7,6 @@ needed fails too, so that file only shrinks. Layers are checked by import-linter
 import subprocess
 import sys
 from collections.abc import Iterator
-from functools import cache
 from pathlib import Path
 
 import pytest
@@ -36,7 +35,7 @@ def our_files(folder: Path = ROOT) -> Iterator[Path]:
             yield path
 
 
-@cache
+@pytest.fixture(scope="module")
 def our_findings() -> list[Finding]:
     found = []
     for path in our_files():
@@ -54,14 +53,14 @@ def exceptions() -> dict[tuple[str, str], str]:
     return {(rule, place): reason for rule, place, reason in split}
 
 
-def test_the_repository_is_tidy() -> None:
+def test_the_repository_is_tidy(our_findings) -> None:
     allowed = exceptions()
-    untidy = [f"{place}: {what} ({rule})" for rule, place, what in our_findings() if (rule, place) not in allowed]
+    untidy = [f"{place}: {what} ({rule})" for rule, place, what in our_findings if (rule, place) not in allowed]
     assert not untidy, "\n".join(untidy)
 
 
-def test_every_exception_is_still_needed() -> None:
-    found = {(rule, place) for rule, place, _ in our_findings()}
+def test_every_exception_is_still_needed(our_findings) -> None:
+    found = {(rule, place) for rule, place, _ in our_findings}
     assert sorted(set(exceptions()) - found) == []
 
 
