@@ -33,11 +33,15 @@ _NO_NAME: Final = re.compile(
 )
 _PLACEHOLDER: Final = re.compile(
     r"(unknown|unidentified|unnamed|anonymous|trauma|babygirl|babyboy).*"
-    r"|(unk|anon|noname|patient|test|[fl]nu|x{2,})\d*|\d+"
+    r"|(unk|anon|noname|notknown|patient|test|[fl]nu|x{2,})\d*|\d+"
 )
 """Given or family names that registrars enter for a patient whose name they don't know."""
 
-_JOHN_DOE: Final = re.compile(r"(john|jon|jane) doe|doe (john|jon|jane)|(john|jane|richard) roe|no name")
+_JOHN_DOE: Final = re.compile(
+    r"(john|jon|jane) doe|doe (john|jon|jane)|(john|jane|richard) roe|no name|not (known|given|stated)"
+    r"|(alpha|alfa|bravo|charlie|delta|echo|foxtrot|golf|hotel|india|juliett?|kilo|lima|mike|november|oscar|papa"
+    r"|quebec|romeo|sierra|tango|uniform|victor|whiske?y|xray|yankee|zulu) doe"
+)
 _NO_VALUE: Final = re.compile(r"(.)\1{3,}|0?1234567890?|unknown|none|na|homeless|nofixed.*|")
 
 

@@ -99,7 +99,7 @@ def test_two_spellings_of_an_address_are_one_address(one, other, is_same):
 
 def test_a_placeholder_name_is_never_certain():
     placeholders = ["John Doe", "JANE DOE2", "Doe John", "Alpha Trauma", "Unidentified Male", "Maria Unk", "No Name"]
-    placeholders += ["Smith Babygirl"]
+    placeholders += ["Smith Babygirl", "Not Known", "Alpha Doe"]
     for name in (*placeholders, "Anu Baby", "Samuel Doe", "John Doerr", "Patience Testa"):
         person = named(name.split()[0], family=name.split()[1]) | numbered("1234")
         assert grade(person, person) == (Grade.PROBABLE if name in placeholders else Grade.CERTAIN), name
