@@ -122,11 +122,12 @@ def schema() -> None:
 )
 @_source_options
 def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str, as_json: bool) -> None:
-    """Tell whether new code would start, what it would change, and whether it can be rolled back.
+    """Tell whether new code would start, and what it would change.
 
     It tries the code on a copy of all rows and waiting work, in the system's temporary folder. The app is not
     changed. The exit code is 1 if the code would not start, could not read a row, or could not finish an index.
     Runs of workflows that would get stuck are listed, but don't change the exit code.
+    It also tells whether the deploy can be rolled back.
     """
     app: App = found_app(code)
     codes = {each.name: each.code for each in (*map(found_app, together), app)}
