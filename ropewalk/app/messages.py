@@ -113,6 +113,11 @@ STAMPED_CALLS: Final = msgspec.msgpack.Decoder(StampedCall)
 QUERY_CALLS: Final = msgspec.msgpack.Decoder(QueryCall)
 
 
+def unstamped(call: Call) -> Call:
+    """Return the part of a call that its retries share, whose checksum the log has."""
+    return Call(call.name, call.arguments, call.partition_key)
+
+
 def encode_query(
     call: Call, caller: Caller | None, deadline_s: float = DEADLINE_DEFAULT_S, *, is_live: bool = False
 ) -> bytes:

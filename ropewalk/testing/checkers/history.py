@@ -155,7 +155,7 @@ class LogReplay:
                 self._answers[request.id] = _Answer(request.command, answer, self._time_ns)
         for request, reply in zip(requests, replies, strict=True):
             key = (position, NO_ID if self.replica.stores_results else request.id, request.command)
-            self._told.setdefault(key, []).append(_first_answer(request, reply, self._answers))
+            self._told.setdefault(key, []).append(self.as_sent(_first_answer(request, reply, self._answers)))
         self.check_machine()
         for read in self._reads.get(position, ()):
             again = self.machine.read(read.query)
@@ -177,6 +177,10 @@ class LogReplay:
             first = self._answers.get(request.id)
             if first is not None and self._time_ns - first.time_ns > period_ns:
                 del self._answers[request.id]
+
+    def as_sent(self, reply: Reply) -> Reply:
+        """Return a recorded reply as a client receives it."""
+        return reply
 
     def check_machine(self) -> None:
         """Check the machine's invariants after a record."""

@@ -112,7 +112,7 @@ class SerialRun:
     """An app's `states`: the empty one, and that after each command. `story` has the commands and their replies."""
 
     def __init__(self, code: Registry) -> None:
-        self._code = code
+        self.code = code
         self._tables = tables_under(migrations.reconciled(Schema(), code, _EMPTY), code)
         self._by_prefix = {table.prefix: table for table in self._tables.values()}
         self._placement = Placement(self._tables.values(), PartitionId("serial", 0, 1))
@@ -146,7 +146,7 @@ class SerialRun:
         record_versions(serial.effects, run.call.name, histories)
         self.commands.append(serial)
         self.states.append(Overlay(_EMPTY, self.states[-1].writes | serial.effects.store.writes))
-        for check in self._code.invariants if serial.written else ():
+        for check in self.code.invariants if serial.written else ():
             self._check_invariant(check, run)
         return serial.effects
 
@@ -158,7 +158,7 @@ class SerialRun:
                 if (serial := self.replay(each, at)).reply == run.reply:
                     self.queries.append(serial)
                     return
-        function = self._code.queries[run.call.name]
+        function = self.code.queries[run.call.name]
         if self.replay(run).reply != self.replay(run).reply:
             raise _unrepeatable(function, run.call)
         shown = f"{_shown(function, run.call)} gave {_text(run.reply)}"
@@ -169,7 +169,7 @@ class SerialRun:
         stored, expected = Counter[tuple[str, bytes, bytes]](), Counter(_queue_in(self.states[-1]))
         for store in stores:
             stored.update(_queue_in(store))
-            for table in tables_under(decode_schema(store.get(SCHEMA)), self._code).values():
+            for table in tables_under(decode_schema(store.get(SCHEMA)), self.code).values():
                 stored.update(_contents(store, table))
                 stored[f"the count of {table.definition.name}", b"", b""] += int(store.get(table.count_key) or 0)
         for table in self._tables.values():
@@ -199,7 +199,7 @@ class SerialRun:
         return Replayed(run, at % len(self.states), reply, effects, used, rows_written(effects))
 
     def _function(self, name: str) -> _Runnable:
-        return self._code.commands.get(name) or built_in(name, self._code) or self._code.queries[name]
+        return self.code.commands.get(name) or built_in(name, self.code) or self.code.queries[name]
 
     def _begin(self, state: Readable, run: CommandRun, line: str) -> Transaction:
         store = CommandOverlay(state)
@@ -208,7 +208,7 @@ class SerialRun:
 
     def _are_equal(self, rows: Mapping[RowId, bytes], others: Mapping[RowId, bytes]) -> bool:
         def with_defaults(table: str, json: bytes) -> bytes:
-            codec = self._code.tables[table].codec
+            codec = self.code.tables[table].codec
             return json and codec.dump(codec.load(json))
 
         return rows == others or rows == {row: with_defaults(row[0], json) for row, json in others.items()}

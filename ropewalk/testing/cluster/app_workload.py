@@ -32,6 +32,7 @@ from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS_SUFFIX
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import START
 from ropewalk.core.codec import VERSION_MAX, Stored, checksum, decode_record, encode_message
+from ropewalk.core.deduplication import Reply
 from ropewalk.core.machine import NO_ID, Machine, Received, Request
 from ropewalk.core.mailbox import Evaluated
 from ropewalk.errors import NotAccepted, OutcomeUnknown
@@ -109,7 +110,7 @@ class AppWorkload:
             call = command.call_from(msgspec.json.encode(generator.arguments_for(command)))
             self._unanswered[id_] = command, generator.used
             log = self.service.places[command.home_of(call, self.service.partitions)].log_name
-            recent.append((log, Request(id_, msgspec.msgpack.encode(call))))
+            recent.append((log, Request(id_, msgspec.msgpack.encode(messages.unstamped(call)))))
             yield recent[-1]
 
     def answered(self, acknowledged: Acknowledged) -> None:
@@ -239,6 +240,10 @@ class _SampledReplay(LogReplay):
         if has_only_retries and (_writes_in(stored).keys() - {SCHEMA} or self.outcome.sent or self.outcome.events):
             raise Broken(f"a retry changes nothing [{where}]", Promise.ONCE)
 
+    def as_sent(self, reply: Reply) -> Reply:
+        # Over HTTP, a result lacks the mark of its types.
+        return reply.rstrip(messages.BLANKS) if reply and self._caller is not None else reply
+
     def check_machine(self) -> None:
         if self.counted < self._check_at and self.next is not None:
             return
@@ -262,7 +267,7 @@ class _SampledReplay(LogReplay):
                 claim = f"an acknowledged command is recorded once [{key}: {recorded[id_]} times]"
                 raise Broken(claim, Promise.ONCE if recorded[id_] else Promise.KEPT)
             first = self._answers[id_]
-            if (first.command, first.reply) != (checksum(each.request.command), each.reply):
+            if (first.command, self.as_sent(first.reply)) != (checksum(each.request.command), each.reply):
                 replies = f"{each.reply!r}, but first {first.reply!r}"
                 raise Broken(f"every attempt gets the first reply [{key}: {replies}]", Promise.ONCE)
         super().finish()

@@ -34,7 +34,7 @@ from ropewalk.app.store.schema import QUEUE, QUEUE_END, WAITING
 from ropewalk.app.transactions import queue
 from ropewalk.core.chain import Head, Position
 from ropewalk.core.codec import VERSION_MAX, decode_record
-from ropewalk.core.machine import NO_ID, Failure, Request
+from ropewalk.core.machine import NO_ID, Event, Failure, Request
 from ropewalk.core.mailbox import Delivery, Evaluated
 from ropewalk.core.partitioning import PartitionId, Partitioning, count_of
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected
@@ -160,7 +160,7 @@ class AppSimulation(Harness):
             self.check_records()
         for (id_, call), reply in zip(calls, answers.replies, strict=True):
             self._check_accepted(reply or b"")
-            if reply != self.replies.get(id_, b""):
+            if reply is None or reply.rstrip(messages.BLANKS) != self.replies.get(id_, b""):
                 raise Broken(f"a caller gets the reply of its committed command [{call.name}: {reply!r}]")
         return [self.replies[id_] for id_, _ in calls]
 
@@ -179,7 +179,8 @@ class AppSimulation(Harness):
             return await self.query(call, deadline_s=deadline_s)
         self._check_accepted(reply)
         self.check_records()
-        runs = [each for each in self.recording.queries[first:] if (each.call, each.reply) == (call, reply)]
+        answered = messages.unstamped(call), reply
+        runs = [each for each in self.recording.queries[first:] if (each.call, each.reply) == answered]
         self.serial.check_query([msgspec.structs.replace(each, follows=follows) for each in runs])
         return reply
 
@@ -299,7 +300,11 @@ class AppSimulation(Harness):
         self.failures += results.failures
         jobs = [each for each in results.sent if not each.command.startswith((MAIL_TAG, SPLIT_TAG))]
         self.counts["messages"] += len(results.sent)
-        if (events, sent) != ([each for each in results.events if each.kind != COMMITTED], jobs):
+        recorded = [each for each in results.events if each.kind != COMMITTED]
+        if self._deployed or self.serial.code is not self.app.code:
+            # A stamp names its release, and the serial run has only the later one.
+            events, recorded = _without_stamps(events), _without_stamps(recorded)
+        if (events, sent) != (recorded, jobs):
             raise Broken("a record has the events and jobs of its commands, and no others")
 
     @property
@@ -341,3 +346,7 @@ class AppSimulation(Harness):
         )
         fates = self.links.fates
         self.counts.update({fate.name.lower(): fates[fate] for fate in Fate if fate is not Fate.ANSWERED})
+
+
+def _without_stamps(events: Sequence[Event]) -> list[Event]:
+    return [Event(each.kind, each.subject, each.data) for each in events]

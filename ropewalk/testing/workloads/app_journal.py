@@ -19,7 +19,7 @@ import msgspec
 
 from ropewalk.app.application import App
 from ropewalk.app.errors import Refuse
-from ropewalk.app.messages import CALLS, value_in
+from ropewalk.app.messages import CALLS, unstamped, value_in
 from ropewalk.core.machine import Machine, Request
 from ropewalk.core.partitioning import PartitionId
 from ropewalk.storage.segment_store import SegmentStore
@@ -178,7 +178,7 @@ class Journal:
     def _call(self, name: str, **arguments: object) -> tuple[str, bytes]:
         function = self._code.commands.get(name) or self._code.queries[name]
         call = function.call_from(msgspec.json.encode(arguments))
-        return self.places[0].log_of(call.partition_key), msgspec.msgpack.encode(call)
+        return self.places[0].log_of(call.partition_key), msgspec.msgpack.encode(unstamped(call))
 
 
 def run_journal(seed: int) -> Passed | Violation:

@@ -7,6 +7,7 @@ from uuid import uuid4
 import pytest
 
 from ropewalk import App
+from ropewalk.app import Migration
 from ropewalk.app.execution import evaluation
 from ropewalk.app.execution.scheduler import QueueScheduler
 from ropewalk.app.locking import lock_table
@@ -69,6 +70,17 @@ def claim_found(app):
 @pytest.mark.parametrize("app", [counters, rooms, rota], ids=repr)
 def test_nothing_is_found_without_a_planted_bug(app):
     assert isinstance(run_concurrently(app, 0, partitions=4), Passed)
+
+
+def test_nothing_is_found_in_an_app_with_migrations():
+    app = App("migrated", migrations=[Migration(1, "Row", renamed={"count": "value"})])
+    rows = app.table(Row)
+
+    @app.command
+    def save(name: Name) -> Row:
+        return rows.get(name) or rows.add(Row(name, 1))
+
+    assert isinstance(verdict := run_concurrently(app, 0, partitions=2), Passed), verdict
 
 
 def test_local_commands_that_ignore_locks(monkeypatch):
