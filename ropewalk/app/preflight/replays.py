@@ -5,6 +5,9 @@ Checked by: tests/app/test_preflight.py
 
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextvars import copy_context
+from functools import partial
 
 from ropewalk.app.background.steps import definitions_of
 from ropewalk.app.limits import CONFLICTS_MAX
@@ -20,11 +23,13 @@ def replay_findings(code: Registry, journal: Machine, schema: Schema) -> Iterato
     workflows, changed, varying = definitions_of(code), Counter[str](), Counter[str]()
     newer = tuple(each for each in schema.releases if code.is_newer(each, schema))
     stuck: dict[str, list[str]] = {}
-    for run in unended_runs(journal, with_stuck=True):
-        if (workflow := workflows.get(run.workflow)) and (
-            reason := misfit_of(workflow, run.id, entries_of(journal, run.id), changed, varying, newer)
-        ):
-            stuck.setdefault(reason, []).append(run.id)
+    # The caller may be a task, in which Python 3.14 lets no workflow's event loop run.
+    with ThreadPoolExecutor(1) as thread:
+        for run in unended_runs(journal, with_stuck=True):
+            if workflow := workflows.get(run.workflow):
+                replay = partial(misfit_of, workflow, run.id, [*entries_of(journal, run.id)], changed, varying, newer)
+                if reason := thread.submit(copy_context().run, replay).result():
+                    stuck.setdefault(reason, []).append(run.id)
     for reason, (first, *others) in list(stuck.items())[:CONFLICTS_MAX]:
         yield f"The run {first}{f' and {len(others):,} more' if others else ''} would get stuck. {reason}"
     if len(stuck) > CONFLICTS_MAX:
