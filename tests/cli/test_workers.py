@@ -1,5 +1,6 @@
 """`ropewalk serve --workers`: one port and one folder, whichever worker answers, and whichever is killed."""
 
+import ctypes
 import os
 import select
 import shutil
@@ -23,9 +24,16 @@ def _workers(service: Running) -> list[int]:
     return [int(each) for each in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
 
 
+def _pidfd_open(pid):
+    """Make the system call directly, since conda-forge's Python lacks `os.pidfd_open`."""
+    if (descriptor := ctypes.CDLL(None, use_errno=True).syscall(434, pid, 0)) < 0:
+        raise OSError(ctypes.get_errno(), "pidfd_open")
+    return descriptor
+
+
 def _wait_ended(pids: list[int]) -> None:
     for pid in pids:
-        with suppress(ProcessLookupError), open(os.pidfd_open(pid)) as process:
+        with suppress(ProcessLookupError), open(_pidfd_open(pid)) as process:
             select.select([process], [], [])
 
 
