@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
+from ropewalk.net.listener import close_server
 from tests.waiting import Wait
 
 _PIECE_BYTES = 65_536
@@ -32,8 +33,10 @@ class Relay:
     async def be_away(self) -> None:
         """End all connections, and take no new ones."""
         assert self._server is not None
-        self._server.close()
+        await close_server(self._server)
         wait = Wait()
+        # The task of a connection that was just accepted starts one turn later.
+        await wait.pause(0)
         while self._open:
             for each in self._open:
                 each.end()
