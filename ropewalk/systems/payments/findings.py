@@ -1,7 +1,8 @@
 """What needs attention in a shard of payments: rejected and held ACH entries, exceeded caps, and open recalls.
 
 Pure:       no I/O, clock or randomness.
-Checked by: tests/systems/payments/processing/test_rejected_entries.py, routes/test_without_uetr.py
+Checked by: tests/systems/payments/processing/test_rejected_entries.py,
+            tests/systems/payments/routes/test_without_uetr.py
 """
 
 from collections.abc import Collection, Iterator
