@@ -292,7 +292,7 @@ class Resolver(msgspec.Struct, dict=True):
                 if old not in shape.fields and new not in part.fields:
                     names[old] = new
         if "root" in (shape.layout, part.shape.layout) and shape.layout != part.shape.layout and not part.is_new:
-            raise Unconvertible(f"`{path}` has become a root model, or is none any more.")
+            raise Unconvertible(f"`{path}` has changed to or from a root model.")
         return {names.get(name, name): each for name, each in part.fields.items()}
 
     def _is_dropped(self, part: Record, key: str, name: str, data: Any, *, judges: bool) -> bool:

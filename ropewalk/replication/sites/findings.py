@@ -1,4 +1,4 @@
-"""What needs attention among sites: those whose changes don't arrive.
+"""Findings about sites whose changes don't arrive.
 
 Checked by: tests/systems/clinical/test_attention.py
 """

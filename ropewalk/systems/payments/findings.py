@@ -1,4 +1,4 @@
-"""What needs attention in a shard of payments: rejected and held ACH entries, exceeded caps, and open recalls.
+"""Findings of a payments shard: rejected and held ACH entries, exceeded caps, and open recalls.
 
 Pure:       no I/O, clock or randomness.
 Checked by: tests/systems/payments/processing/test_rejected_entries.py,
