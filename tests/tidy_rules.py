@@ -46,7 +46,7 @@ SUPERVISORS = {
     "ropewalk/app/calls/contracts.py::Contracts.repeated",
     "ropewalk/app/jobs.py::QueuedFunction._result_reply",
     "ropewalk/app/evolution/conversion.py::_Conversion._is_read",
-    "ropewalk/app/evolution/migrating.py::_upgraded",
+    "ropewalk/app/evolution/missed_changes.py::_upgraded",
     "ropewalk/http/request_cycle.py::RequestCycle.run",
     "ropewalk/core/trace_context.py::_contained",
     "ropewalk/core/trace_context.py::_contained.contained",

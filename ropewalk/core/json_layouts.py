@@ -136,15 +136,3 @@ def _subsets(fields: Sequence[tuple[int, str]]) -> Iterator[Sequence[tuple[int, 
 
 def _arguments(json: bytes) -> dict[str, Any]:
     return {name: value for name, value in decode_exactly(json).items() if not name.startswith(PRIVATE)}
-
-
-def without_type_stamp(data: object, depth: int = 1) -> object:
-    """Return stored arguments for display, without the types of release 0.5.0. A step or schedule nests them once."""
-    if not isinstance(data, dict):
-        return data
-    shown = {name: without_type_stamp(each, depth - 1) if depth else each for name, each in data.items()}
-    if isinstance(stamps := shown.get("$upgrades"), dict) and "$types" in stamps:
-        shown["$upgrades"] = {name: each for name, each in stamps.items() if name != "$types"}
-        if not shown["$upgrades"]:
-            del shown["$upgrades"]
-    return shown

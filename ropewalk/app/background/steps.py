@@ -26,7 +26,7 @@ from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.commits.attempt import StepAttempt
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import JOB, Loader, convert
 from ropewalk.app.evolution.renames import Renames
@@ -129,7 +129,7 @@ class _AppFlow(Flow):
         def read(answer: object) -> Any:
             entry, json = run.answers[name], to_json(answer)
             try:
-                stamp = entry.stamp or old_marks.of_answer(entry.digest, declared)
+                stamp = entry.stamp or old_stamps.of_answer(entry.digest, declared)
                 converted = convert(json, stamp, declared, JOB, Loader(codec.load, codec.load, list))
             except Unconvertible as error:
                 run.is_declined = error.is_newer

@@ -26,11 +26,11 @@ from ropewalk.app.calls.argument_code import ArgumentParser, parser_of
 from ropewalk.app.calls.member_order import ORDER, restored_order
 from ropewalk.app.calls.misspellings import misspelt_fields
 from ropewalk.app.errors import AppUsageError, Refuse
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import TIMER, Converted, Loader, convert
 from ropewalk.app.evolution.labels import VALIDATED
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.evolution.renames import Renames
 from ropewalk.app.evolution.resolver import Reading
 from ropewalk.app.evolution.shapes import ANY, ARGUMENTS, Catalog, Shape, actual_type
@@ -44,6 +44,7 @@ from ropewalk.app.rows.origins import all_rows, marks_of
 from ropewalk.app.rows.stored import is_stored_row
 from ropewalk.app.store.keys import field_names
 from ropewalk.core.json_layouts import ROOT, Layout, LayoutNode, are_equal, decode_exactly
+from ropewalk.core.old_marks import has_argument_marks
 
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SORTED: Final = msgspec.json.Encoder(order="sorted")
@@ -204,7 +205,7 @@ class Arguments:
         given, values = self._members(self._current(json)), {}
         if ORDER in given:
             return self.decode(restored_order(json))
-        if old_marks.UPGRADES in given:
+        if given.keys() != self._codecs.keys() and has_argument_marks(json):
             return self.decode_stored(json, b"")
         for name, raw in self._members(bytes(given.pop(VALIDATED))).items() if VALIDATED in given else ():
             self._check_names(given)
@@ -236,7 +237,7 @@ class Arguments:
             # Only a schedule still writes no stamp.
             if self._members(json).keys() <= {"due"}:
                 return Converted(json)
-            json, stamp = old_marks.of_arguments(json, self.declared)
+            json, stamp = old_stamps.of_arguments(json, self.declared)
         return convert(json, stamp, self.declared, reading, self.loader, deploy=deploy, is_newer=is_newer)
 
     def stamp_of(self, json: bytes) -> bytes:
@@ -295,7 +296,7 @@ class Arguments:
 
     def with_stored_rows(self, json: bytes, bytes_max: float = math.inf) -> bytes:
         """Return an object for a later run. An upgrade needs its rows as they are stored, if there is room."""
-        if not self._with_rows or self._code.derived[old_marks.may_have_oldest_workers, self._code]:
+        if not self._with_rows or self._code.derived[old_stamps.may_have_oldest_workers, self._code]:
             return json
         given, values = self._members(json), self.decode(json)
         validated = self._members(bytes(given.pop(VALIDATED, b"{}")))

@@ -25,10 +25,10 @@ from msgspec.structs import replace
 from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.errors import Refuse
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import REQUEST, TIMER, convert, convert_back, is_current
-from ropewalk.app.evolution.migrating import MissedChanges
+from ropewalk.app.evolution.missed_changes import MissedChanges
 from ropewalk.app.evolution.resolver import Reading
 from ropewalk.app.evolution.shapes import actual_type, names_in, types_digest
 from ropewalk.app.evolution.stamps import (
@@ -46,6 +46,7 @@ from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.store.schema import Schema, SchemaVersion
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.codec import checksum
+from ropewalk.core.old_marks import has_row_marks
 from ropewalk.errors import NotAccepted, described
 
 LOG = logging.getLogger("ropewalk")
@@ -176,8 +177,8 @@ class Contracts:
         self._arguments.as_sent(json)
         arguments, given = self._arguments, msgspec.json.decode(sender, type=dict[str, object]).get("stamp")
         if not isinstance(given, str):
-            complete, stamp, version = old_marks.of_sender(json, sender, arguments.declared)
-            stamp = old_marks.placed(stamp, version, self._code, sent_ns, was_unknown=was_unknown)
+            complete, stamp, version = old_stamps.of_sender(json, sender, arguments.declared)
+            stamp = old_stamps.placed(stamp, version, self._code, sent_ns, was_unknown=was_unknown)
             converted = convert(complete, stamp, arguments.declared, TIMER)
             return converted.json if converted.is_migrated else json
         # The time matters only to tell which of a table's upgrades the sender lacks.
@@ -239,7 +240,7 @@ class Contracts:
         mark = reply[1 + len(json) :]
         try:
             caller = self.caller_of(stamp) if stamp else None
-            if caller is None and mark == own and not old_marks.has_row_marks(json):
+            if caller is None and mark == own and not has_row_marks(json):
                 return reply
             if caller and mark in (_mark(caller.contract.result), self._mark_for(caller.contract.result)):
                 return reply
@@ -269,7 +270,7 @@ class Contracts:
             if (stamp := next((each for each in stamps if _mark(each) == mark), None)) is None:
                 raise Unconvertible("Its types are no longer known.")
             return json, stamp
-        json, stamp = old_marks.of_reply(json + mark, self._results.declared, stored)
+        json, stamp = old_stamps.of_reply(json + mark, self._results.declared, stored)
         if not mark and _is_unmigrated(first := stamps[0]):
             stamp = replace(first, app=replace(first.app, tables=stamp.app.tables))
         return json, stamp
@@ -280,9 +281,9 @@ class Contracts:
 
     def _placed(self, contract: Contract, sent_ns: int | None = None, *, was_unknown: bool = False) -> Contract:
         version, result = contract.version or SchemaVersion("", "", 0, []), contract.result
-        with suppress(old_marks.UnknownVersion):
-            result = old_marks.placed(result, version, self._code)
-        arguments = old_marks.placed(contract.arguments, version, self._code, sent_ns, was_unknown=was_unknown)
+        with suppress(old_stamps.UnknownVersion):
+            result = old_stamps.placed(result, version, self._code)
+        arguments = old_stamps.placed(contract.arguments, version, self._code, sent_ns, was_unknown=was_unknown)
         return replace(contract, arguments=arguments, result=result)
 
     def _listed(self, schema: Schema | None) -> list[Contract]:

@@ -12,10 +12,10 @@ import msgspec
 
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import AppUsageError, line_of
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import EVENT, Loader, convert
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, decoded
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import to_json
@@ -25,6 +25,7 @@ from ropewalk.app.transactions.queue import moment_of
 from ropewalk.app.transactions.seeds import time_of, with_time
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
+from ropewalk.core.old_marks import has_argument_marks
 from ropewalk.core.signatures import signature_of
 from ropewalk.events.messages import ReceivedEvent
 
@@ -107,9 +108,7 @@ def is_event(code: Subscriber, call: Call) -> bool:
     """Return True if a call from the inbox has an event, and not the arguments of another app's `enqueue`."""
     if call.stamp:
         return bool(decoded(call.stamp).source)
-    return old_marks.UPGRADES.encode() not in call.arguments and any(
-        each.name == call.name for each in code.handlers.values()
-    )
+    return not has_argument_marks(call.arguments) and any(each.name == call.name for each in code.handlers.values())
 
 
 def converted_event(
@@ -142,7 +141,7 @@ def run_handler(
     unstamped = _UNKNOWN
     if not call.stamp and (source := code.source_of(handler.name)) and handler.arguments.declared.classes:
         # The event's own time counts too, since the source's clock may be ahead.
-        unstamped = old_marks.of_event(source, max(arrived_ns, time_of(transaction.seed)), transaction.time_ns)
+        unstamped = old_stamps.of_event(source, max(arrived_ns, time_of(transaction.seed)), transaction.time_ns)
     try:
         json = converted_event(code, handler, call, unstamped)
     except Unconvertible as error:

@@ -17,10 +17,10 @@ from uuid import UUID
 import msgspec
 from msgspec.structs import replace
 
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import RESULT, STEP, Converted, Loader, convert
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.evolution.renames import Renames
 from ropewalk.app.evolution.resolver import Reading
 from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp, decoded
@@ -34,6 +34,7 @@ from ropewalk.app.rows.records import IS_RESULT
 from ropewalk.coordination.jobs.messages import Stamped
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
 from ropewalk.core.json_layouts import Layout, LayoutNode, decode_exactly
+from ropewalk.core.old_marks import has_row_marks
 
 _ALIKE: Final = (*NATIVE, Decimal, date, datetime, UUID, Literal, UnionType)
 """The types that Pydantic and msgspec encode alike."""
@@ -138,7 +139,7 @@ class ResultCodec:
 
     def of_reply(self, json: bytes) -> Stamped:
         """Return the result of a command or query as that of a step."""
-        return Stamped(json, b"") if old_marks.has_row_marks(json) else self.stamped(json, is_step=True)
+        return Stamped(json, b"") if has_row_marks(json) else self.stamped(json, is_step=True)
 
     def read_recorded(self, json: bytes, stamp: bytes, deploy: Deploy | None = None) -> tuple[Any, bool]:
         """Return the value of a step's result, and whether it was migrated."""
@@ -162,7 +163,7 @@ class ResultCodec:
             and not decoded(stamp).app.is_complete
         ):
             # A worker has no replica, and knows only the upgrades that it declares.
-            written, by_time = decoded(stamp), old_marks.of_result(b"", self.declared, ended_ns)[1].app.tables
+            written, by_time = decoded(stamp), old_stamps.of_result(b"", self.declared, ended_ns)[1].app.tables
             stamp = replace(written, app=replace(written.app, tables=by_time | written.app.tables))
         converted = self._converted(json, stamp, RESULT, ended_ns=ended_ns)
         if converted.needs_validators:
@@ -197,7 +198,7 @@ class ResultCodec:
         if json == b"null":
             return Converted(json)
         if not stamp:
-            json, stamp = old_marks.of_result(json, self.declared, ended_ns)
+            json, stamp = old_stamps.of_result(json, self.declared, ended_ns)
         return convert(json, stamp, self.declared, reading, self._loader, deploy=deploy)
 
     def _validated(self, json: bytes) -> Any:

@@ -31,7 +31,7 @@ from ropewalk.app.deploys.schema_history import earlier_version, has_run
 from ropewalk.app.deploys.waiting_values import call_problem, event_problem, is_affected
 from ropewalk.app.evolution.chain import name_after
 from ropewalk.app.evolution.losses import NUMBERS, loss_between, times_from_numbers
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.evolution.rows import RowMigration, number_in, row_migration, row_type
 from ropewalk.app.evolution.shapes import names_in
 from ropewalk.app.following.messages import LINK_LETTER, stored_link

@@ -16,10 +16,10 @@ from ropewalk.app.calls.functions import Command, Function
 from ropewalk.app.calls.member_order import restored_order
 from ropewalk.app.deploys.migrations import reconciled
 from ropewalk.app.errors import Refuse
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import JOB, TIMER, Loader, convert, is_current
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.evolution.shapes import types_digest
 from ropewalk.app.evolution.stamps import AppStamp, Declared, Stamp, decoded
 from ropewalk.app.messages import Call
@@ -67,7 +67,7 @@ def call_problem(function: Function[Any, Any], json: bytes, stamp: bytes, code: 
         converted = arguments.converted(json, stamp, JOB if function.may_be_async else TIMER, deploy=deploy)
         arguments.decode(converted.json)
         if not stamp:
-            plain, own = old_marks.of_arguments(restored_order(json), arguments.declared)
+            plain, own = old_stamps.of_arguments(restored_order(json), arguments.declared)
             check_unrecorded(
                 function, code, deploy.schema, plain, own, converted.json, arguments.declared, arguments.loader
             )
@@ -112,7 +112,7 @@ def check_unrecorded(
     migrations = code.chain.concerning(declared.names)
     if not has_new_parameters(function, code, stored) or any(each.number > own.app.number for each in migrations):
         return
-    before = old_marks.of_parameters(stored.parameters[_key_of(function)], declared, own, path)
+    before = old_stamps.of_parameters(stored.parameters[_key_of(function)], declared, own, path)
     meant = convert(json, before, declared, TIMER, loader).json
     if meant != converted:
         value = loader.load(converted)

@@ -2,5 +2,5 @@
 
     JSON and its stamp ──labels──► named parts ──conversion──► migrated parts ──resolver──► JSON for today's types
 
-`conversion.convert` is the entrance. `old_marks` gives a stamp to the values of releases that wrote none.
+`conversion.convert` is the entrance. `old_stamps` gives a stamp to the values of releases that wrote none.
 """

@@ -16,7 +16,7 @@ import msgspec
 
 from ropewalk.app.evolution.chain import Unconvertible, inverse_renames, name_after
 from ropewalk.app.evolution.labels import Labeller
-from ropewalk.app.evolution.migrating import Deploy, MissedChanges, apply_migration, rename_fields
+from ropewalk.app.evolution.missed_changes import Deploy, MissedChanges, apply_migration, rename_fields
 from ropewalk.app.evolution.parts import Record, inside_out
 from ropewalk.app.evolution.resolver import LostField, Reading, Resolver, check_constant
 from ropewalk.app.evolution.shapes import ARGUMENTS, Catalog, name_of, parts_of

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Migration, inverse_renames, name_after
 from ropewalk.app.evolution.conversion import ROW, Loader, convert
 from ropewalk.app.evolution.shapes import ANY, Catalog, Kind, class_names, names_in, names_within, parts_of
@@ -85,7 +85,7 @@ def row_migration(code: AppCode, name: str, stored: TableSchema, number: int) ->
     upgrades = [each for each in stored.upgrades if each.isidentifier()]
     cls = written.root or name_after(definition.row_type.__name__, inverse)
     app = AppStamp(number, rows={cls: name}, tables={name: TableStamp(upgrades)})
-    stamp = replace(written if stored.stamp else old_marks.of_table(stored, own, renamed), app=app)
+    stamp = replace(written if stored.stamp else old_stamps.of_table(stored, own, renamed), app=app)
     return RowMigration(
         replace(definition, renamed=renamed, dropped=dropped),
         encoded(stamp),

@@ -35,10 +35,12 @@ from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.store.schema import Schema, SchemaVersion
 from ropewalk.coordination.jobs.limits import STAMP_BYTES_MAX
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES
+from ropewalk.core.old_marks import RESERVED_NAMES
 
 NEWER_RELEASES: Final[ContextVar[tuple[bytes, ...]]] = ContextVar("ropewalk_newer_releases", default=())
 """In a job or a run: the releases that its queue knows to be newer than this code."""
 
+_RESERVED: Final = {"$validated", "$order", *RESERVED_NAMES}
 _COMPRESSED_FROM: Final = 200
 _JSON_BYTES_MAX: Final = 262_144
 _CACHED_MAX: Final = 4_096
@@ -75,7 +77,7 @@ class Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     A part of neither is taken to have had the reader's type, with the members, order and aliases in `shapes`. If it
     `is_plain`, those hold only for the classes in tables. An event has the `modules` of its classes. Its
     `source` is its app, and that of a result its function.
-    `suspects` are pairs of a lost and a gained field, from `old_marks`.
+    `suspects` are pairs of a lost and a gained field, from `old_stamps`.
     """
 
     root: Kind = None
@@ -91,12 +93,7 @@ class Stamp(msgspec.Struct, frozen=True, omit_defaults=True):
     def __post_init__(self) -> None:
         # A caller's stamp must not add the member that lets arguments skip their validators.
         for each in self.shapes.values():
-            if {"$validated", "$upgrades", "$order"} & {
-                *each.fields,
-                *each.defaults,
-                *each.head,
-                *each.aliases.values(),
-            }:
+            if not _RESERVED.isdisjoint([*each.fields, *each.defaults, *each.head, *each.aliases.values()]):
                 raise ValueError("It has a reserved name")
         if self.root == ARGUMENTS and self.shapes.get(ARGUMENTS, Shape()).layout:
             raise ValueError("Its arguments are no object")

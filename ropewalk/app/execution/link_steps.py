@@ -16,7 +16,7 @@ from ropewalk.app.calls.arguments import Arguments
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import Refuse
 from ropewalk.app.evolution.chain import Unconvertible
-from ropewalk.app.evolution.old_marks import UnknownVersion
+from ropewalk.app.evolution.old_stamps import UnknownVersion
 from ropewalk.app.following.messages import (
     LINK_LETTER,
     LINK_STATE,

@@ -14,7 +14,7 @@ import msgspec
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.earlier_rows import unconverted_fields
 from ropewalk.app.deploys.rollbacks import rollback_obstacles, rollback_warnings
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.preflight.check import StoredApp, refusals, unchecked

@@ -16,7 +16,7 @@ import msgspec
 from ropewalk.app.calls.event_handlers import is_event, message_for
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.deploys.waiting_values import deploy_of, event_problem, has_new_migration, has_new_parameters
-from ropewalk.app.evolution.migrating import Deploy
+from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.fingerprints import moved_fields

@@ -19,10 +19,10 @@ import msgspec
 
 from ropewalk.app.deploys.schema_history import has_run
 from ropewalk.app.deploys.waiting_values import call_problem, has_new_migration, is_affected
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
 from ropewalk.app.evolution.conversion import STEP, convert
-from ropewalk.app.evolution.migrating import Deploy, forgotten_names
+from ropewalk.app.evolution.missed_changes import Deploy, forgotten_names
 from ropewalk.app.evolution.stamps import decoded, undeclared
 from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.registry import Registry
@@ -226,14 +226,14 @@ def _entry_problem(code: Registry, entry: Entry, changed: Mapping[str, TableSche
             # Only a replay knows the type that reads it.
             convert(as_json(entry.value), entry.value_stamp, undeclared(code), STEP, deploy=deploy)
         elif entry.what is What.ANSWERED:
-            old_marks.check_answer(entry.digest, code, deploy.schema)
+            old_stamps.check_answer(entry.digest, code, deploy.schema)
     except INVALID as error:
         if not (isinstance(error, Unconvertible) and error.is_newer):
             advice = "Add a migration, or let such runs end first."
             return f"a value for {entry.step} that no longer fits. {reason_of(error).rstrip('.')}. {advice}"
     for name, table in changed.items() if entry.what is What.DONE and not (stamp and stamp.shapes) else ():
         forgotten = forgotten_names(code, code.tables[name], table)
-        if problem := old_marks.untyped_row_problem(plain(entry.value), name, code, deploy.schema, forgotten):
+        if problem := old_stamps.untyped_row_problem(plain(entry.value), name, code, deploy.schema, forgotten):
             return f"a row of {name}{problem}"
     return ""
 

@@ -23,8 +23,8 @@ from ropewalk.coordination.jobs.machine import JobMachine
 from ropewalk.coordination.jobs.messages import Changed, Enqueued, JobState, JobSummary, QueueView, ScheduleView
 from ropewalk.coordination.jobs.owners import OWNED_IDS, TASK_QUEUES, WORKFLOW_QUEUES, Owner, hidden_queues, owner_of
 from ropewalk.coordination.jobs.schedules import SCHEDULES, next_due_ns
-from ropewalk.core.json_layouts import without_type_stamp
 from ropewalk.core.machine import NO_ID
+from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.refusals import Refused
 from ropewalk.http.endpoints import CallOptions

@@ -37,8 +37,8 @@ from ropewalk.coordination.workflows.messages import (
 )
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.codec import encode_value
-from ropewalk.core.json_layouts import without_type_stamp
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
+from ropewalk.core.old_marks import without_type_stamp
 from ropewalk.errors import invalid
 from ropewalk.http.companions import ANYBODY, ask_as, call_companion, list_all, list_by_id, not_refused
 from ropewalk.http.endpoints import CallOptions

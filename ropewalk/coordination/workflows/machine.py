@@ -111,9 +111,9 @@ from ropewalk.core import keyed
 from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
 from ropewalk.core.codec import encode_value
 from ropewalk.core.effects import At, Effect, Publish, Send
-from ropewalk.core.json_layouts import are_equal
 from ropewalk.core.keyed import Applied
 from ropewalk.core.machine import Batch, Outcome, Saved
+from ropewalk.core.old_marks import differ_only_by_marks
 from ropewalk.core.state import CachedTable, keys_after
 from ropewalk.errors import Rejected, invariant
 
@@ -342,14 +342,8 @@ def _as_first_stamped(state: Mapping[str, Value], run: Run, start: Start) -> Sta
         first = _SUCCESSOR.decode(run.successor[0]).input
     elif not run.is_cancelled and (started := _noted(state, start.id, run, What.STARTED)):
         first = plain(started.value)
-    match first, start.input:
-        case ({"$upgrades": _}, dict()) if start.stamp:
-            if are_equal(msgspec.json.encode(first), msgspec.json.encode(start.input), ()):
-                return msgspec.structs.replace(start, input=first)
-        case ({"$upgrades": {"$types": _}}, dict()) | (dict(), {"$upgrades": {"$types": _}}):
-            ignored = dict.fromkeys(("$upgrades", "$order"))
-            if encode_value(first | ignored) == encode_value(cast(Any, start.input) | ignored):
-                return msgspec.structs.replace(start, input=first)
+    if differ_only_by_marks(first, start.input, is_stamped=bool(start.stamp)):
+        return msgspec.structs.replace(start, input=first)
     return start
 
 

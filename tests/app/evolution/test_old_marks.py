@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from ropewalk import Refuse
-from ropewalk.app.evolution import old_marks
+from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.conversion import JOB, convert
 from ropewalk.app.store.schema import Schema, decode_schema
 from ropewalk.errors import Rejected
@@ -38,7 +38,7 @@ def test_enums_and_positions_are_resolved_by_name():
     results = results_of(SWAPPED)
     assert trailer(b"") == b"\t\r\n\r\t\r\r\t\r"
     assert results.read_recorded(b"2%b " % trailer(MEMBERS % b"result"), b"")[0] is SWAPPED.PAID
-    stamp = old_marks.of_answer(b"{%b}" % (MEMBERS % b"State"), results.declared)
+    stamp = old_stamps.of_answer(b"{%b}" % (MEMBERS % b"State"), results.declared)
     assert convert(b"2", stamp, results.declared, JOB).json == b"1"
 
 
@@ -46,7 +46,7 @@ def test_enums_and_positions_are_resolved_by_name():
 def test_rows_in_results_and_answers_are_upgraded_once(applied, x):
     results = results_of(FEE, upgrade=times_100)
     assert results.read_recorded(b'{"id":1,"x":3,"$upgrades":{"Fee":%b}} ' % applied, b"")[0] == FEE(1, x)
-    stamp = old_marks.of_answer(b'{"tables":{"Fee":%b}}' % applied, results.declared)
+    stamp = old_stamps.of_answer(b'{"tables":{"Fee":%b}}' % applied, results.declared)
     assert results.decode(convert(b'{"id":1,"x":3}', stamp, results.declared, JOB).json) == FEE(1, x)
 
 

@@ -1,10 +1,9 @@
 """Stamps for the values of releases up to 0.5.0, which wrote none. This module is frozen.
 
     value                what tells its age
-    arguments            the member `$upgrades`: each table's upgrades, and enums and positions in `$types`
-    a step's result      `$upgrades` in each row, and types in trailing whitespace, two bits a character
-    a run's result       tables in such whitespace, or else the time of its end
-    a stored reply       as many trailing tabs as the last `UpgradeStart.number` of its tables
+    arguments, a step    the marks that `core.old_marks` reads
+    a run's result       its marks, or else the time of its end
+    a stored reply       its mark, which is the last `UpgradeStart.number` of its tables
     an answer            types and tables in its entry's `digest`
     an event             its time
     a linked call        its sender's `SchemaVersion`
@@ -14,7 +13,7 @@ All have had no numbered migration. What no mark records is taken to be as the r
 Checked by: tests/app/evolution/test_old_marks.py
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import product
 from math import inf
 from typing import Any, Final
@@ -24,17 +23,13 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from ropewalk.app.evolution.chain import Unconvertible
-from ropewalk.app.evolution.migrating import TableChanges
+from ropewalk.app.evolution.missed_changes import TableChanges
 from ropewalk.app.evolution.shapes import ARGUMENTS, Kind, Shape, name_of
 from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, TableStamp, upgrades_of
-from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.forms import SCALARS
 from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion, TableSchema, UpgradeStart
-from ropewalk.core.json_layouts import decode_exactly
+from ropewalk.core import old_marks
 
-UPGRADES: Final = "$upgrades"
-_UPGRADES: Final = UPGRADES.encode()
-_BYTES: Final = {bytes(blanks): byte for byte, blanks in enumerate(product(b" \t\n\r", repeat=4))}
 _OBJECT: Final = msgspec.json.Decoder(dict[str, Raw])
 _SCALAR_NAMES: Final = {each.__name__ for each in SCALARS} - {"NoneType"}
 
@@ -77,12 +72,8 @@ class _Sender(msgspec.Struct):
 
 def of_arguments(json: bytes, reader: Declared) -> tuple[bytes, Stamp]:
     """Return an object of arguments without its marks, and its stamp."""
-    marks: dict[str, Raw] = {}
-    if _UPGRADES in json and UPGRADES in (members := _OBJECT.decode(json)):
-        marks = _OBJECT.decode(members.pop(UPGRADES))
-        json = msgspec.json.encode(members)
-    types = _types(bytes(marks.pop("$types", b"")))
-    stamp = _stamp(reader, types, {name: msgspec.json.decode(each, type=TableStamp) for name, each in marks.items()})
+    json, written, tables = old_marks.split_arguments(json)
+    stamp = _stamp(reader, types := _types(written), msgspec.convert(tables, dict[str, TableStamp]))
     schemas = [*reader.code.stored_schemas.values()]
     renames = {
         pair for each in schemas for pair in each.renames.get(reader.function, ()) if pair[0] not in types.ignored
@@ -92,29 +83,17 @@ def of_arguments(json: bytes, reader: Declared) -> tuple[bytes, Stamp]:
 
 def of_result(json: bytes, reader: Declared, ended_ns: int | None = None) -> tuple[bytes, Stamp]:
     """Return the result of a step, or of a run that has `ended_ns`, without its marks, and its stamp."""
-    mark, trailer = MARK * json.endswith(MARK), b""
-    if json.endswith((b"\r", b"\r" + MARK)):
-        trailer = bytes(_BYTES[json[at : at + 4]] for at in range(len(json.rstrip()), len(json) - 4, 4))
-        json = json.rstrip() + mark
-    types, tables = _types(trailer), {} if ended_ns is None else _tables_at(reader.code, ended_ns)
-    tables |= types.tables
-    if has_row_marks(json):
-        for each in _objects(data := decode_exactly(json)):
-            tables |= msgspec.convert(each.pop(UPGRADES, {}), dict[str, TableStamp])
-        json = msgspec.json.encode(data) + mark
+    json, written, marked = old_marks.split_result(json)
+    types, tables = _types(written), {} if ended_ns is None else _tables_at(reader.code, ended_ns)
+    tables = {**tables, **types.tables, **msgspec.convert(marked, dict[str, TableStamp])}
     return json, _stamp(reader, types, tables, "result")
-
-
-def has_row_marks(json: bytes) -> bool:
-    """Return True for a result whose rows name their upgrades, as a leader of release 0.5.0 may have stored it."""
-    return json.endswith(MARK) and _UPGRADES in json
 
 
 def of_reply(json: bytes, reader: Declared, stored: Schema) -> tuple[bytes, Stamp]:
     """Return the result in a stored reply without its marks, and its stamp."""
-    if has_row_marks(json):
+    if old_marks.has_row_marks(json):
         return of_result(json, reader)
-    number = len(json) - len(json := json.rstrip(b"\t"))
+    json, number = old_marks.split_reply(json)
     tables = _tables(reader.code, [stored], lambda starts: not starts or starts[0].number > number)
     return json, Stamp(app=AppStamp(tables=tables))
 
@@ -226,10 +205,12 @@ def untyped_row_problem(data: object, name: str, code: AppCode, stored: Schema, 
     """Return why a deploy may misread an object in a step's result that resembles a row, as a sentence's end."""
     table, own = stored.tables[name], code.tables[name].upgrade_name
     known = upgrades_of(code.tables[name], stored)
-    for row in (each for each in _objects(data) if _may_be_row(each, name, table)):
-        applied = row[UPGRADES][name].get("applied", []) if UPGRADES in row else table.upgrades
+    for row, marks in old_marks.marked_objects(data):
+        if not (_may_be_row(row, table) if marks is None else isinstance(marks, dict) and name in marks):
+            continue
+        applied = marks[name].get("applied", []) if marks else table.upgrades
         due = known[max((at + 1 for at, each in enumerate(known) if each in applied), default=0) :]
-        if due and UPGRADES not in row:
+        if due and not marks:
             return f", which {own} can't reach. Let such runs end first."
         if due and due != [own]:
             return f", which still needs upgrade={due[0]}. Keep it until such runs have ended."
@@ -338,16 +319,7 @@ def _upgrade_counts(
     return {total} if is_finished and (not counts or total in counts) else set()
 
 
-def _objects(data: Any) -> Iterator[dict[str, Any]]:
-    if type(data) is dict:
-        yield data
-    for each in data.values() if type(data) is dict else data if type(data) is list else ():
-        yield from _objects(each)
-
-
-def _may_be_row(data: dict[str, Any], name: str, table: TableSchema) -> bool:
-    if UPGRADES in data:
-        return isinstance(data[UPGRADES], dict) and name in data[UPGRADES]
+def _may_be_row(data: dict[str, Any], table: TableSchema) -> bool:
     if data.keys().isdisjoint([*table.key, *map(table.stored_names.get, table.key), *table.former_names]):
         return False
     required = {field for field, text in table.fields.items() if "." not in field and "required" in text.split()}
