@@ -49,11 +49,12 @@ _REPLIES_A_SNAPSHOT: Final = 1_000
 class JobMachine(StoreMachine, ReportingMachine):
     """The queues and schedules of one service: see `core.machine.Machine` and `Resharding`."""
 
-    version: Final = 5
+    version: Final = 6
     """Version 2 isolates the jobs that may kill their workers, and reads the last two fields of `Enqueue`.
 
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
     Version 5 stores a job's `nonce`, and tells workers its incarnation. It also keeps stamps and `releases`.
+    Version 6 follows a job's `reuse`, and keeps its `context`.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -91,6 +92,8 @@ class JobMachine(StoreMachine, ReportingMachine):
             except _UNREADABLE:
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue
+            if batch.version < 6 and isinstance(command, Enqueue):
+                command = msgspec.structs.replace(command, reuse="same", start_id=0, context=b"")
             if batch.version < 5 and isinstance(command, Enqueue):
                 command = msgspec.structs.replace(command, nonce=0, stamp=b"")
             if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):

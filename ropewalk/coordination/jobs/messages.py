@@ -6,7 +6,7 @@ Checked by: tests/coordination/jobs/test_machine.py
 
 from collections.abc import Sequence
 from enum import StrEnum
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
@@ -26,6 +26,11 @@ ELSEWHERE: Final = "elsewhere"
 
 RELEASE_BYTES: Final = 8
 """The length of the id of an app's code, with which a stamp begins: see `releases`."""
+
+Reuse = Literal["same", "new", "never"]
+"""What a start does once its key's run has ended: return that run, begin another, or never run again."""
+
+KEY_IS_SPENT: Final = Refused("id_used", 'This key has had its run, and `reuse="never"` allows no other.')
 
 _Stamp = Annotated[bytes, msgspec.Meta(max_length=limits.STAMP_BYTES_MAX)]
 _Release = Annotated[bytes, msgspec.Meta(max_length=RELEASE_BYTES)]
@@ -147,6 +152,11 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     nonce: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     stamp: _Stamp = b""
     """How an app has written the arguments. It doesn't count when they are compared."""
+    reuse: Reuse = "same"
+    start_id: _Time = 0
+    """With `reuse="new"`, it tells the retries of one start from another start."""
+    context: _Data = b""
+    """Data for the worker that is not an argument, such as the step which the job undoes."""
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -288,6 +298,8 @@ class LeasedJob(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     stamp: bytes = b""
     newer: tuple[bytes, ...] = ()
     """The releases that are newer than the worker's."""
+    run_number: int = 0
+    context: bytes = b""
 
 
 class Polled(msgspec.Struct, frozen=True, tag=True):

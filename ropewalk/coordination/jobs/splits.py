@@ -281,6 +281,8 @@ class SplitTransitions(Transitions):
                 return key.startswith((queue.arrivals.prefix, queue.turns.prefix))
             case state.CANCELLATIONS:
                 return False
+            case state.RUN_COUNTS:
+                return key.startswith(state.run_counts_of(queue.name))
             case state.FAILED:
                 return row.decode() == queue.name
             case state.JOBS | state.LANES:

@@ -27,6 +27,7 @@ from ropewalk.core.ordered_store import OrderedStore
 ARRIVALS: Final = b"a"
 CANCELLATIONS: Final = b"c"
 FAILED: Final = b"f"
+RUN_COUNTS: Final = b"h"
 IDS: Final = b"i"
 JOBS: Final = b"j"
 LANES: Final = b"l"
@@ -68,6 +69,10 @@ class Job(msgspec.Struct, array_like=True, gc=False):
     nonce: int = 0
     stamp: bytes = b""
     result_stamp: bytes = b""
+    run_number: int = 0
+    """With `reuse="new"`, how many jobs have had this id so far."""
+    start_id: int = 0
+    context: bytes = b""
 
     @property
     def incarnation(self) -> int:
@@ -192,6 +197,11 @@ LANE_ROWS: Final = msgspec.msgpack.Decoder(Lane)
 def lane_key(queue: str, per: str) -> bytes:
     """Return the key of a lane."""
     return LANES + checksum(f"{len(queue)}:{queue}{per}".encode())
+
+
+def run_counts_of(queue: str) -> bytes:
+    """Return the prefix of the rows that count the jobs of each id in a queue. The id's checksum follows."""
+    return RUN_COUNTS + checksum(queue.encode())
 
 
 def job_numbered(store: OrderedStore, number: int) -> Job | None:

@@ -65,6 +65,7 @@ from ropewalk.coordination.jobs.state import (
     job_numbered,
     job_with_id,
     lane_key,
+    run_counts_of,
 )
 from ropewalk.core.codec import checksum
 from ropewalk.core.json_layouts import are_equal
@@ -75,6 +76,7 @@ from ropewalk.core.refusals import Refused
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _CANCELLATION_ROWS: Final = msgspec.msgpack.Decoder(tuple[Issued, int])
 _FIELDS_BEFORE_5: Final = Job.__struct_fields__.index("nonce")
+_FIELDS_BEFORE_6: Final = Job.__struct_fields__.index("run_number")
 
 # The kinds of timers.
 _CANCELLATION: Final = b"c"
@@ -132,6 +134,7 @@ class Transitions:
 
     def __init__(self, store: OrderedStore, catalog: Catalog, held: Held, *, time_ns: int, version: int = 1) -> None:
         self._is_version_2, self._is_version_5 = version >= 2, version >= 5
+        self._is_version_6 = version >= 6
         self._sees_all_leases = True
         self._leases_in_bulk = True
         self._suspects: dict[str, Job | None] = {}
@@ -235,11 +238,10 @@ class Transitions:
 
     def _enqueue(self, command: Enqueue) -> Enqueued | Refused:
         known = job_with_id(self._store, command.id)
-        if known is not None and command.replaces_cancelled and self._is_version_2:
-            lease = self._catalog.leases.get(known.id)
-            if known.state is JobState.CANCELLED or (lease is not None and lease.cancelled_by):
-                self._remove(known)
-                known = None
+        reuse = command.reuse if self._is_version_6 else "same"
+        if known is not None and self._is_replaced(known, command, reuse):
+            self._remove(known)
+            known = None
         if known is not None:
             layout = command.layout if self._is_version_2 else ()
             if known.queue != command.queue or not are_equal(known.arguments, command.arguments, layout):
@@ -247,12 +249,19 @@ class Transitions:
             return Enqueued(command.id, is_new=False)
         if command.queue not in self._catalog.queues and len(self._catalog.queues) >= limits.QUEUES_MAX:
             return Refused("full", f"There are {limits.QUEUES_MAX} queues already.")
+        runs = 0
+        if reuse != "same":
+            key = run_counts_of(command.queue) + checksum(command.id.encode())
+            if (runs := int.from_bytes(self._store.get(key) or b"") + 1) > 1 and reuse == "never":
+                return messages.KEY_IS_SPENT
+            self._store.put(key, runs.to_bytes(8))
         queue = self._queue(command.queue)
         queue.settings = queue.settings or command.settings
         number = self._catalog.jobs_added = self._catalog.jobs_added + 1
         job = Job(
             number, command.id, command.queue, command.arguments, command.per, command.priority, command.reply_to,
-            self._now_ns, nonce=command.nonce, stamp=command.stamp,
+            self._now_ns, nonce=command.nonce or runs, stamp=command.stamp, run_number=runs if reuse == "new" else 0,
+            start_id=command.start_id, context=command.context,
         )  # fmt: skip
         if command.stamp != self._last_stamp and command.stamp and self._is_version_5:
             self._last_stamp = command.stamp
@@ -261,6 +270,15 @@ class Transitions:
         self.added.append((number, max(command.due_ns, self._log_ns), self.cause))
         self._schedule(job, command.due_ns and command.due_ns + self._catalog.offset_ns)
         return Enqueued(command.id, is_new=True)
+
+    def _is_replaced(self, known: Job, command: Enqueue, reuse: messages.Reuse) -> bool:
+        """Return True if a new job takes a known one's id. A dead letter keeps it, since it awaits a decision."""
+        if reuse == "new" and known.state.has_ended and not _is_dead_letter(known):
+            return not command.start_id or command.start_id != known.start_id
+        if reuse == "never" or not (command.replaces_cancelled and self._is_version_2):
+            return False
+        lease = self._catalog.leases.get(known.id)
+        return known.state is JobState.CANCELLED or bool(lease and lease.cancelled_by)
 
     def _schedule(self, job: Job, due_ns: int) -> None:
         """Store a job as delayed until `due_ns`, or as waiting in its lane if that time has come."""
@@ -374,7 +392,7 @@ class Transitions:
         """Add new leases to `jobs`: the highest priority first, and among equals the queue served longest ago."""
         known = self._catalog.queues
         queues = [self._queue(name) for name in self._queues_for(poll) if name in known and known[name].is_ready]
-        size = sum(len(job.arguments) + len(job.stamp) for job in jobs)
+        size = sum(len(job.arguments) + len(job.stamp) + len(job.context) for job in jobs)
         taken = {*poll.holding, *((each.id, each.attempt) for each in poll.results)}
         while len(jobs) < poll.limit and size < limits.POLL_BYTES and len(self._catalog.leases) < limits.RUNNING_MAX:
             turns = [(queue, lane) for queue in queues if (lane := self._next_lane(queue)) is not None]
@@ -395,7 +413,7 @@ class Transitions:
                     continue
                 self._suspects[poll.worker] = job
             jobs.append(self._lease(job, queue, lane, poll.worker, until_ns, taken))
-            size += len(job.arguments) + len(job.stamp)
+            size += len(job.arguments) + len(job.stamp) + len(job.context)
 
     def _lease_in_bulk(
         self,
@@ -426,7 +444,7 @@ class Transitions:
             lease = leases[job.id] = Lease(job.number, 1, worker, now_ns, until_ns)
             ids[job.id] = None
             jobs.append(self._leased(job, 1))
-            size += len(job.arguments) + len(job.stamp)
+            size += len(job.arguments) + len(job.stamp) + len(job.context)
         if count := len(ids):
             self._held.setdefault(worker, {}).update(ids)
             self._renew(lease, until_ns)
@@ -518,6 +536,8 @@ class Transitions:
             incarnation=incarnation,
             stamp=job.stamp,
             newer=self._newer,
+            run_number=job.run_number,
+            context=job.context,
         )
 
     def _renew(self, lease: Lease, until_ns: int) -> None:
@@ -786,7 +806,8 @@ class Transitions:
         return JOB_ROWS.decode(self._store.get(JOBS + number.to_bytes(8)) or b"")
 
     def _save(self, job: Job) -> None:
-        row = job if self._is_version_5 else msgspec.structs.astuple(job)[:_FIELDS_BEFORE_5]
+        fields = _FIELDS_BEFORE_6 if self._is_version_5 else _FIELDS_BEFORE_5
+        row = job if self._is_version_6 else msgspec.structs.astuple(job)[:fields]
         self._store.put(JOBS + job.number.to_bytes(8), _ENCODE(row))
 
     def _queue(self, name: str) -> Queue:
