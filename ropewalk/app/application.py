@@ -381,6 +381,7 @@ class App:
         timeout_s: float | None = None,
         per: str | None = None,
         priority: int = 0,
+        after_archive: bool = False,
         name: str | None = None,
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
@@ -396,6 +397,7 @@ class App:
         timeout_s: float | None = None,
         per: str | None = None,
         priority: int = 0,
+        after_archive: bool = False,
         name: str | None = None,
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
@@ -406,13 +408,14 @@ class App:
         most at a `rate` such as "100/m". With `per`, both count for each value of that parameter. An attempt fails
         after `timeout_s`. A higher `priority` runs first. To start it over HTTP, a caller `needs` "write" by default.
         With `owner`, a limited caller may start the runs whose arguments name it, and read their results.
+        With `after_archive`, a run starts only when the archive can restore it.
         """
 
         def define(function: Callable[..., Any]) -> Any:
             return self._define(
                 Job, function, name, None, self.code.jobs, needs=needs, owner=owner,
                 tries=tries, at_once=at_once, rate=rate,
-                timeout_s=timeout_s, per=per, priority=priority,
+                timeout_s=timeout_s, per=per, priority=priority, after_archive=after_archive,
             )  # fmt: skip
 
         return define if function is None else define(function)

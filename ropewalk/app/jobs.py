@@ -315,6 +315,7 @@ class Job(QueuedFunction[P, R]):
         timeout_s: float | None,
         per: str | None,
         priority: int,
+        after_archive: bool = False,
     ) -> None:
         super().__init__(function, backend, name=name, partition_by=partition_by, needs=needs, owner=owner)
         parsed, mistake = _RATE.fullmatch(rate) if isinstance(rate, str) else None, ""
@@ -330,10 +331,14 @@ class Job(QueuedFunction[P, R]):
             mistake = f"has no parameter {per!r}, which `per` names."
         elif not _is_between(priority, -_INT_MAX, _INT_MAX):
             mistake = f"has priority={priority!r}. Use a whole number of 32 bits; higher ones run first."
+        elif type(after_archive) is not bool:
+            mistake = f"has after_archive={after_archive!r}. Use True or False."
         if mistake:
             raise AppUsageError(f"{name} {mistake}", where=self.line)
         starts, period_s = (int(parsed[1]), int(parsed[2] or 1) * _SECONDS[parsed[3]]) if parsed else (0, 0)
-        self.settings = QueueSettings(name, tries, at_once or 0, starts, period_s * 10**9)
+        self.settings = QueueSettings(
+            name, tries, at_once or 0, starts, period_s * 10**9, after_archive=after_archive
+        )
         self.timeout_s, self.per, self.priority = timeout_s, per, priority
         self.is_async = inspect.iscoroutinefunction(function)
 

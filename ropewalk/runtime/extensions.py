@@ -181,6 +181,11 @@ ADDED_LEADER_TASKS: Final = ExtensionKey[tuple[Callable[[Any], Coroutine[Any, An
 )
 """Tasks like `LEADER_TASK` that a node's options add. Each fails and restarts on its own."""
 
+AFTER_ARCHIVE: Final = ExtensionKey[Callable[[Any, int], Awaitable[None]] | None](
+    "ropewalk.after_archive", default=None
+)
+"""A function of a partition's leader and a new position that the archive can restore. It is retried after errors."""
+
 PurgeHook = Callable[[Any], Awaitable[None]]
 """A function that is awaited with the service's node, on every node. If it raises, the purge fails."""
 

@@ -310,7 +310,12 @@ class _Process:
         attention.watch(lambda: replica_findings(self.replicas.local.values()))
         attention.watch_texts("storage", lambda: getattr(engine, "warnings", ()))
         attention.watch_texts("node", partial(descriptor_warnings, name))
+        # Jobs start before the archiver does.
+        self.cluster.archive.has_archive = bounds.log_hold is not None
+        attention.watch(self.cluster.archive.findings)
         if (folder := getattr(engine, "folder", None)) is not None:
+            # A single node is named after its host, which changes with each container.
+            self.cluster.lock_name = f"{name[:128] if self._has_shared_logs else ''}/{worker.number if worker else 0}"
             attention.watch_texts("storage", partial(disk_warnings, name, folder))
 
     async def run(self, service: Service) -> "Node":

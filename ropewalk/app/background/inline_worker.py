@@ -100,7 +100,7 @@ class InlineWorker:
         kinds, self._code = kinds_of(code), code
         self._queues = [each.settings.name for each in kinds if self._runs_jobs or each.needs_node]
         schedules = [each.settings for each in code.schedules.values()]
-        self.submit(definition_of(kinds, schedules))
+        self.submit(msgspec.structs.replace(definition_of(kinds, schedules), ignores_archive=True))
         for name in sorted(code.dropped):
             query = messages.ListJobs(name, JobState.WAITING)
             while query.before:

@@ -18,7 +18,10 @@ from ropewalk.coordination.jobs.findings import queue_findings
 from ropewalk.coordination.jobs.messages import (
     CancelJobs,
     Command,
+    Define,
     Enqueue,
+    Fire,
+    FireNow,
     JobState,
     Query,
     SplitQueue,
@@ -26,7 +29,7 @@ from ropewalk.coordination.jobs.messages import (
     Stamped,
 )
 from ropewalk.coordination.jobs.splits import MAIL_TAG, SplitTransitions, begin_split
-from ropewalk.coordination.jobs.state import JOB_ROWS, JOBS, LANE_ROWS, LANES, LANES_END, Catalog, lane_key
+from ropewalk.coordination.jobs.state import HOLDS, JOB_ROWS, JOBS, LANE_ROWS, LANES, LANES_END, Catalog, lane_key
 from ropewalk.coordination.jobs.transitions import Held, Transitions, timer_ns
 from ropewalk.core.attention import Finding, ReportingMachine
 from ropewalk.core.machine import Batch, Causes, Failure, Outcome, Saved, Step
@@ -55,6 +58,7 @@ class JobMachine(StoreMachine, ReportingMachine):
     Version 3 splits off queues. Version 4 keeps a cancellation for the start that it has overtaken.
     Version 5 stores a job's `nonce`, and tells workers its incarnation. It also keeps stamps and `releases`.
     Version 6 follows a job's `reuse`, and keeps its `context`.
+    It also holds jobs for the archive, and ends the leases of a worker whose lock another has taken.
     """
 
     def __init__(self, name: str, store: OrderedStore, partition: int = 0) -> None:
@@ -80,6 +84,7 @@ class JobMachine(StoreMachine, ReportingMachine):
             change = Transitions(*state, time_ns=batch.time_ns, version=batch.version)
         else:
             change = SplitTransitions(*state, self._split, self._place, batch.time_ns, batch.version)
+        change.record = self._place.partition, batch.position
         change.fire_timers()
         replies, failures = [b""] * len(batch.messages), []
         for index, message in enumerate(batch.messages):
@@ -92,8 +97,8 @@ class JobMachine(StoreMachine, ReportingMachine):
             except _UNREADABLE:
                 failures.append(Failure(Step.MESSAGE, index, "TypeError: This is not a command of the job queue."))
                 continue
-            if batch.version < 6 and isinstance(command, Enqueue):
-                command = msgspec.structs.replace(command, reuse="same", start_id=0, context=b"")
+            if batch.version < 6:
+                command = _as_of_version_5(command)
             if batch.version < 5 and isinstance(command, Enqueue):
                 command = msgspec.structs.replace(command, nonce=0, stamp=b"")
             if isinstance(command, Enqueue | CancelJobs) and (issued := command.issued):
@@ -110,7 +115,7 @@ class JobMachine(StoreMachine, ReportingMachine):
                 reply = begin_split(command.name, self._catalog, self._split, self._place, change.sent)
                 self._note_topology()
             else:
-                reply = change.apply(command)
+                reply = change.apply(command if batch.version >= 6 else _as_of_version_5(command))
             replies.append(_ENCODE(reply))
         change.finish()
         if self.topology.is_splitting:
@@ -158,6 +163,10 @@ class JobMachine(StoreMachine, ReportingMachine):
         return {
             name: each.arrivals.count + each.delayed + each.running for name, each in self._catalog.queues.items()
         }
+
+    def queues_with_holds(self) -> list[str]:
+        """Return the queues with jobs that wait for the archive."""
+        return [name for name, each in self._catalog.queues.items() if each.held]
 
     def next_work_ns(self, wakes_at_ns: int) -> int | None:
         """Return when a job may be due, given the next wake-up, which may be for one that has ended."""
@@ -221,10 +230,11 @@ class JobMachine(StoreMachine, ReportingMachine):
             place = "running" if job.id in catalog.leases else "delayed" if job.due_ns else str(job.state)
             if not (job.state is JobState.FAILED and job.reply_to):
                 counts[job.queue, place] += 1
+                counts[job.queue, "held"] += self.store.get(HOLDS + job.number.to_bytes(8)) is not None
                 in_lanes[lane_key(job.queue, job.per), place] += 1
         for name, queue in catalog.queues.items():
-            stated = [queue.arrivals.count, queue.delayed, queue.running, queue.failed]
-            counted = [counts[name, place] for place in ("waiting", "delayed", "running", "failed")]
+            stated = [queue.arrivals.count, queue.delayed, queue.running, queue.failed, queue.held or 0]
+            counted = [counts[name, place] for place in ("waiting", "delayed", "running", "failed", "held")]
             invariant(stated == counted, "a queue's counts are right", queue=name, stated=stated, counted=counted)
         for key, row in self.store.items(LANES, LANES_END):
             lane = LANE_ROWS.decode(row)
@@ -234,3 +244,18 @@ class JobMachine(StoreMachine, ReportingMachine):
             will_run = lane.has_turn or lane.running > 0 or lane.wakes_ns > 0
             invariant(will_run or not waiting, "a waiting job gets its turn", queue=lane.queue)
         invariant(all(place not in ("waiting", "running") for _, place in in_lanes), "every job has a lane")
+
+
+def _as_of_version_5(command: Command) -> Command:
+    """Return a command as a leader before version 6 has read it."""
+    replace = msgspec.structs.replace
+    match command:
+        case Enqueue():
+            return command.as_of_version_5()
+        case Fire():
+            return replace(command, jobs=[each.as_of_version_5() for each in command.jobs])
+        case FireNow():
+            return replace(command, job=command.job.as_of_version_5())
+        case Define():
+            return replace(command, queues=[each.as_of_version_5() for each in command.queues])
+    return command

@@ -79,6 +79,7 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
 
     At most `at_once` jobs run, and at most `rate` start within any `rate_period_ns`, for each value of a job's `per`.
     The pause after a failure begins at `pause_ns`, and doubles up to `pause_max_ns`. Ended jobs stay for `kept_ns`.
+    With `after_archive`, a due job is held until the archive can restore it.
     """
 
     name: _Name
@@ -89,6 +90,11 @@ class QueueSettings(msgspec.Struct, frozen=True, omit_defaults=True):
     pause_ns: _Period = 10**9
     pause_max_ns: _Period = limits.RETRY_PAUSE_MAX_S * 10**9
     kept_ns: _Period = limits.JOBS_KEPT_S * 10**9
+    after_archive: bool = False
+
+    def as_of_version_5(self) -> "QueueSettings":
+        """Return the settings without the fields that machines before version 6 don't read."""
+        return msgspec.structs.replace(self, after_archive=False)
 
 
 class ScheduleSettings(msgspec.Struct, frozen=True):
@@ -157,6 +163,13 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     """With `reuse="new"`, it tells the retries of one start from another start."""
     context: _Data = b""
     """Data for the worker that is not an argument, such as the step which the job undoes."""
+    after_archive: bool = False
+    """Hold this job for the archive, whatever its queue's settings say."""
+
+    def as_of_version_5(self) -> "Enqueue":
+        """Return the command without the fields that machines before version 6 don't read."""
+        settings = self.settings and self.settings.as_of_version_5()
+        return msgspec.structs.replace(self, settings=settings, reuse="same", start_id=0, context=b"", after_archive=False)
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -181,6 +194,8 @@ class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
     and a repeated one leases no further jobs: its sender may no longer wait for the reply.
 
     A poll without a `worker` only leases: `Extend` keeps those jobs.
+
+    A `lock` names one that the worker's process holds. So the last worker with it is dead, and its leases are lost.
     """
 
     worker: Annotated[str, msgspec.Meta(max_length=limits.QUEUE_NAME_CHARS_MAX)]
@@ -192,6 +207,13 @@ class Poll(msgspec.Struct, frozen=True, tag="job_poll", omit_defaults=True):
     is_leaving: bool = False
     number: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     release: _Release = b""
+    lock: Annotated[str, msgspec.Meta(max_length=limits.QUEUE_NAME_CHARS_MAX)] = ""
+
+
+class NoteArchived(msgspec.Struct, frozen=True, tag="job_archived"):
+    """Release the jobs that were held up to this position of the partition's log, which the archive can restore."""
+
+    position: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)]
 
 
 class Extend(msgspec.Struct, frozen=True, tag="job_extend"):
@@ -238,6 +260,8 @@ class Define(msgspec.Struct, frozen=True, tag="job_define", omit_defaults=True):
     schedules: Annotated[list[ScheduleSettings], msgspec.Meta(max_length=limits.QUEUES_MAX)]
     release: _Release = b""
     types: dict[str, bytes] = {}
+    ignores_archive: bool = False
+    """For tests: hold no job."""
 
 
 class Fire(msgspec.Struct, frozen=True, tag="schedule_fire"):
@@ -493,6 +517,7 @@ class ScheduleView(msgspec.Struct, frozen=True):
 Command = (
     Enqueue
     | Poll
+    | NoteArchived
     | Extend
     | CancelJobs
     | RemoveJobs

@@ -6,6 +6,7 @@ Checked by: tests/coordination/jobs/test_worker.py, test_schedules.py
 """
 
 import asyncio
+import logging
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from typing import Final
@@ -14,6 +15,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages
+from ropewalk.coordination.jobs.archive_gate import held_job_findings, release_archived
 from ropewalk.coordination.jobs.client import AWAIT_JOBS, POLL, SUFFIX, firing_delay_ns, read, submit, with_moved_job
 from ropewalk.coordination.jobs.inventory import retained_jobs
 from ropewalk.coordination.jobs.leader_throttle import throttle_leader
@@ -31,7 +33,7 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http.companions import at_each_site, with_companions
 from ropewalk.http.endpoints import operations_of
 from ropewalk.observability.metrics import JOB_QUEUES, QueueDepth
-from ropewalk.runtime.extensions import FALLBACK_OPERATIONS, MAY_BEGIN_EMPTY, ExtensionKey, extend
+from ropewalk.runtime.extensions import AFTER_ARCHIVE, FALLBACK_OPERATIONS, MAY_BEGIN_EMPTY, ExtensionKey, extend
 from ropewalk.runtime.features import refuse_apps
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import PlacedPartition
@@ -40,6 +42,8 @@ from ropewalk.runtime.service import Companion, Service
 from ropewalk.runtime.topology import SPLITS_ONLINE
 from ropewalk.storage.read_levels import ANY_STALENESS
 from ropewalk.storage.segment_store import open_store
+
+LOG = logging.getLogger("ropewalk")
 
 JOB_KINDS: Final = ExtensionKey[Sequence[JobKind] | None]("ropewalk.job_kinds", default=None)
 """The kinds of jobs that a service defines, or None if it has no job queue."""
@@ -113,7 +117,13 @@ def queue_service(owner: str) -> Service:
         lambda shelf, place: JobMachine(name, open_store(shelf, "jobs", _SIZES), place.partition),
         shows_events=False,
     )
-    return extend(queue, MAY_BEGIN_EMPTY.to(True), INVENTORY.to(retained_jobs), SPLITS_ONLINE.to(True))
+    return extend(
+        queue,
+        MAY_BEGIN_EMPTY.to(True),
+        INVENTORY.to(retained_jobs),
+        SPLITS_ONLINE.to(True),
+        AFTER_ARCHIVE.to(release_archived),
+    )
 
 
 def idle_queue(owner: str, dropped: Collection[str]) -> Companion:
@@ -138,8 +148,14 @@ def definitions_of(service: Service) -> messages.Define:
 
 async def _measure_and_work(node: Node, own: Node) -> None:
     fetched: list[QueueDepth] = []
-    with JOB_QUEUES.reporting(
-        node.name, lambda: [*{each[0]: each for each in (*fetched, *_local_depths(own))}.values()]
+    for kind in () if node.cluster.archive.has_archive else JOB_KINDS.of(node.service) or ():
+        if kind.settings.after_archive:
+            LOG.warning("%s", node.cluster.archive.finding(own.name, f"Jobs of {kind.settings.name}").text)
+    with (
+        node.cluster.attention.watching(lambda: held_job_findings(own)),
+        JOB_QUEUES.reporting(
+            node.name, lambda: [*{each[0]: each for each in (*fetched, *_local_depths(own))}.values()]
+        ),
     ):
         async with background_tasks(_fetch_depths(own, fetched)):
             await _work(node, own)
@@ -191,7 +207,7 @@ async def _work(node: Node, _: Node) -> None:
         return Linger().load() >= _BUSY_LOAD and any(replica.leads for replica in replicas)
 
     if kinds := [each for each in JOB_KINDS.of(node.service) or () if each.needs_node or RUNS_JOBS.of(node.service)]:
-        async with running_jobs(node, kinds, name=node.cluster.name) as worker:
+        async with running_jobs(node, kinds, name=node.cluster.name, lock=node.cluster.lock_name) as worker:
             # Processor time would make a simulation differ from run to run.
             if hasattr(asyncio.get_running_loop(), "simulated_load"):
                 await asyncio.Event().wait()

@@ -27,6 +27,7 @@ from ropewalk.core.ordered_store import OrderedStore
 ARRIVALS: Final = b"a"
 CANCELLATIONS: Final = b"c"
 FAILED: Final = b"f"
+HOLDS: Final = b"g"
 RUN_COUNTS: Final = b"h"
 IDS: Final = b"i"
 JOBS: Final = b"j"
@@ -46,6 +47,8 @@ class Job(msgspec.Struct, array_like=True, gc=False):
 
     While it waits in its lane, `slot` and `arrival` are its places in the lane and in the queue's arrivals. While it
     is delayed, `due_ns` is set. `last_attempt` only rises, and fences workers. `failures` are the tries it has used.
+
+    A job that waits for the archive counts as delayed, and is `held_at` a partition and a position of its log.
     """
 
     number: int
@@ -73,6 +76,9 @@ class Job(msgspec.Struct, array_like=True, gc=False):
     """With `reuse="new"`, how many jobs have had this id so far."""
     start_id: int = 0
     context: bytes = b""
+    after_archive: bool = False
+    held_at: tuple[int, int] | None = None
+    is_archived: bool = False
 
     @property
     def incarnation(self) -> int:
@@ -129,7 +135,8 @@ class Lane(msgspec.Struct, array_like=True):
 class Queue(msgspec.Struct):
     """A queue. Its jobs are leased only while it has `settings`.
 
-    `arrivals` has the time at which each waiting job became due. `served` orders queues of equal priority.
+    `arrivals` has the time at which each waiting job became due. `served` orders queues of equal priority. `held`
+    counts those of the `delayed` jobs that wait for the archive.
     """
 
     name: str
@@ -142,6 +149,7 @@ class Queue(msgspec.Struct):
     failed: int = 0
     done: int = 0
     served: int = 0
+    held: int | msgspec.UnsetType = msgspec.UNSET
 
     @classmethod
     def named(cls, name: str) -> "Queue":
@@ -187,6 +195,9 @@ class Catalog(msgspec.Struct):
     workers: dict[str, Worker] = {}
     schedules: dict[str, ScheduleView] = {}
     releases: Releases | msgspec.UnsetType = msgspec.UNSET
+    lock_holders: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
+    """The last worker with each `Poll.lock`."""
+    ignores_archive: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 JOB_ROWS: Final = msgspec.msgpack.Decoder(Job)

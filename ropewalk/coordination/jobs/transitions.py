@@ -48,6 +48,7 @@ from ropewalk.coordination.jobs.releases import NO_STAMPS, Releases
 from ropewalk.coordination.jobs.state import (
     CANCELLATIONS,
     FAILED,
+    HOLDS,
     IDS,
     JOB_ROWS,
     JOBS,
@@ -82,6 +83,7 @@ _FIELDS_BEFORE_6: Final = Job.__struct_fields__.index("run_number")
 _CANCELLATION: Final = b"c"
 _DUE: Final = b"d"
 _FORGET: Final = b"f"
+_HOLDS: Final = b"h"
 _LANE: Final = b"l"
 _NEW_LIMITS: Final = b"n"
 
@@ -94,6 +96,7 @@ _DEFERRAL_MAX_NS: Final = 60 * _S
 _END_EVENTS: Final = {state: f"job_{state}" for state in JobState}
 _UNKNOWN: Final = Refused("unknown_job", "No job with this id is remembered.")
 _LOST: Final = "The worker did not renew its lease. It may have been killed, frozen or cut off."
+_REPLACED: Final = "The worker's process has ended, and another has taken its place."
 
 Held = dict[str, dict[str, None]]
 """The ids of each worker's leases, in the order in which they were given."""
@@ -116,7 +119,7 @@ def delayed_job_number(key: bytes) -> int:
 
 def timer_subject(key: bytes) -> bytes:
     """Return the key of a timer's job or lane, or empty bytes if it has neither."""
-    return {_LANE: key[10:], _NEW_LIMITS: b"", _CANCELLATION: b""}.get(key[9:10], JOBS + key[10:18])
+    return {_LANE: key[10:], _NEW_LIMITS: b"", _CANCELLATION: b"", _HOLDS: b""}.get(key[9:10], JOBS + key[10:18])
 
 
 def pause_ns(settings: QueueSettings, job: Job) -> int:
@@ -130,11 +133,13 @@ class Transitions:
     """The changes of one record. Call `fire_timers`, then `apply` for each command, then `finish`.
 
     `added` and `ended` list the jobs' numbers, for tracing; `cause` is the command in progress, as in `Causes`.
+    `record` has the partition's number and the record's position.
     """
 
     def __init__(self, store: OrderedStore, catalog: Catalog, held: Held, *, time_ns: int, version: int = 1) -> None:
         self._is_version_2, self._is_version_5 = version >= 2, version >= 5
         self._is_version_6 = version >= 6
+        self.record = 0, 0
         self._sees_all_leases = True
         self._leases_in_bulk = True
         self._suspects: dict[str, Job | None] = {}
@@ -175,6 +180,8 @@ class Transitions:
                 return self._enqueue(command)
             case Poll():
                 return self._poll(command)
+            case messages.NoteArchived(position):
+                return Changed(self._review_holds(position))
             case messages.Extend(ids, lease_ms):
                 return self._each(ids, lambda job: self._extend(job, lease_ms))
             case messages.CancelJobs(ids, who, why):
@@ -261,14 +268,14 @@ class Transitions:
         job = Job(
             number, command.id, command.queue, command.arguments, command.per, command.priority, command.reply_to,
             self._now_ns, nonce=command.nonce or runs, stamp=command.stamp, run_number=runs if reuse == "new" else 0,
-            start_id=command.start_id, context=command.context,
+            start_id=command.start_id, context=command.context, after_archive=command.after_archive,
         )  # fmt: skip
         if command.stamp != self._last_stamp and command.stamp and self._is_version_5:
             self._last_stamp = command.stamp
             self._releases().add(command.stamp[:RELEASE_BYTES])
         self._store.put(IDS + job.id.encode(), number.to_bytes(8))
         self.added.append((number, max(command.due_ns, self._log_ns), self.cause))
-        self._schedule(job, command.due_ns and command.due_ns + self._catalog.offset_ns)
+        self._schedule(job, command.due_ns and command.due_ns + self._catalog.offset_ns, command.settings)
         return Enqueued(command.id, is_new=True)
 
     def _is_replaced(self, known: Job, command: Enqueue, reuse: messages.Reuse) -> bool:
@@ -280,13 +287,17 @@ class Transitions:
         lease = self._catalog.leases.get(known.id)
         return known.state is JobState.CANCELLED or bool(lease and lease.cancelled_by)
 
-    def _schedule(self, job: Job, due_ns: int) -> None:
-        """Store a job as delayed until `due_ns`, or as waiting in its lane if that time has come."""
+    def _schedule(self, job: Job, due_ns: int, senders: QueueSettings | None = None) -> None:
+        """Store a job as delayed until `due_ns`. If that time has come, it is held, or waits in its lane."""
         queue = self._queue(job.queue)
         if due_ns > self._now_ns:
             job.due_ns = min(due_ns, _TIME_MAX_NS)
             queue.delayed += 1
             self._set_timer(job.due_ns, _DUE, job.number.to_bytes(8))
+        elif self._needs_archive(job, queue, senders):
+            job.due_ns, job.held_at = self._now_ns, self.record
+            queue.delayed, queue.held = queue.delayed + 1, (queue.held or 0) + 1
+            self._store.put(HOLDS + job.number.to_bytes(8), job.number.to_bytes(8))
         else:
             lane = self._lane(job)
             if job.priority not in lane.waiting:
@@ -296,6 +307,29 @@ class Transitions:
             job.arrival = queue.arrivals.push(self._store, self._now_ns.to_bytes(8))
             self._offer(queue, lane)
         self._save(job)
+
+    def _needs_archive(self, job: Job, queue: Queue, senders: QueueSettings | None = None) -> bool:
+        """Return True if a job must be held. Its sender's settings count, since a deploy's `Define` may follow."""
+        own = queue.settings
+        if job.after_archive or (own and own.after_archive) or (senders and senders.after_archive):
+            return not (job.is_archived or self._catalog.ignores_archive)
+        return False
+
+    def _review_holds(self, archived: int, start: bytes = HOLDS) -> int:
+        """Release and count the jobs held up to a position, or for 0 those that have lost their `after_archive`."""
+        count, rows = 0, self._store.page(start, HOLDS + b"\xff", limit=limits.JOB_TIMERS_FIRED_MAX)
+        for job in filter(None, (job_numbered(self._store, int.from_bytes(number)) for _, number in rows)):
+            partition, position = cast("tuple[int, int]", job.held_at)
+            has_moved = partition != self.record[0]
+            job.is_archived = position <= archived and not has_moved
+            # A job that a split has moved is held again, at a position of this log.
+            if (job.is_archived or has_moved) if archived else not self._needs_archive(job, self._queue(job.queue)):
+                self._dequeue(job)
+                self._schedule(job, 0)
+                count += job.held_at is None
+        if len(rows) == limits.JOB_TIMERS_FIRED_MAX:
+            self._set_timer(self._now_ns, _HOLDS, archived.to_bytes(8) + rows[-1][0] + b"\0")
+        return count
 
     def _offer(self, queue: Queue, lane: Lane) -> None:
         """Give a lane a turn if it has jobs and is within its limits. Otherwise a later change offers it again."""
@@ -323,7 +357,10 @@ class Transitions:
             self._store.delete(FAILED + job.number.to_bytes(8))
         elif job.state is JobState.WAITING and job.due_ns is not None:
             queue.delayed -= 1
-            job.due_ns = None
+            if job.held_at is not None:
+                queue.held = cast(int, queue.held) - 1
+                self._store.delete(HOLDS + job.number.to_bytes(8))
+            job.due_ns = job.held_at = None
         elif job.state is JobState.WAITING:
             lane = self._lane(job)
             lane.waiting[job.priority].remove(self._store, job.slot)
@@ -339,6 +376,8 @@ class Transitions:
         if known is not None and poll.number < known.last_poll:
             return Polled()
         is_repeat = known is not None and poll.number == known.last_poll
+        if poll.lock and self._is_version_6:
+            self._take_lock(poll)
         self._polling_release = poll.release
         self._newer = self._releases().newer_than(poll.release) if poll.release and self._is_version_5 else ()
         refused = [(each.id, each.attempt) for each in poll.results if not self._record(poll.worker, each)]
@@ -368,6 +407,19 @@ class Transitions:
                 jobs.remove(each)
                 self._end_attempt(self._job(each.number), AttemptOutcome.RELEASED, error=NO_STAMPS, is_declined=True)
         return Polled(jobs, stop, refused)
+
+    def _take_lock(self, poll: Poll) -> None:
+        """End the leases of a worker's predecessor. A late poll of that one doesn't take the lock back."""
+        holders, workers = self._catalog.lock_holders or {}, self._catalog.workers
+        if (last := holders.get(poll.lock)) is not None:
+            if last == poll.worker or poll.worker in workers:
+                return
+            for id_ in list(self._held.get(last, ())):
+                self._end_attempt(self._job(self._catalog.leases[id_].number), AttemptOutcome.LOST, error=_REPLACED)
+            if last in workers:
+                workers[last].queues = []
+        present = {lock: each for lock, each in holders.items() if each in workers or each in self._held}
+        self._catalog.lock_holders = present | {poll.lock: poll.worker}
 
     def _releases(self) -> Releases:
         releases = self._catalog.releases = self._catalog.releases or Releases()
@@ -670,6 +722,7 @@ class Transitions:
             return Refused("not_failed", f"The job is {state}. Only a failed, rejected or cancelled one is retried.")
         self._dequeue(job)
         job.state, job.ended_ns, job.failures, job.note = JobState.WAITING, None, 0, note
+        job.is_archived = False
         self._schedule(job, 0)
         return None
 
@@ -708,6 +761,9 @@ class Transitions:
             queue.settings = defined.get(name) or (
                 None if replace(queue, settings=None).is_unused else queue.settings
             )
+        self._catalog.ignores_archive = command.ignores_archive or msgspec.UNSET
+        if any(each.held for each in self._catalog.queues.values()):
+            self._review_holds(0)
         known, self._catalog.schedules = self._catalog.schedules, {}
         for settings in command.schedules:
             before = known.get(settings.name) or ScheduleView(settings, self._log_ns)
@@ -782,6 +838,8 @@ class Transitions:
     def _fire(self, kind: bytes, subject: bytes, time_ns: int) -> None:
         if kind == _NEW_LIMITS:
             self._offer_lanes(subject)
+        elif kind == _HOLDS:
+            self._review_holds(int.from_bytes(subject[:8]), subject[8:])
         elif kind == _CANCELLATION:
             if (row := self._store.get(subject)) and _CANCELLATION_ROWS.decode(row)[1] == time_ns:
                 self._store.delete(subject)

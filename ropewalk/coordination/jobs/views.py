@@ -14,6 +14,7 @@ from ropewalk.coordination.jobs import limits, messages
 from ropewalk.coordination.jobs.messages import Attempt, JobPage, JobState, JobSummary, JobView, QueueView, Stamped
 from ropewalk.coordination.jobs.state import (
     FAILED,
+    HOLDS,
     JOB_ROWS,
     JOBS,
     LANE_ROWS,
@@ -78,7 +79,10 @@ def unended_arguments(store: OrderedStore, catalog: Catalog, name: str) -> Itera
             for _, number in store.items(fifo.prefix + fifo.head.to_bytes(8), fifo.prefix + fifo.tail.to_bytes(8)):
                 job = cast(Job, job_numbered(store, int.from_bytes(number)))
                 yield Stamped(job.arguments, job.stamp)
-    for key, _ in store.items(catalog.next_timer, TIMERS + b"\xff") if queue.delayed else ():
+    for _, number in store.items(HOLDS, HOLDS + b"\xff") if queue.held else ():
+        job = cast(Job, job_numbered(store, int.from_bytes(number)))
+        yield Stamped(job.arguments, job.stamp) if job.queue == name else None
+    for key, _ in store.items(catalog.next_timer, TIMERS + b"\xff") if queue.delayed > (queue.held or 0) else ():
         due = job_numbered(store, number_due) if (number_due := delayed_job_number(key)) else None
         yield Stamped(due.arguments, due.stamp) if due and (due.queue, due.due_ns) == (name, timer_ns(key)) else None
 
@@ -155,7 +159,7 @@ def _view(catalog: Catalog, job: Job) -> JobView:
             replace(each, began_ns=each.began_ns - offset_ns, ended_ns=each.ended_ns and each.ended_ns - offset_ns)
             for each in attempts
         ],
-        note=note,
+        note="It waits for the archive." if job.held_at else note,
         reply_to=job.reply_to,
         incarnation=job.incarnation,
     )

@@ -124,15 +124,19 @@ async def running_jobs(
     lease_s: float = JOB_LEASE_S,
     grace_s: float = GRACE_S,
     name: str = "",
+    lock: str = "",
 ) -> AsyncIterator["Worker"]:
     """Run jobs of these kinds while the block runs. `at` is a node, or the URLs of a service's nodes.
 
     When the block ends, running jobs get `grace_s` seconds to finish, and are then handed back.
+    For `lock`, see `Poll`.
     """
     if concurrency < 1 or not kinds:
         raise Rejected(f"Can't run {concurrency} jobs of {len(kinds)} kinds. Use at least one job and one kind.")
     async with connect(at) as client:
-        worker = Worker(WorkerContext(at, client), kinds, concurrency=concurrency, lease_s=lease_s, name=name)
+        worker = Worker(
+            WorkerContext(at, client), kinds, concurrency=concurrency, lease_s=lease_s, name=name, lock=lock
+        )
         try:
             async with background_tasks(worker.poll_for_ever(), worker.await_jobs_for_ever()):
                 try:
@@ -147,11 +151,18 @@ class Worker:
     """One worker's leases and running jobs. Create it with `running_jobs`."""
 
     def __init__(
-        self, context: WorkerContext, kinds: Sequence[JobKind], *, concurrency: int, lease_s: float, name: str
+        self,
+        context: WorkerContext,
+        kinds: Sequence[JobKind],
+        *,
+        concurrency: int,
+        lease_s: float,
+        name: str,
+        lock: str = "",
     ) -> None:
         # The random part tells a restarted worker from its predecessor, whose leases it must not take for its own.
         self.name = f"{(name or f'{socket.gethostname()}:{os.getpid()}')[:128]}:{token_hex(4)}"
-        self._context = context
+        self._context, self._lock = context, lock
         self._kinds = {kind.settings.name: kind for kind in kinds}
         self._release = max([kind.release() for kind in kinds], default=b"")
         self._concurrency, self._lease_s = concurrency, lease_s
@@ -258,8 +269,9 @@ class Worker:
         limit = max(0, self._free - (len(self._results) - len(results)))
         self._polls += 1
         poll = Poll(
-            self.name, [*self._kinds], limit, lease_ms, holding, results, is_leaving, self._polls, self._release
-        )
+            self.name, [*self._kinds], limit, lease_ms, holding, results, is_leaving, self._polls, self._release,
+            lock=self._lock,
+        )  # fmt: skip
         # With a key, the client also tries another connection or node when one is silent.
         polled: Polled = await self._context.client.ask(
             POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3)

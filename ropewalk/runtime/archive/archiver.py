@@ -37,6 +37,7 @@ from ropewalk.runtime.archive.pruning import prune
 from ropewalk.runtime.archive.store import ArchiveStore
 from ropewalk.runtime.archive.timeline_writer import TimelineWriter
 from ropewalk.runtime.backup import CannotResume, complete_cut, open_backup, open_step
+from ropewalk.runtime.extensions import AFTER_ARCHIVE
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import PlacedPartition
 from ropewalk.storage.backup_format import Records
@@ -73,6 +74,7 @@ class _Progress(msgspec.Struct, frozen=True):
     failure: str
     is_unusable: bool = False
     findings: Mapping[str, str] = {}
+    restorable: Mapping[str, int] = {}
 
 
 class Archiver:
@@ -135,9 +137,10 @@ class Archiver:
         node.cluster.note(_TOPIC, archiving.report)
         node.cluster.attention.watch(archiving.findings)
         node.cluster.archive_lag_s = archiving.lag_s
+        node.cluster.archive.outage_s = archiving.outage_s
         _LAG.labels(node.name).set_function(archiving.lag_s)
         try:
-            async with background_tasks(archiving.run()):
+            async with background_tasks(archiving.run(), archiving.announce_for_ever()):
                 try:
                     yield archiving
                 finally:
@@ -160,6 +163,7 @@ class Archiving:
         self._pending: list[tuple[float, Moment]] = []
         """The cuts that are not archived yet, each with the loop's time before it was taken."""
         self._has_pending, self._cutting = asyncio.Event(), asyncio.Lock()
+        self._progress, self._has_advanced = self._node.cluster.archive, asyncio.Event()
         self._archived_s = self._restorable_s = self._now_s()
         self._failures: dict[str, Exception] = {}
         self._findings: dict[str, str] = {}
@@ -173,6 +177,11 @@ class Archiving:
     def lag_s(self) -> float:
         """Return the age of the newest state that the archive is known to restore, at most since this start."""
         return round(self._now_s() - self._restorable_s, 3)
+
+    def outage_s(self) -> float:
+        """Return the lag if the archive is failing or stalled, and otherwise 0."""
+        lag_s = self.lag_s()
+        return lag_s if lag_s >= (2 * _RETRY_S if self._failures else limits.ARCHIVE_STALLED_S) else 0.0
 
     def findings(self) -> Iterator[Finding]:
         """Yield findings if the archive fails or lags, keeps expired data, or has a second writer."""
@@ -194,7 +203,9 @@ class Archiving:
     def report(self, _: bytes) -> bytes:
         """Return the encoded progress if this process writes."""
         positions = self._settings.hold.archived
-        progress = _Progress(self.lag_s(), positions, self._failure, self._is_unusable, self._findings)
+        progress = _Progress(
+            self.lag_s(), positions, self._failure, self._is_unusable, self._findings, self._progress.restorable
+        )
         return msgspec.msgpack.encode(progress) if self.leads else b""
 
     @property
@@ -241,6 +252,25 @@ class Archiving:
             self._pending.clear()
             self._failures.clear()
 
+    async def announce_for_ever(self) -> NoReturn:
+        """Call the `AFTER_ARCHIVE` hooks of the partitions that this process leads."""
+        announced: dict[str, int] = {}
+        hooks = [(node, hook) for node in self._node.colocated.values() if (hook := AFTER_ARCHIVE.of(node.service))]
+        while True:
+            await self._has_advanced.wait()
+            self._has_advanced.clear()
+            for node, hook in hooks:
+                for replica in node.local_replicas:
+                    position = self._progress.restorable.get(replica.log_name, 0)
+                    if replica.leads and position > announced.get(replica.log_name, 0):
+                        with suppress(RopewalkError):
+                            await hook(replica, position)
+                            announced[replica.log_name] = position
+
+    def _note_restorable(self, positions: Mapping[str, int]) -> None:
+        self._progress.restorable = dict(positions)
+        self._has_advanced.set()
+
     async def flush(self) -> None:
         """Wait until the archive can restore the present state, or warn that it can't."""
         began_s = self._now_s()
@@ -275,6 +305,7 @@ class Archiving:
             progress = msgspec.msgpack.decode(encoded, type=_Progress)
             self._restorable_s = asked_s - progress.lag_s
             self._settings.hold.archived.update(progress.positions)
+            self._note_restorable(progress.restorable)
             kind = BucketUnusable if progress.is_unusable else NotAccepted
             self._failures = {"writer": kind(progress.failure)} if progress.failure else {}
             self._findings = dict(progress.findings)
@@ -309,6 +340,7 @@ class Archiving:
         self._settings.hold.archived = {log: at.reached.position for log, at in writer.last.head.partitions.items()}
         if writer.base is not None:
             self._restorable_s = archived_s
+            self._note_restorable(self._settings.hold.archived)
             self._settings.note_success()
 
     async def _write_for_ever(self) -> NoReturn:

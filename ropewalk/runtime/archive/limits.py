@@ -23,5 +23,8 @@ ARCHIVE_WAIT_MAX_S: Final = 10
 ARCHIVE_LAG_WARNING_S: Final = 15
 """The lag from which `/health` warns."""
 
+ARCHIVE_STALLED_S: Final = 60
+"""The lag from which workflows with `after_archive` wait on disk, not in a worker. Errors cause that sooner."""
+
 ARCHIVE_WATCH_S: Final = 2
 """How often the writer looks whether another deployment writes to the same archive."""

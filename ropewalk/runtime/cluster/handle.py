@@ -18,6 +18,7 @@ from ropewalk.host.system import now_ns
 from ropewalk.host.tasks import Tasks, background_tasks, is_set_within, open_tasks
 from ropewalk.net.rpc import RpcTransport
 from ropewalk.observability.attention import AttentionList
+from ropewalk.runtime.cluster.archive_progress import ArchiveProgress
 from ropewalk.runtime.cluster.backup_sources import BackupSources
 from ropewalk.runtime.cluster.balancer import BALANCE_S, Balancer, LogPlacer
 from ropewalk.runtime.cluster.home_regions import check_home
@@ -81,6 +82,9 @@ class Cluster:
         """A backward-compatible alias of `attention.sources`."""
         self.archive_lag_s: Callable[[], float] | None = None
         """A function that returns how far the archive is behind, if this node has one."""
+        self.archive = ArchiveProgress()
+        self.lock_name = ""
+        """A name that only one living process of the cluster can have, thanks to its folder's lock; or empty."""
         self.stored_access = "open"
         """The `access` in the header of a backup, while this node runs without access control."""
         self.export_console: Callable[[], Awaitable[bytes]] | None = None
