@@ -1,7 +1,7 @@
 """Tells a job queue how far the archive can restore it, which releases the jobs with `after_archive`.
 
 Promise:    such a job is leased only after a restore to the latest moment has it, with all that has caused it.
-Checked by: tests/app/effects/test_after_archive.py
+Checked by: tests/effects/test_after_archive.py
 """
 
 from collections.abc import Iterator

@@ -169,7 +169,9 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     def as_of_version_5(self) -> "Enqueue":
         """Return the command without the fields that machines before version 6 don't read."""
         settings = self.settings and self.settings.as_of_version_5()
-        return msgspec.structs.replace(self, settings=settings, reuse="same", start_id=0, context=b"", after_archive=False)
+        return msgspec.structs.replace(
+            self, settings=settings, reuse="same", start_id=0, context=b"", after_archive=False
+        )
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

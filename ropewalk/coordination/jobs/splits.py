@@ -244,6 +244,8 @@ class SplitTransitions(Transitions):
         catalog, queue = self._catalog, handover.queue
         catalog.queues[queue.name], self._were_ready[queue.name] = queue, False
         catalog.jobs_added, catalog.offset_ns = handover.jobs_added, handover.offset_ns
+        if queue.held:
+            catalog.handover_position = self.record[1]
         catalog.next_expiry_ns = min((each.until_ns for each in catalog.leases.values()), default=None)
         self._now_ns, self._split.is_serving = self._log_ns + handover.offset_ns, True
         for key, _ in self._store.page(state.TIMERS, state.TIMERS + b"\xff", limit=1):

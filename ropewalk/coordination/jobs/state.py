@@ -197,6 +197,8 @@ class Catalog(msgspec.Struct):
     releases: Releases | msgspec.UnsetType = msgspec.UNSET
     lock_holders: dict[str, str] | msgspec.UnsetType = msgspec.UNSET
     """The last worker with each `Poll.lock`."""
+    handover_position: int | msgspec.UnsetType = msgspec.UNSET
+    """The position at which a split has brought held jobs to this partition."""
     ignores_archive: bool | msgspec.UnsetType = msgspec.UNSET
 
 

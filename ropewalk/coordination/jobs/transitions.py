@@ -320,13 +320,13 @@ class Transitions:
         count, rows = 0, self._store.page(start, HOLDS + b"\xff", limit=limits.JOB_TIMERS_FIRED_MAX)
         for job in filter(None, (job_numbered(self._store, int.from_bytes(number)) for _, number in rows)):
             partition, position = cast("tuple[int, int]", job.held_at)
-            has_moved = partition != self.record[0]
-            job.is_archived = position <= archived and not has_moved
-            # A job that a split has moved is held again, at a position of this log.
-            if (job.is_archived or has_moved) if archived else not self._needs_archive(job, self._queue(job.queue)):
+            if partition != self.record[0]:
+                position = cast(int, self._catalog.handover_position)
+            job.is_archived = position <= archived
+            if job.is_archived or not (archived or self._needs_archive(job, self._queue(job.queue))):
                 self._dequeue(job)
                 self._schedule(job, 0)
-                count += job.held_at is None
+                count += 1
         if len(rows) == limits.JOB_TIMERS_FIRED_MAX:
             self._set_timer(self._now_ns, _HOLDS, archived.to_bytes(8) + rows[-1][0] + b"\0")
         return count

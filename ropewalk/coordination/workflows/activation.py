@@ -109,6 +109,13 @@ class Journal(Protocol):
         """Call `notify` when others may have added an entry to a run's journal since it was read."""
         ...
 
+    async def until_archived(self, id_: str, *, only_probes: bool) -> float:
+        """Return 0 once the archive has a run's journal so far, or if it works and the caller `only_probes`.
+
+        If it has stopped, return the seconds after which to ask again.
+        """
+        ...
+
 
 class DirectJournal:
     """A `Journal` for tests, on functions that apply an encoded command or query to a run's partition at once."""
@@ -131,6 +138,11 @@ class DirectJournal:
         """Watch nothing: the entries of others are found with the next note, or by the next activation."""
         del id_, notify
         return nullcontext()
+
+    async def until_archived(self, id_: str, *, only_probes: bool) -> float:
+        """Return 0: tests have no archive."""
+        del id_, only_probes
+        return 0.0
 
 
 async def activate(
@@ -389,10 +401,15 @@ class _Run:
         """Run a step and journal its outcome, or have its job or child sent."""
         try:
             if (target := self._delegate_of(ask, what.function)) is not None:
+                if what.after_archive and isinstance(target, Child):
+                    await self._until_archived(ask)
                 self._delegate(ask, target)
                 return
             is_new = what.undo is not None and not ask.begun
             if is_new:
+                if what.after_archive:
+                    # In an outage the step doesn't begin, so a cancellation has nothing to undo.
+                    await self._until_archived(ask, only_probes=True)
                 await self._noted(What.BEGUN, ask.name, value=self._keys_mark, digest=ask.digest)
             end = await self._tried(what.function, ask, what, is_new=is_new)
         except WorkflowUsageError as error:
@@ -434,7 +451,11 @@ class _Run:
         if not self._may_try():
             note(What.REFUSED, why=self._why_not_begun())
         elif isinstance(target, Enqueue):
-            note(What.ENQUEUED, job=target, value=HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b"")
+            note(
+                What.ENQUEUED,
+                job=_job_of(ask, target),
+                value=HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b"",
+            )
         else:
             try:
                 note(
@@ -486,6 +507,8 @@ class _Run:
             await self._pause(ask.name, pause_s - passed_s, undoes=undoes)
         may_park = not is_new
         for tried in count(before.attempts + 1):
+            if what.after_archive:
+                await self._until_archived(ask, undoes=undoes)
             if self._is_paused:
                 await self._until_resumed(may_begin, may_park=may_park)
             if not may_begin():
@@ -528,6 +551,13 @@ class _Run:
                 )
             await self._pause(ask.name, _pause_s(what, tried), undoes=undoes, may_park=may_park)
         raise AssertionError("a count never ends")
+
+    async def _until_archived(self, ask: StepRequest, *, undoes: bool = False, only_probes: bool = False) -> None:
+        """Wait for the archive, unless the step may no longer begin. During an outage the run may be parked."""
+        while undoes or self._may_try():
+            if not (retry_s := await self._journal.until_archived(self._id, only_probes=only_probes)):
+                return
+            await self._pause(ask.name, retry_s, undoes=undoes)
 
     def _next_serial(self) -> int:
         self._serial = max(self._serial, self._replay.serial) + 1
@@ -584,7 +614,7 @@ class _Run:
                     "Since a migration, the undo of %s in %s has other arguments than its step.", ask.name, self._id
                 )
             if isinstance(what.undo, Call) and isinstance(what.undo.target, Enqueue):
-                failure = await self._undo_by_job(ask, what.undo.target)
+                failure = await self._undo_by_job(ask, _job_of(ask, what.undo.target))
             else:
                 end = await self._tried(what.undo, ask, what, undoes=True)
                 failure = None if end is None or end[0] is What.DONE else end[2]
@@ -621,6 +651,11 @@ class _Run:
             self._changed.clear()
             await self._changed.wait()
         self._awaited = None
+
+
+def _job_of(ask: StepRequest, job: Enqueue) -> Enqueue:
+    """Return the job of a step or of its undo, with the step's `after_archive`."""
+    return msgspec.structs.replace(job, after_archive=True) if cast(Do, ask.what).after_archive else job
 
 
 def _may_leave_effect(what: Do) -> bool:

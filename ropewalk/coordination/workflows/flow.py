@@ -86,6 +86,7 @@ class Do(msgspec.Struct, frozen=True):
     tries: int
     pause_s: float
     kwargs: Mapping[str, Any] = {}
+    after_archive: bool = False
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -120,6 +121,7 @@ class Flow:
         undo: Function | StepTarget[Any] | None = None,
         tries: int = 10,
         pause_s: float = 1,
+        after_archive: bool = False,
         **kwargs: Any,
     ) -> R:
         """Run an async function as a step, with retries, and return its result.
@@ -131,6 +133,8 @@ class Flow:
         arguments.
 
         A job runs in its own queue, with that queue's tries and limits. A workflow runs as a child.
+
+        With `after_archive`, each attempt of the step or its undo waits until the archive can restore the journal.
         """
         if tries < 1 or not 0 <= pause_s < math.inf:
             raise WorkflowUsageError(
@@ -138,7 +142,10 @@ class Flow:
             )
         step = _step_of(function, args, kwargs)
         undoing = None if undo is None else _step_of(undo, args, kwargs)
-        result: R = await self._asks.ask(_name_of(step, key), Do(step, args, undoing, tries, pause_s, kwargs))
+        if isinstance(step, Call) and isinstance(step.target, Enqueue) and step.target.settings:
+            after_archive = after_archive or step.target.settings.after_archive
+        what = Do(step, args, undoing, tries, pause_s, kwargs, after_archive=after_archive)
+        result: R = await self._asks.ask(_name_of(step, key), what)
         return result
 
     async def sleep(self, seconds: float | timedelta, *, key: str = "") -> None:

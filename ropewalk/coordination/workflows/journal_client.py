@@ -1,8 +1,9 @@
-"""A worker's connection to the journals, shared by all its activations, and the three endpoints that it calls.
+"""A worker's connection to the journals, shared by all its activations, and the four endpoints that it calls.
 
     POST /workflow-notes           add entries
     POST /workflow-journals        read journals
     POST /workflow-entries/wait    a long poll for the runs that others have added entries to
+    POST /workflow-archive         how far the archive has the journals
 
 Each call is for one partition, and for many runs. The same code serves a node's own worker, without HTTP.
 
@@ -29,7 +30,7 @@ from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partitioning import partition_of
 from ropewalk.errors import Failed, NotAccepted, Rejected, described
 from ropewalk.host.retry_loops import retry
-from ropewalk.host.tasks import open_tasks
+from ropewalk.host.tasks import Tasks, open_tasks
 from ropewalk.http.client import WAIT_S, ServiceClient
 from ropewalk.http.companions import companion_of
 from ropewalk.http.endpoints import CallOptions, Endpoint
@@ -46,6 +47,8 @@ _NOT_FROM_WORKERS: Final = frozenset({
 })  # fmt: skip
 _REPEATED: Final = frozenset({What.ATTEMPT_FAILED, What.UNDO_FAILED, What.UNDO_ENQUEUED})
 _PAUSES_S: Final = (AGAIN_S[0], 0.1, AGAIN_S[1])
+
+_ARCHIVE_POLL_S: Final = 0.1
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 
@@ -82,6 +85,27 @@ class ChangedRuns(msgspec.Struct, frozen=True):
     last: int
     name: str
     partitions: int
+
+
+class GetArchived(msgspec.Struct, frozen=True):
+    """Ask how far the archive has one partition's journals, on behalf of steps that wait for it."""
+
+    partition: _Count
+
+
+class ArchivedPosition(msgspec.Struct, frozen=True):
+    """A log's `last` position, and the `restorable` one. If the archive has stopped, ask again after `retry_s`."""
+
+    last: int
+    restorable: int
+    retry_s: float
+
+
+class _ArchiveWait(msgspec.Struct):
+    """A step's wait for a position. None stands for the log's last one, which the next response names."""
+
+    position: int | None
+    retry_s: asyncio.Future[float]
 
 
 def _partition(node: ServiceHandle, number: int) -> PartitionHandle:
@@ -126,6 +150,13 @@ async def _await_entries(node: ServiceHandle, asked: AwaitEntries, _: CallOption
     return ChangedRuns(None, (await partition.read_events(None)).last, own.name, len(own.partitions))
 
 
+async def _archived(node: ServiceHandle, asked: GetArchived, terms: CallOptions) -> ArchivedPosition:
+    partition, archive = _partition(node, asked.partition), node.cluster.archive
+    read = await partition.read(encode_message(GetJournals([])), deadline_s=terms.left_s)
+    retry_s = archive.defer_steps() if archive.is_stopped else 0.0
+    return ArchivedPosition(read.position, archive.restorable.get(partition.log_name, 0), retry_s)
+
+
 _ROUTER: Final = Router(group="jobs", write_terms=(DEADLINE_PARAMETER,), read_needs="work", write_needs="work")
 _ADD: Final = _ROUTER.endpoint("/workflow-notes", "For workers: add journal entries", handler=_add, method="POST")
 _READ: Final = _ROUTER.endpoint(
@@ -139,7 +170,10 @@ _AWAIT: Final = _ROUTER.endpoint(
     changes=False,
     waits=True,
 )
-WORKER_ENDPOINTS: Final[Sequence[Endpoint[Any, Any]]] = (_ADD, _READ, _AWAIT)
+_ARCHIVED: Final = _ROUTER.endpoint(
+    "/workflow-archive", "For workers: get the archived position", handler=_archived, method="POST", changes=False
+)
+WORKER_ENDPOINTS: Final[Sequence[Endpoint[Any, Any]]] = (_ADD, _READ, _AWAIT, _ARCHIVED)
 
 
 class JournalClient:
@@ -152,12 +186,15 @@ class JournalClient:
         self._writers: list[JournalWriter] = []
         self._reads: list[asyncio.Queue[tuple[GetJournal, asyncio.Future[JournalPage | None]]]] = []
         self._watchers: dict[str, list[Callable[[], None]]] = {}
+        self._archive_waits: dict[int, list[_ArchiveWait]] = {}
+        self._tasks: Tasks
 
     async def serve(self) -> None:
         """Write, read and watch the journals until cancelled. Raises Rejected if the service refuses this worker."""
         first = await self._ask(_AWAIT, AwaitEntries(0))
         self.name = first.name
         async with open_tasks() as tasks:
+            self._tasks = tasks
             for number in range(first.partitions):
                 # Before any read, so that no entry falls between a read and the events.
                 after = (await self._ask(_AWAIT, AwaitEntries(number)) if number else first).last
@@ -188,6 +225,27 @@ class JournalClient:
             watchers.remove(notify)
             if not watchers:
                 del self._watchers[id_]
+
+    async def until_archived(self, id_: str, *, only_probes: bool) -> float:
+        """Wait for the archive: see `Journal`."""
+        wait = _ArchiveWait(0 if only_probes else None, asyncio.get_running_loop().create_future())
+        if (number := partition_of(id_, len(self._writers))) not in self._archive_waits:
+            Context().run(self._tasks.create_task, self._poll_archive(number))
+        self._archive_waits.setdefault(number, []).append(wait)
+        return await wait.retry_s
+
+    async def _poll_archive(self, number: int) -> None:
+        """End the waits of one partition, with one request for all, until none is left."""
+        # An eager task begins before the first wait is added.
+        await asyncio.sleep(0)
+        while waits := [each for each in self._archive_waits.pop(number) if not each.retry_s.done()]:
+            self._archive_waits[number] = list(waits)
+            archived = await self._ask(_ARCHIVED, GetArchived(number))
+            for wait in waits:
+                wait.position = archived.last if wait.position is None else wait.position
+                if (archived.retry_s or wait.position <= archived.restorable) and not wait.retry_s.done():
+                    wait.retry_s.set_result(archived.retry_s)
+            await asyncio.sleep(_ARCHIVE_POLL_S)
 
     async def _send(self, number: int, notes: list[Note]) -> list[int]:
         return await self._client.ask(_ADD, AddNotes(number, notes))

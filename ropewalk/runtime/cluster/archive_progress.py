@@ -2,7 +2,7 @@
 
 This is the output commit rule of rollback recovery: no effect leaves the system before its cause is recoverable.
 
-Checked by: tests/app/effects/test_after_archive.py
+Checked by: tests/effects/test_after_archive.py
 """
 
 import asyncio
