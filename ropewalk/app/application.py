@@ -54,9 +54,9 @@ from ropewalk.app.transactions.inbox import cancel_in
 from ropewalk.app.transactions.table_options import OnDelete, References, add_constraints
 from ropewalk.app.transactions.tables import Table, check_fields
 from ropewalk.app.transactions.transaction import current
-from ropewalk.app.workflows import Workflow
+from ropewalk.app.workflows import OnFailure, Workflow
 from ropewalk.console.pages.extension import CONSOLE_EXTENSION, ConsoleExtension
-from ropewalk.coordination.jobs.messages import ScheduleSettings
+from ropewalk.coordination.jobs.messages import Reuse, ScheduleSettings
 from ropewalk.core.callers import Caller, Permission
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Event
@@ -382,6 +382,7 @@ class App:
         per: str | None = None,
         priority: int = 0,
         after_archive: bool = False,
+        reuse: Reuse = "same",
         name: str | None = None,
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
@@ -398,6 +399,7 @@ class App:
         per: str | None = None,
         priority: int = 0,
         after_archive: bool = False,
+        reuse: Reuse = "same",
         name: str | None = None,
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
@@ -409,13 +411,14 @@ class App:
         after `timeout_s`. A higher `priority` runs first. To start it over HTTP, a caller `needs` "write" by default.
         With `owner`, a limited caller may start the runs whose arguments name it, and read their results.
         With `after_archive`, a run starts only when the archive can restore it.
+        Once a key's run has ended, `reuse` gives its next start the "same" run, a "new" one, or "never" one.
         """
 
         def define(function: Callable[..., Any]) -> Any:
             return self._define(
                 Job, function, name, None, self.code.jobs, needs=needs, owner=owner,
                 tries=tries, at_once=at_once, rate=rate,
-                timeout_s=timeout_s, per=per, priority=priority, after_archive=after_archive,
+                timeout_s=timeout_s, per=per, priority=priority, after_archive=after_archive, reuse=reuse,
             )  # fmt: skip
 
         return define if function is None else define(function)
@@ -431,6 +434,10 @@ class App:
         name: str | None = None,
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
+        version: int | None = None,
+        oldest: int = 1,
+        reuse: Reuse = "same",
+        on_failure: OnFailure = "compensate",
     ) -> Callable[[_WorkflowFunction[P, R]], Workflow[P, R]]: ...
     def workflow(
         self,
@@ -440,15 +447,25 @@ class App:
         name: str | None = None,
         needs: Permission | None = None,
         owner: Mapping[str, str] | None = None,
+        version: int | None = None,
+        oldest: int = 1,
+        reuse: Reuse = "same",
+        on_failure: OnFailure = "compensate",
     ) -> Any:
         """Define a workflow: an async function that takes `flow: Flow`, and then parameters with annotations.
 
         It is replayed after each wait and crash, so it does I/O, and reads the time, only in steps: `flow.do`. To
-        start it over HTTP, a caller `needs` "write" by default. `owner` is as for a job.
+        start it over HTTP, a caller `needs` "write" by default. `owner` and `reuse` are as for a job.
+
+        A run keeps the `version` that started it, by default 1, as `flow.version`. This code continues the runs from
+        `oldest` to `version`. With `on_failure="stuck"`, a step that uses up its tries waits for an operator.
         """
 
         def define(function: Callable[..., Any]) -> Any:
-            return self._define(Workflow, function, name, None, self.code.workflows, needs=needs, owner=owner)
+            return self._define(
+                Workflow, function, name, None, self.code.workflows, needs=needs, owner=owner,
+                version=version, oldest=oldest, reuse=reuse, on_failure=on_failure,
+            )  # fmt: skip
 
         return define if function is None else define(function)
 

@@ -20,7 +20,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import datetime, timedelta
-from typing import Annotated, Any, Final, Generic, ParamSpec, Self, TypeVar
+from typing import Annotated, Any, Final, Generic, ParamSpec, Self, TypeVar, get_args
 from urllib.parse import quote
 
 import msgspec
@@ -42,15 +42,18 @@ from ropewalk.app.transactions.seeds import next_nonce, next_seed
 from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX, JOB_DATA_BYTES_MAX, JOB_ID_CHARS_MAX, TRIES_MAX
 from ropewalk.coordination.jobs.messages import (
+    NO_OPTIONS,
     CancelJobs,
     Declined,
     Enqueue,
     GetJob,
     Issued,
+    JobOptions,
     JobState,
     JobView,
     QueueSettings,
     Reply,
+    Reuse,
     Stamped,
     UnstorableResult,
 )
@@ -81,6 +84,9 @@ COMMAND_STEPS: Final = QueueSettings("workflow-commands")
 
 _TEXT_CHARS_MAX: Final = 255
 """Longer keys and values of `per` are replaced by their checksum."""
+
+_RANDOM_CHARS: Final = 22
+"""A generated key has so many random hexadecimal digits, and ten of their checksum, by which any node knows it."""
 
 _ID: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,63}[:~@][ -~]+")
 _RATE: Final = re.compile(r"([1-9][0-9]{0,8})/([1-9][0-9]{0,3})?([smhd])")
@@ -138,6 +144,7 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
 
     may_be_async = True
     noun: str
+    reuse: Reuse = "same"
 
     def __call__(self, *_: object, **__: object) -> None:  # type: ignore[override]
         """Raise AppUsageError: a direct call would bypass the queue and its limits."""
@@ -289,7 +296,16 @@ class QueuedFunction(EnqueuableFunction[P, R], ABC):
 
     def _keyed(self) -> Options:
         """Return the options with a key, so that the retries of one start give one run."""
-        return self._options if self._options.key is not None else replace(self._options, key=os.urandom(16).hex())
+        if self._options.key is None:
+            return replace(self._options, key=_signed_key(os.urandom(_RANDOM_CHARS // 2).hex()))
+        return (
+            replace(self._options, start_id=int.from_bytes(os.urandom(6))) if self.reuse == "new" else self._options
+        )
+
+    def _set_reuse(self, reuse: Reuse) -> None:
+        if reuse not in get_args(Reuse):
+            raise AppUsageError(f'{self.name} has reuse={reuse!r}. Use "same", "new" or "never".', where=self.line)
+        self.reuse = reuse
 
     def _started(self, reply: bytes) -> "JobRun[R]":
         return self.run_with_id(msgspec.json.decode(messages.value_in(reply), type=str))
@@ -316,8 +332,10 @@ class Job(QueuedFunction[P, R]):
         per: str | None,
         priority: int,
         after_archive: bool = False,
+        reuse: Reuse = "same",
     ) -> None:
         super().__init__(function, backend, name=name, partition_by=partition_by, needs=needs, owner=owner)
+        self._set_reuse(reuse)
         parsed, mistake = _RATE.fullmatch(rate) if isinstance(rate, str) else None, ""
         if not _is_between(tries, 1, TRIES_MAX):
             mistake = f"has tries={tries!r}. Use a whole number from 1 to {TRIES_MAX}."
@@ -395,9 +413,11 @@ class Job(QueuedFunction[P, R]):
         layout = () if options.key is None else self.arguments.layout
         if layout and self.arguments.is_canonical(arguments) and not layout[ROOT].defaults:
             layout = ()
+        has_history = self.reuse != "same" and is_chosen(options.key)
         return Enqueue(
             id_ or self.id_for(options), self.name, arguments, self._lane_of(call), priority,
             min(max(0, due_ns), 2**63 - 1), self.settings, layout=tuple(layout), stamp=stamp,
+            options=JobOptions(self.reuse, options.start_id) if has_history else NO_OPTIONS,
         )  # fmt: skip
 
     def _lane_of(self, call: Call) -> str:
@@ -492,7 +512,7 @@ class Job(QueuedFunction[P, R]):
 
 
 class JobRun(Generic[R]):
-    """One run of a job. Its `id` is also `this_step().key` inside the job."""
+    """One run of a job. Its `id` is also `this_step().key` inside the job, where `reuse="new"` adds a number."""
 
     def __init__(self, job: QueuedFunction[Any, R], id_: str) -> None:
         self._function, self.id = job, id_
@@ -571,6 +591,15 @@ def run_id(name: str, options: Options) -> str:
     owner = "" if options.caller is None else f"~{_short(quote(options.caller.key_space, safe=''))}"
     prefix = f"{name}{owner}:"
     return random_run_id(prefix) if options.key is None else prefix + _short(key_text(options.key))
+
+
+def is_chosen(key: str | None) -> bool:
+    """Return True if a start's key is the user's, and so may be used again."""
+    return key is not None and (text := key_text(key)) != _signed_key(text[:_RANDOM_CHARS])
+
+
+def _signed_key(digits: str) -> str:
+    return digits + checksum(digits.encode())[:5].hex()
 
 
 async def has_arrived(id_: str, receiver: PartitionHandle, node: ServiceHandle, *, until_s: float) -> bool:

@@ -17,14 +17,14 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Annotated, Any, Final, ParamSpec, TypeVar, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, ParamSpec, TypeVar, cast, get_args
 
 import msgspec
 from msgspec.structs import asdict, replace
 
 from ropewalk.app import messages
 from ropewalk.app.calls.contracts import listed_in
-from ropewalk.app.calls.functions import Options
+from ropewalk.app.calls.functions import Backend, Options
 from ropewalk.app.calls.member_order import with_order
 from ropewalk.app.embedded import request_id_for
 from ropewalk.app.errors import AppUsageError, Refuse, line_of
@@ -39,6 +39,7 @@ from ropewalk.app.jobs import (
     ResultCall,
     RunOutcome,
     has_arrived,
+    is_chosen,
 )
 from ropewalk.app.messages import Call
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
@@ -48,7 +49,7 @@ from ropewalk.app.transactions.queue import EPOCH, nanoseconds
 from ropewalk.app.transactions.relays import issued_by, send_in_order
 from ropewalk.app.transactions.seeds import next_seed, time_of
 from ropewalk.app.transactions.transaction import Transaction
-from ropewalk.coordination.jobs.messages import Issued, JobState, Stamped
+from ropewalk.coordination.jobs.messages import Issued, JobState, Reuse, Stamped
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, RUN_ID_CHARS_MAX, STEP_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Answer,
@@ -62,7 +63,7 @@ from ropewalk.coordination.workflows.messages import (
     Summary,
     View,
 )
-from ropewalk.coordination.workflows.state import TIME_MAX_NS, State, What, as_json
+from ropewalk.coordination.workflows.state import TIME_MAX_NS, RunTerms, State, What, as_json
 from ropewalk.core.codec import checksum, encode_message, encode_value
 from ropewalk.core.machine import NO_ID, Message
 from ropewalk.core.partitioning import log_name
@@ -73,6 +74,8 @@ from ropewalk.runtime.handles import ServiceHandle
 
 P = ParamSpec("P")
 R = TypeVar("R")
+
+OnFailure = Literal["compensate", "stuck"]
 
 _STATES: Final = {
     State.COMPLETED: JobState.DONE,
@@ -101,6 +104,30 @@ class Workflow(QueuedFunction[P, R]):
     """An async function that survives crashes, since its steps are recorded. Made by `@app.workflow`."""
 
     noun = "workflow"
+
+    def __init__(
+        self,
+        function: Callable[P, R],
+        backend: Callable[[], Backend],
+        *,
+        version: int | None = None,
+        oldest: int = 1,
+        reuse: Reuse = "same",
+        on_failure: OnFailure = "compensate",
+        **rules: Any,
+    ) -> None:
+        super().__init__(function, backend, **rules)
+        self._set_reuse(reuse)
+        self.version, self.declares_version = 1 if version is None else version, version is not None
+        self.oldest, self.on_failure, mistake = oldest, on_failure, ""
+        if type(self.version) is not int or not 1 <= self.version < 2**31:
+            mistake = f"has version={version!r}. Use a whole number from 1 to {2**31 - 1}."
+        elif type(oldest) is not int or not 1 <= oldest <= self.version:
+            mistake = f"has oldest={oldest!r}. Use a whole number from 1 to its version, {self.version}."
+        elif on_failure not in get_args(OnFailure):
+            mistake = f'has on_failure={on_failure!r}. Use "compensate" or "stuck".'
+        if mistake:
+            raise AppUsageError(f"{self.name} {mistake}", where=self.line)
 
     def _signature_of(self, function: Callable[..., Any]) -> inspect.Signature:
         signature = signature_of(function)
@@ -132,7 +159,7 @@ class Workflow(QueuedFunction[P, R]):
             transaction.sent.append(_message(self.app_name, command))
         else:
             self._warn_if_key_is_an_id()
-            command = replace(command, replaces_cancelled=True, issued=issued_by(transaction))
+            command = replace(command, replaces_cancelled=self.reuse != "never", issued=issued_by(transaction))
             send_in_order(transaction, command.id, _message(self.app_name, command))
         return command.id
 
@@ -190,15 +217,20 @@ class Workflow(QueuedFunction[P, R]):
             value = self._storable(given.value)
             return Answer(given.id, given.name, value, who, stamp=call.stamp or plain_stamp(self.code, value))
         id_, stamp = self.id_for(options), self.arguments.stamp_of(call.arguments)
+        terms = self.terms(is_keyed=is_chosen(options.key), start_id=options.start_id)
         if (options.after, options.at, options.job_priority) == (None, None, None):
-            return Start(id_, self.name, self.input_of(call), stamp=stamp)
+            return Start(id_, self.name, self.input_of(call), stamp=stamp, terms=terms)
         after_ns, at_ns = (
             0 if each is None else min(max(0, nanoseconds(each)), TIME_MAX_NS)
             for each in (options.after, None if options.at is None else options.at - EPOCH)
         )
         return StartWithOptions(
-            id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0, stamp=stamp
+            id_, self.name, self.input_of(call), after_ns, at_ns, options.job_priority or 0, stamp=stamp, terms=terms
         )
+
+    def terms(self, *, is_keyed: bool = False, start_id: int = 0) -> RunTerms:
+        """Return the terms of a new run."""
+        return RunTerms(self.version, self.reuse if is_keyed else "same", is_keyed, start_id)
 
     def id_for(self, options: Options) -> str:
         """Return the id of the run that a start with these options makes."""

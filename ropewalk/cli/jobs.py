@@ -154,6 +154,8 @@ def _add_change(name: str, path: str, *, done: str, default_state: JobState, hel
         if queue and queue.startswith(WORKFLOW_QUEUES):
             if (state or default_state) not in runs.STATES:
                 raise click.UsageError(f"Choose the runs with --state: {', '.join(runs.STATES)}.")
+            if name == "retry" and state == "compensated":
+                raise click.ClickException("These runs have ended. See `ropewalk workflow retry --help`.")
             has_jobs, run_ids = (
                 False,
                 [row["id"] for row in runs.newest(client, queue=queue, state=state or default_state)],

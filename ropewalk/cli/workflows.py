@@ -7,6 +7,7 @@ import shlex
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final
 from urllib.parse import quote
 
@@ -22,25 +23,29 @@ from ropewalk.cli_toolkit.client import (
     WrongService,
     as_url,
     client_options,
+    default_limit_option,
     json_of,
     json_with,
     open_command_client,
     print_json,
+    print_result,
     with_client,
 )
 from ropewalk.cli_toolkit.groups import Group
-from ropewalk.cli_toolkit.options import signed
-from ropewalk.cli_toolkit.run_commands import Runs, text_of, value_of
+from ropewalk.cli_toolkit.options import actor_options, signed
+from ropewalk.cli_toolkit.run_commands import Runs, Summary, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
-from ropewalk.coordination.workflows.messages import JournalPage, ListedIncident, View
+from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.coordination.workflows.replay import missing, workflow_of
+from ropewalk.coordination.workflows.selections import RunsChanged
 from ropewalk.coordination.workflows.service import WORKFLOWS
 from ropewalk.coordination.workflows.state import Entry, State
 from ropewalk.runtime.service import Service
 
 _ENDED: Final = (State.COMPLETED, State.COMPENSATED, State.ABANDONED)
+_STATES: Final = click.Choice([*map(str, State)])
 _RUN_TITLES: Final = {"id": "id", "workflow": "workflow", "state": "state", "since": "since", "because": "because"}
 _JOURNAL_TITLES: Final = {
     "time": "time", "step": "step", "what": "what", "value": "value", "why": "why", "who": "who",
@@ -54,7 +59,34 @@ _WORKFLOWS: Final = Runs("/workflows", _RUN_TITLES, "the run's journal")
 _signed: Final = signed(_WORKFLOWS.where)
 
 workflow = Group("workflow", help="Show the workflows of a service, answer them, and act on stuck ones.")
-list_ = _WORKFLOWS.list_command(workflow, "runs", State)
+
+
+@workflow.command("list")
+@click.option("--state", type=_STATES, help="Show only runs in this state.")
+@click.option("--workflow", "name", metavar="NAME", help="Show only runs of this workflow.")
+@click.option("--step", default="", help="Show only runs that have failed at this step, and can be retried.")
+@click.option("--version", type=click.IntRange(1), help="Show only runs of this version.")
+@default_limit_option
+@with_client
+def list_(
+    client: CommandClient,
+    *,
+    state: str | None,
+    name: str | None,
+    step: str,
+    version: int | None,
+    limit: int,
+    as_json: bool,
+) -> None:
+    """List runs in the order of their ids."""
+
+    def is_selected(row: Summary) -> bool:
+        run = msgspec.convert(row, Listed)
+        return name in (None, run.workflow) and version in (None, run.version) and run.has_failed_at(step)
+
+    has_filter = name or step or version
+    rows = client.items(_WORKFLOWS.path, Summary, count_max=None if has_filter else limit, state=state)
+    _WORKFLOWS.print_rows(list(islice(filter(is_selected, rows), limit) if has_filter else rows), as_json=as_json)
 
 
 @workflow.command()
@@ -68,6 +100,10 @@ def show(client: CommandClient, *, id_: str, as_json: bool) -> None:
         return
     _WORKFLOWS.print_rows([view["summary"]], as_json=False)
     option = target_options()
+    if view.get("version", 1) > 1:
+        say(f"Version: {view['version']}")
+    if step := view.get("failed_step"):
+        say(f"Has failed at {step!r}. Once that is mended: ropewalk workflow retry{option} {shlex.quote(id_)}")
     for name in view["waits_for"]:
         say(f"Waits for an answer to {name!r}: ropewalk workflow answer{option} {shlex.join([id_, name])} VALUE")
     say()
@@ -82,7 +118,7 @@ def show(client: CommandClient, *, id_: str, as_json: bool) -> None:
 @workflow.command()
 @with_client
 def incidents(client: CommandClient, *, as_json: bool) -> None:
-    """List dropped answers, and refusals after failed attempts.
+    """List dropped answers, and steps whose effect is in doubt.
 
     Each may stand for a payment that no run has dealt with. They are kept for a week.
     """
@@ -108,10 +144,75 @@ def answer(*, id_: str, name: str, value: str, who: str, url: str, as_json: bool
     _WORKFLOWS.act(id_, "answer", {"name": name, "value": value_of(value), "who": who}, url=url, as_json=as_json)
 
 
+def _add_change(verb: str, path: str, *, done: str, help_: str) -> click.Command:
+    """Add and return a command that retries or cancels one run, or many."""
+
+    @workflow.command(verb, help=help_)
+    @click.argument("id_", metavar="[ID]", required=False)
+    @click.option("--workflow", "name", metavar="NAME", help="In place of an id: this workflow's runs in --state.")
+    @click.option("--step", default="", help="With --workflow: only the runs that have failed at this step.")
+    @click.option("--state", type=_STATES, help="With --workflow: the state of the runs. Default: stuck.")
+    @actor_options(_WORKFLOWS.where)
+    @client_options
+    def change(
+        *,
+        id_: str | None,
+        name: str | None,
+        step: str,
+        state: str | None,
+        who: str,
+        why: str,
+        url: str,
+        as_json: bool,
+        accept: bool = False,
+    ) -> None:
+        if (id_ is None) == (name is None) or (name is None and (step or state)):
+            raise click.UsageError("Give either an ID, or --workflow with an optional --step and --state.")
+        body: Json = {"who": who, "why": why, **({"accept": True} if accept else {})}
+        if id_ is not None:
+            _WORKFLOWS.act(id_, verb, body, url=url, as_json=as_json)
+            return
+        with open_command_client(url) as client:
+            selection = {**body, "workflow": name, "step": step, "state": state or "stuck"}
+            _change_all(client, path, selection, done=done, as_json=as_json)
+
+    return change
+
+
+def _change_all(client: CommandClient, path: str, selection: Json, *, done: str, as_json: bool) -> None:
+    count, unchanged, after = 0, dict[str, str](), ""
+    advice = "See `ropewalk workflow list` before you repeat it."
+    while True:
+        page = client.post_once(path, {**selection, "after": after}, json_of(RunsChanged), if_unknown=advice)
+        count, unchanged = count + page["count"], unchanged | page["unchanged"]
+        if not (after := page["next"]):
+            break
+    print_result({"count": count, "unchanged": unchanged}, f"{count} {done}", as_json=as_json)
+    for id_, reason in unchanged.items():
+        say(f"{id_}: {reason}", err=True)
+    if unchanged:
+        raise click.ClickException(f"{len(unchanged)} of {count + len(unchanged)} runs were not {done}.")
+    if not count:
+        at = f" at the step {selection['step']}" if selection["step"] else ""
+        raise click.ClickException(f"No {selection['state']} run of {selection['workflow']} can be {done}{at}.")
+
+
 pause = _WORKFLOWS.action(workflow, "pause", "Let a run begin nothing new. Steps that are under way end.")
 resume = _WORKFLOWS.action(workflow, "resume", "Let a paused run go on.")
-cancel = _WORKFLOWS.action(workflow, "cancel", "End a run early, and undo its steps.")
-retry = _WORKFLOWS.action(workflow, "retry", "Let a stuck run go on with the code that the service has now.")
+cancel = _add_change(
+    "cancel", "/workflow-cancellations", done="cancelled", help_="End runs early, and undo their steps."
+)
+retry = _add_change(
+    "retry",
+    "/workflow-retries",
+    done="retried",
+    help_="Let stuck runs go on with the code that the service has now.\n\n"
+    "A run that has ended because a step used up its tries goes on too, if nothing was undone. Name it, or select "
+    "such runs with --state compensated.",
+)
+click.option("--accept", is_flag=True, help="Let the code drop a step in doubt, or undo one with other arguments.")(
+    retry
+)
 abandon = _WORKFLOWS.action(
     workflow, "abandon", "End a stuck run as it is. Nothing more is called, and nothing is undone."
 )

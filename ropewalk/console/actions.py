@@ -24,6 +24,7 @@ from ropewalk.console.masking import masked_text
 from ropewalk.console.messages import MAY_HAVE_BEEN_DONE, Action, Begin, BeginAs, Begun, End, ListActions, Refused
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.coordination.jobs import routes as jobs
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.locks.messages import Claims, GetClaims, Kind, Release
 from ropewalk.coordination.locks.routes import RELEASE
 from ropewalk.coordination.sagas.client import compensate, resolve, retry
@@ -31,7 +32,8 @@ from ropewalk.coordination.sagas.messages import Summary
 from ropewalk.coordination.workflows.client import cancel as cancel_run
 from ropewalk.coordination.workflows.client import retry as retry_run
 from ropewalk.coordination.workflows.client import workflow
-from ropewalk.coordination.workflows.state import What
+from ropewalk.coordination.workflows.selections import RunSelection, change_runs
+from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.callers import Caller
 from ropewalk.core.codec import checksum
 from ropewalk.core.machine import NO_ID
@@ -119,6 +121,28 @@ async def _cancel_workflow(doing: Doing) -> str:
     run = doing.fields["run"]
     await cancel_run(_service(doing), run, who=doing.who, why=doing.why, caller=doing.terms)
     return f"Workflow {run} was cancelled."
+
+
+async def _change_runs(what: What, state: State, doing: Doing) -> str:
+    if doing.is_repeat:
+        # A second pass would also change the runs that have failed since.
+        raise OutcomeUnknown("This form was sent before.")
+    name, step = doing.fields["workflow"], doing.fields.get("step", "")
+    count = unchanged = 0
+    after: str | None = ""
+    while after is not None:
+        selection = RunSelection(workflow=name, step=step, state=state, who=doing.who, why=doing.why, after=after)
+        try:
+            page = await change_runs(_service(doing), what, selection, doing.terms)
+        except NotAccepted as error:
+            if count:
+                raise OutcomeUnknown(f"Only {count} were {what}. {sentence(error)}") from error
+            raise
+        count, unchanged, after = count + page.count, unchanged + len(page.unchanged), page.next
+    if not count:
+        raise Rejected(f"No {state} run of {name} can be {what}{f' at the step {step}' if step else ''}.")
+    rest = f" {pluralize(unchanged, 'other')} could not be {what}." if unchanged else ""
+    return f"{what.capitalize()} {pluralize(count, 'run')} of {name}.{rest}"
 
 
 async def _retry_job(doing: Doing) -> str:
@@ -218,6 +242,21 @@ def _job_page(fields: Fields) -> str:
     return link("jobs", service=fields["service"], id=fields.get("job"), run=fields.get("run"))
 
 
+def _workflow_page(fields: Fields) -> str:
+    return link("jobs", service=fields["service"], queue=WORKFLOW_QUEUES + fields["workflow"])
+
+
+def _for_runs(question: str, what: What, *names: str, state: State = State.STUCK) -> Act:
+    """Return the action that retries or cancels a workflow's runs. `names` are its further fields."""
+    button, effect = "Retry all", "Each goes on with the code that runs now. A failed step keeps its key."
+    if what is What.CANCELLED:
+        button, effect = "Cancel all", "The steps of each are undone. This can't be taken back."
+    change = partial(_change_runs, what, state)
+    return Act(
+        question, effect, button, ("service", "workflow", *names), _workflow_page, change, "runs of {workflow}"
+    )
+
+
 ACTS: Final[Mapping[str, Act]] = {
     "retry": Act(
         "Retry saga {saga}?",
@@ -233,6 +272,13 @@ ACTS: Final[Mapping[str, Act]] = {
         "Cancel workflow {run}?",
         "It begins no new steps, its children are cancelled, and its steps are undone. This can't be taken back.",
         "Cancel run", ("service", "run"), _job_page, _cancel_workflow, "{run}",
+    ),
+    "retry-runs": _for_runs("Retry all stuck runs of {workflow}?", What.RETRIED),
+    "cancel-runs": _for_runs("Cancel all stuck runs of {workflow}?", What.CANCELLED),
+    "retry-step": _for_runs("Retry all runs of {workflow} that are stuck at {step}?", What.RETRIED, "step"),
+    "cancel-step": _for_runs("Cancel all runs of {workflow} that are stuck at {step}?", What.CANCELLED, "step"),
+    "retry-ended": _for_runs(
+        "Retry all runs of {workflow} that {step} has ended?", What.RETRIED, "step", state=State.COMPENSATED
     ),
     "compensate": Act(
         "Undo all steps of saga {saga}?",

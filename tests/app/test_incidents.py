@@ -97,7 +97,9 @@ def test_each_unread_answer_is_kept_once_and_then_expires(story, values, caplog)
         assert [(each.id, each.value) for each in kept(test)] == [("checkout:7", each) for each in values]
         assert (list(journal(test).findings(test._now_ns)), test.next_due_in) == ([], None)
         test.advance(days=1)
-        assert (kept(test), test._due_times_ns()) == ([], [])
+        assert kept(test) == []
+        test.advance(days=90)
+        assert test._due_times_ns() == []
 
 
 def test_a_run_keeps_only_its_first_incidents():

@@ -194,7 +194,8 @@ class InlineWorker:
         elif leased.queue in map(queue_name, self._code.workflows):
             result = self._attempt(leased, partial(self._activate, leased, mistakes), None)
         elif leased.queue == STARTS:
-            self._write_journal(start_in(leased))
+            start = start_in(leased)
+            self._write_journal(msgspec.structs.replace(start, terms=self._code.workflows[start.workflow].terms()))
             result = report_of(leased, b"null")
         else:
             result = self._run_command(leased)

@@ -66,7 +66,7 @@ from ropewalk.coordination.jobs.client import SUFFIX
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Declined, JobState, LeasedJob, QueueSettings, Stamped
 from ropewalk.coordination.jobs.service import DROPPED_QUEUES, JOB_KINDS, RUNS_JOBS, with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext
-from ropewalk.coordination.workflows.flow import STEP
+from ropewalk.coordination.workflows.flow import STEP, UndoneStep
 from ropewalk.coordination.workflows.messages import queue_name
 from ropewalk.core.callers import ROLES_WITH
 from ropewalk.core.codec import checksum
@@ -96,6 +96,7 @@ _START_PARAMETERS: Final = (
     Parameter("priority", "Higher ones run first.", int),
     Parameter("after_us", "Delay the run by this many microseconds.", int),
     Parameter("at_us", "Delay the run until this time, in microseconds since 1970.", int),
+    Parameter("start_id", 'With reuse="new": a random number that is the same in the retries of one start.', int),
 )
 
 
@@ -121,6 +122,7 @@ class _StartQuery(msgspec.Struct, frozen=True):
     priority: Annotated[int, msgspec.Meta(gt=-(2**31), lt=2**31)] | None = None
     after_us: _Microseconds | None = None
     at_us: _Microseconds | None = None
+    start_id: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
 
 
 def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
@@ -175,6 +177,9 @@ def _of_release(code: Registry, kinds: Sequence[JobKind]) -> list[JobKind]:
 
 def _types_of(code: Registry, queue: str) -> bytes:
     """Return a checksum of all that a queue's values depend on, or no bytes if its workers must read stamps."""
+    if queue in code.jobs and code.jobs[queue].reuse == "new":
+        # A worker of release 0.5.0 would leave the run's number out of its key.
+        return b""
     if queue in code.jobs:
         types, tables = [code.jobs[queue].arguments.declared], code.jobs[queue].arguments.declared.tables
     else:
@@ -245,7 +250,7 @@ async def run_job(
 ) -> bytes | Stamped:
     """Run one attempt in the current task, and return its result as JSON. `threads` has its id while in a thread."""
     code = cast(Registry, job.code)
-    STEP.set(StepAttempt(leased.id, cast(ServiceHandle, node), leased.id, None, identity_of(leased), _code=code))
+    STEP.set(_attempt_of(job, leased, cast(ServiceHandle, node)))
     if leased.newer:
         NEWER_RELEASES.set(leased.newer)
     work = partial(job.function, **job.arguments_of_run(leased.arguments, leased.stamp)[0])
@@ -269,6 +274,18 @@ async def run_job(
                 result = await hooks.run_in_task(lambda: returned)
     encoded = job.encoded_result(result)
     return encoded if result is None else job.results.stamped(encoded, result, is_step=not is_job_id(leased.id))
+
+
+def _attempt_of(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle) -> StepAttempt:
+    """Return a job's `this_step()`."""
+    key = f"{leased.id}#{leased.run_number}" if leased.run_number else leased.id
+    undoes = read_result = None
+    if leased.context:
+        from ropewalk.app.background.steps import undone_result
+
+        step = msgspec.msgpack.decode(leased.context, type=UndoneStep)
+        undoes, read_result = step.key, partial(undone_result, job, step)
+    return StepAttempt(key, node, key, undoes, identity_of(leased), read_result, _code=cast(Registry, job.code))
 
 
 def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:
@@ -359,6 +376,7 @@ def _start_options(http: Request) -> Options:
         at=None if query.at_us is None else EPOCH + timedelta(microseconds=query.at_us),
         caller=verified_caller(http),
         job_priority=query.priority,
+        start_id=query.start_id,
     )
 
 

@@ -12,6 +12,7 @@ Checked by: tests/app/test_workflows.py
 """
 
 import inspect
+import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
@@ -44,14 +45,16 @@ from ropewalk.app.rows.origins import copy_of
 from ropewalk.app.rows.records import AnyForm
 from ropewalk.app.workflows import TYPED_ANSWERS, Workflow, is_json_data
 from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
-from ropewalk.coordination.jobs.messages import Declined, Enqueue, Stamped
+from ropewalk.coordination.jobs.messages import NO_OPTIONS, Declined, Enqueue, Stamped
 from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
-from ropewalk.coordination.workflows.flow import STEP, Call, Child, Flow, GaveUp, this_step
+from ropewalk.coordination.workflows.flow import STEP, Call, Child, Flow, GaveUp, Step, UndoneStep, this_step
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
 from ropewalk.core.json_layouts import Layout, spellings
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected
+
+_STEP_FIELDS: Final = len(Step.__struct_fields__)
 
 MISTAKES: Final[ContextVar[list[BaseException] | None]] = ContextVar("ropewalk_workflow_mistakes", default=None)
 """In `App.test`: collects the exceptions that the test is to raise, and that a run would only record."""
@@ -68,6 +71,10 @@ def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
             _decode_refusal,
             undo_keys=True,
             differences=differences,
+            terms=workflow.terms(is_keyed=True),
+            oldest=workflow.oldest,
+            declares_version=workflow.declares_version,
+            sticks=workflow.on_failure == "stuck",
         )
         for name, workflow in code.workflows.items()
     }
@@ -183,9 +190,13 @@ class _FunctionStep:
         target: Enqueue | Child | Callable[[], Awaitable[Stamped]]
         if isinstance(function, Job):
             options = msgspec.structs.replace(function._options, key="step")
-            target = msgspec.structs.replace(function.enqueue_command(call, options, now_ns=0), layout=())
+            target = msgspec.structs.replace(
+                function.enqueue_command(call, options, now_ns=0), layout=(), options=NO_OPTIONS
+            )
         elif isinstance(function, Workflow):
-            target = Child(function.name, function.input_of(call), function.arguments.stamp_of(call.arguments))
+            target = Child(
+                function.name, function.input_of(call), function.arguments.stamp_of(call.arguments), function.terms()
+            )
         elif is_internal:
             json = function.arguments.with_stored_rows(call.arguments, DATA_BYTES_MAX)
             arguments = to_json(CommandStep(call.name, msgspec.Raw(json)))
@@ -233,14 +244,14 @@ class _PlainStep:
             attempt,
             partial(_decoded, codec, self._run),
             partial(_plain_spellings, self._run, code, *arguments),
+            module=getattr(self._function, "__module__", None) or "?",
         )
 
     async def _attempt(
         self, code: Registry, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]
     ) -> Stamped:
         args, kwargs = copy_of(arguments)
-        step = this_step()
-        STEP.set(StepAttempt(step.key, step.node, step.call, step.undoes, step._identity, _code=code))
+        STEP.set(StepAttempt(*msgspec.structs.astuple(this_step())[:_STEP_FIELDS], _code=code))
         try:
             with checking_refusals(self._function.__name__):
                 result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))
@@ -270,6 +281,26 @@ async def _call(function: Function[Any, Any], call: AppCall) -> Stamped:
             raise RuntimeError(f"{function.name} can't be called: {error}") from error
         raise
     return step_result(function, reply)
+
+
+def undone_result(undo: Job[Any, Any], step: UndoneStep) -> Any:
+    """Return the result of the step that a job undoes, as the type that the step's function is annotated with."""
+    if not step.result:
+        return None
+    code = cast(Registry, undo.code)
+    if not step.module:
+        results = code.functions[step.function].results if step.function in code.functions else None
+    else:
+        # A script's module has another name in a worker.
+        names = getattr(sys.modules.get(step.module), "__dict__", {})
+        function = names.get(step.function) or inspect.unwrap(undo.function).__globals__.get(step.function)
+        results = function and _result_codec(function, code)
+    if results is None:
+        raise AppUsageError(
+            f"The job {undo.name} can't find the step {step.function}, whose annotation it needs to read the result. "
+            "Define that step at the top of a module, or undo it with a plain function."
+        )
+    return results.read_recorded(step.result, step.stamp)[0]
 
 
 def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:

@@ -95,6 +95,7 @@ class Options(msgspec.Struct, frozen=True):
     caller: Caller | None = None
     job_priority: int | None = None
     is_step: bool = False
+    start_id: int = 0
 
 
 _DEFAULTS: Final = Options()

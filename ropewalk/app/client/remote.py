@@ -237,6 +237,8 @@ async def _start_all(clients: _Clients, job: Job[Any, Any], starts: list[_Start]
 def _start_query(options: Options) -> dict[str, int]:
     """Return the options of a job's or workflow's start as query parameters."""
     query = {} if options.job_priority is None else {"priority": options.job_priority}
+    if options.start_id:
+        query["start_id"] = options.start_id
     since_epoch = None if options.at is None else options.at - EPOCH
     for name, duration in (("after_us", options.after), ("at_us", since_epoch)):
         if duration is not None:

@@ -70,6 +70,8 @@ class StepAttempt(Step, frozen=True, kw_only=True):
         if uses and uses[0] != use:
             raise AppUsageError(_SECOND_USE)
         uses.append(use)
+        if self._on_sharing_identity is not None:
+            self._on_sharing_identity()
         row = _CommitRow(driver, self._code, identity, str(key))
         return cast(R, driver.run(_call_once(driver, row, RecordedFunction(call, self._code), uses)))
 

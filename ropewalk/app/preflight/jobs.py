@@ -80,7 +80,9 @@ async def affected_logs(
         queue = await recovered_queue(engine, name) if _suspects(code, partitions, "job") else None
         journal = (
             await recovered_journal(engine, name)
-            if _suspects(code, partitions, "workflow") or _affects_journals(code, partitions)
+            if _suspects(code, partitions, "workflow")
+            or _affects_journals(code, partitions)
+            or _has_dropped_versions(code, partitions)
             else None
         )
     except RopewalkError as error:
@@ -159,13 +161,7 @@ def job_problems(
             required = counts[name] if is_known else min(1, counts[name])
             found += _problems(name, code.jobs.get(name), "job", arguments, required, deploy)
     if journal is not None and (suspects := _suspects(code, partitions, "workflow")):
-        starts = [
-            each
-            for each in _in_transit(
-                [*partitions, *senders], journal_log(app_name), Start | StartWithOptions | Answer | Operate
-            )
-            if isinstance(each, Start)
-        ]
+        starts = _starts_in_transit([*partitions, *senders], app_name)
         runs = list(islice(_blocking_runs(journal, _changed_tables(code, partitions), code), checked_max + 1))
         for name, is_known in suspects.items():
             own = [each for each in starts if each.workflow == name]
@@ -178,7 +174,31 @@ def job_problems(
             )
     if journal is not None and _affects_journals(code, partitions):
         found += islice(_journal_problems(code, _changed_tables(code, partitions), journal, deploy), 1)
+    if journal is not None and _has_dropped_versions(code, partitions):
+        found += _version_problems(code, journal, _starts_in_transit([*partitions, *senders], app_name))
     return found
+
+
+def _starts_in_transit(senders: Sequence[Partition], app_name: str) -> list[Start]:
+    sent = _in_transit(senders, journal_log(app_name), Start | StartWithOptions | Answer | Operate)
+    return [each for each in sent if isinstance(each, Start)]
+
+
+def _has_dropped_versions(code: Registry, partitions: Sequence[Partition]) -> bool:
+    stored = cast(AppState, partitions[0].machine).schema.commands
+    return any(each.oldest > 1 and f"workflow:{name}" in stored for name, each in code.workflows.items())
+
+
+def _version_problems(code: Registry, journal: Machine, starts: Iterable[Start]) -> Iterator[str]:
+    """Yield a problem for each version below a workflow's `oldest` that has unfinished runs."""
+    counts = Counter((run.workflow, run.version) for run in unended_runs(journal, with_stuck=True))
+    counts += Counter((each.workflow, each.terms.version if each.terms else 1) for each in starts)
+    for (name, version), count in sorted(counts.items()):
+        if (workflow := code.workflows.get(name)) and version < workflow.oldest:
+            yield (
+                f"{workflow.line}: {name} has oldest={workflow.oldest}, but version {version} has unfinished runs "
+                f"({count:,}). Keep their code until they end: see `ropewalk workflow list --version {version}`."
+            )
 
 
 def _changed_tables(code: Registry, partitions: Sequence[Partition]) -> dict[str, TableSchema]:

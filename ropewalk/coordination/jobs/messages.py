@@ -135,6 +135,21 @@ class Issued(msgspec.Struct, frozen=True, array_like=True, gc=False):
 # Commands.
 
 
+class JobOptions(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The fields of `Enqueue` since version 6. One more there would lengthen its map's header, also in a replay."""
+
+    reuse: Reuse = "same"
+    start_id: _Time = 0
+    """With `reuse="new"`, it tells the retries of one start from another start."""
+    context: _Data = b""
+    """Data for the worker that is not an argument, such as the step which the job undoes."""
+    after_archive: bool = False
+    """Hold this job for the archive, whatever its queue's settings say."""
+
+
+NO_OPTIONS: Final = JobOptions()
+
+
 class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True, gc=False):
     """Add a job, unless its id is known. Other partitions send this as a message. `arguments` are JSON.
 
@@ -158,20 +173,16 @@ class Enqueue(msgspec.Struct, frozen=True, tag="job_enqueue", omit_defaults=True
     nonce: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
     stamp: _Stamp = b""
     """How an app has written the arguments. It doesn't count when they are compared."""
-    reuse: Reuse = "same"
-    start_id: _Time = 0
-    """With `reuse="new"`, it tells the retries of one start from another start."""
-    context: _Data = b""
-    """Data for the worker that is not an argument, such as the step which the job undoes."""
-    after_archive: bool = False
-    """Hold this job for the archive, whatever its queue's settings say."""
+    options: JobOptions = NO_OPTIONS
+
+    def with_options(self, **changes: object) -> "Enqueue":
+        """Return the command with other `options`."""
+        return msgspec.structs.replace(self, options=msgspec.structs.replace(self.options, **changes))
 
     def as_of_version_5(self) -> "Enqueue":
         """Return the command without the fields that machines before version 6 don't read."""
         settings = self.settings and self.settings.as_of_version_5()
-        return msgspec.structs.replace(
-            self, settings=settings, reuse="same", start_id=0, context=b"", after_archive=False
-        )
+        return msgspec.structs.replace(self, settings=settings, options=NO_OPTIONS)
 
 
 class AttemptResult(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):

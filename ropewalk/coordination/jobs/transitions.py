@@ -245,7 +245,7 @@ class Transitions:
 
     def _enqueue(self, command: Enqueue) -> Enqueued | Refused:
         known = job_with_id(self._store, command.id)
-        reuse = command.reuse if self._is_version_6 else "same"
+        reuse = command.options.reuse if self._is_version_6 else "same"
         if known is not None and self._is_replaced(known, command, reuse):
             self._remove(known)
             known = None
@@ -268,7 +268,8 @@ class Transitions:
         job = Job(
             number, command.id, command.queue, command.arguments, command.per, command.priority, command.reply_to,
             self._now_ns, nonce=command.nonce or runs, stamp=command.stamp, run_number=runs if reuse == "new" else 0,
-            start_id=command.start_id, context=command.context, after_archive=command.after_archive,
+            start_id=command.options.start_id, context=command.options.context,
+            after_archive=command.options.after_archive,
         )  # fmt: skip
         if command.stamp != self._last_stamp and command.stamp and self._is_version_5:
             self._last_stamp = command.stamp
@@ -281,7 +282,7 @@ class Transitions:
     def _is_replaced(self, known: Job, command: Enqueue, reuse: messages.Reuse) -> bool:
         """Return True if a new job takes a known one's id. A dead letter keeps it, since it awaits a decision."""
         if reuse == "new" and known.state.has_ended and not _is_dead_letter(known):
-            return not command.start_id or command.start_id != known.start_id
+            return not command.options.start_id or command.options.start_id != known.start_id
         if reuse == "never" or not (command.replaces_cancelled and self._is_version_2):
             return False
         lease = self._catalog.leases.get(known.id)

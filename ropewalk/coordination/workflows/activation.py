@@ -27,6 +27,7 @@ from typing import Any, Final, Protocol, cast
 import msgspec
 
 from ropewalk.coordination.jobs.messages import Declined, Enqueue, LeasedJob, Stamped
+from ropewalk.coordination.workflows.dispatch import child_id
 from ropewalk.coordination.workflows.flow import (
     STEP,
     Call,
@@ -35,8 +36,10 @@ from ropewalk.coordination.workflows.flow import (
     Function,
     Step,
     StepIdentity,
+    UndoneStep,
     WorkflowUsageError,
 )
+from ropewalk.coordination.workflows.key_history import key_prefix
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, FAILURES_MAX, WORDS_CHARS_MAX
 from ropewalk.coordination.workflows.messages import (
     Activation,
@@ -46,6 +49,7 @@ from ropewalk.coordination.workflows.messages import (
     Parked,
     Refused,
     decode_activation,
+    job_id,
     queue_name,
 )
 from ropewalk.coordination.workflows.replay import (
@@ -60,7 +64,7 @@ from ropewalk.coordination.workflows.replay import (
     reader_of,
     text_of,
 )
-from ropewalk.coordination.workflows.state import HAS_UNDO, JSON, Entry, State, What
+from ropewalk.coordination.workflows.state import HAS_UNDO, INTERRUPTED, JSON, Entry, State, What, as_json
 from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cancelling
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.errors import Rejected, described
@@ -83,6 +87,9 @@ So replays take a small share of a run's time, however often it waits.
 
 _LINGER_ENTRIES_MIN: Final = 32
 _LINGER_MAX_S: Final = 30.0
+
+_HANDOVER_S: Final = 1.0
+"""How long a stopping worker waits for its last notes."""
 
 _End = tuple[What, bytes | Stamped, str]
 """A step's outcome, its encoded result, and the reason if it did not succeed."""
@@ -151,6 +158,8 @@ async def activate(
     """Run an activation, and return its job's result. Without `lingers`, the run is parked as soon as it waits."""
     activation = decode_activation(job.arguments)
     workflow = next(each for name, each in workflows.items() if queue_name(name) == job.queue)
+    if why := workflow.version_misfit(activation.version or 1):
+        raise Declined(why)
     with continued(f"workflow {workflow.name}", activation.trace or {}, run=activation.run):
         async with open_tasks() as tasks:
             run = _Run(activation, job, workflow, workflows, journal, tasks, node=node, lingers=lingers)
@@ -204,6 +213,10 @@ class _Run:
         self._awaited: Callable[[], bool] | None = None
         """The condition that `_end` waits for."""
         self._misfit = ""
+        self._failed_step = ""
+        """The step that has used up its tries, if that is the `_misfit`."""
+        self._calling: dict[str, StepRequest] = {}
+        self._has_shared_number = False
         self._is_due = False
         self._is_stale = True
         self._is_gone = False
@@ -231,10 +244,29 @@ class _Run:
             if self._declined:
                 raise Declined(self._declined)
             return Parked()
+        except asyncio.CancelledError:
+            if self._workflow.terms and not self._is_gone:
+                await self._hand_over()
+            raise
         finally:
             self._is_gone = True
             self._workers.close()
             self._loop.call_soon(self._replay.discard)
+
+    async def _hand_over(self) -> None:
+        """Interrupt the running steps, and journal those of which the next worker's code would not know."""
+        for ask in self._calling.values():
+            if not (ask.begun or ask.is_attempted) and self._next_serial() <= FAILURES_MAX:
+                why = "Its worker has stopped."
+                self._note(
+                    What.ATTEMPT_FAILED, ask.name, value=INTERRUPTED, digest=ask.digest, why=why, serial=self._serial
+                )
+        self._is_gone = True
+        self._workers.close()
+        ends_s = self._loop.time() + _HANDOVER_S
+        while self._notes and (left_s := ends_s - self._loop.time()) > 0:
+            self._needs_care.clear()
+            await is_set_within(self._needs_care, left_s)
 
     def notify(self) -> None:
         """Have the journal read again, since it may have new entries."""
@@ -315,6 +347,7 @@ class _Run:
                 self._next += 1
                 self._is_turned_back |= entry.what is What.COMPENSATING
                 self._replay.take(entry)
+            self._replay.check_attempts()
             if self._replay.is_declined:
                 self._declined = self._replay.misfit
                 self._stop()
@@ -333,6 +366,10 @@ class _Run:
     def _begin(self) -> None:
         if not self._may_try():
             self._over.set()
+        if self._replay.newly_cancelled and not self._replay.misfit and self._replay.refusal is None:
+            for ask in self._replay.newly_cancelled.values():
+                self._note(What.STEP_CANCELLED, ask.name, digest=ask.digest, is_doubtful=ask.is_attempted)
+            self._replay.newly_cancelled.clear()
         if self._replay.is_over:
             if not self._is_ending:
                 self._is_ending = True
@@ -343,7 +380,7 @@ class _Run:
                 if not ask.begun:
                     what = What.SLEEPING if ask.what.is_sleep else What.WAITING
                     self._note(what, ask.name, wait_ns=ask.what.wait_ns)
-            elif ask.ended is None and not ask.is_delegated:
+            elif ask.ended is None and not (ask.is_delegated or ask.is_cancelled):
                 self._under_way += 1
                 self._workers.add(partial(self._do, ask, ask.what))
 
@@ -356,20 +393,17 @@ class _Run:
         value: bytes = b"",
         digest: bytes = b"",
         why: str = "",
-        wait_ns: int = 0,
-        serial: int = 0,
-        job: Enqueue | None = None,
-        child: str = "",
-        is_doubtful: bool = False,
-        open_waits: tuple[str, ...] = (),
         stamp: bytes = b"",
+        **fields: Any,
     ) -> None:
-        """Write a journal entry, feed it to the workflow function, and then call `then`."""
+        """Write a journal entry, feed it to the workflow function, and then call `then`. See `Note` for `fields`."""
         if not stamp and (step or what is What.COMPENSATING):
             stamp = self._replay.release
 
         def noted(number: int) -> None:
             self._notes -= 1
+            if self._is_gone:
+                self._needs_care.set()
             if not number:
                 self._stop()
                 if what is not What.STARTED:
@@ -385,9 +419,8 @@ class _Run:
         if not self._is_gone:
             self._notes += 1
             note = Note(
-                self._id, self._activation.number, what, step, value, digest, why, wait_ns=wait_ns,
-                began_ns=self._activation.began_ns, attempt=self._attempt, serial=serial, job=job, child=child,
-                is_doubtful=is_doubtful, open_waits=open_waits, stamp=stamp,
+                self._id, self._activation.number, what, step, value, digest, why, began_ns=self._activation.began_ns,
+                attempt=self._attempt, stamp=stamp, has_shared_number=self._has_shared_number, **fields,
             )  # fmt: skip
             self._journal.add(note, noted)
 
@@ -413,7 +446,7 @@ class _Run:
                 await self._noted(What.BEGUN, ask.name, value=self._keys_mark, digest=ask.digest)
             end = await self._tried(what.function, ask, what, is_new=is_new)
         except WorkflowUsageError as error:
-            self._misfit = str(error)
+            self._misfit = self._misfit or str(error)
             end = None
         if end is None:
             self._leave()
@@ -442,27 +475,39 @@ class _Run:
             target = Child(child.name, ask.args[0])
         if not isinstance(target, Enqueue | Child):
             return None
-        if ask.begun:
+        if ask.begun and not ask.has_failed_job:
             raise WorkflowUsageError(f"Step {ask.name} began as a plain function, but is a job or a child here.")
         return target
 
     def _delegate(self, ask: StepRequest, target: Enqueue | Child) -> None:
-        note = partial(self._note, step=ask.name, then=self._leave, digest=ask.digest)
-        if not self._may_try():
-            note(What.REFUSED, why=self._why_not_begun())
+        note = partial(self._note, step=ask.name, then=self._leave, digest=ask.digest, sticks=self._workflow.sticks)
+        if self._replay.misfit or ask.is_cancelled:
+            self._leave()
+        elif not self._may_try():
+            ended = What.GAVE_UP if ask.has_failed_job else What.REFUSED
+            note(ended, why=self._why_not_begun(), is_doubtful=ask.has_failed_job)
+        elif ask.has_failed_job and (failure := self._replay.failures.get((ask.name, False))):
+            raise self._stuck_at(ask, failure.why)
         elif isinstance(target, Enqueue):
-            note(
-                What.ENQUEUED,
-                job=_job_of(ask, target),
-                value=HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b"",
-            )
+            value = HAS_UNDO if _may_leave_effect(cast(Do, ask.what)) else b""
+            serial = self._next_serial() if ask.has_failed_job else 0
+            note(What.ENQUEUED, job=_job_of(ask, target), value=value, serial=serial)
         else:
             try:
                 note(
-                    What.CHILD_STARTED, value=encoded_result(target.input), child=target.workflow, stamp=target.stamp
+                    What.CHILD_STARTED,
+                    value=encoded_result(target.input),
+                    child=target.workflow,
+                    stamp=target.stamp,
+                    terms=target.terms,
                 )
             except WorkflowUsageError as error:
                 raise WorkflowUsageError(f"The input of {ask.name} {error}") from error
+
+    def _stuck_at(self, ask: StepRequest, failure: str) -> WorkflowUsageError:
+        """Return the error that makes the run stuck because a step has used up its tries."""
+        self._failed_step = self._failed_step or ask.name
+        return WorkflowUsageError(f"{ask.name}: {failure}")
 
     def _why_not_begun(self) -> str:
         return (self._replay.cancelled or "The run was over before it began")[:WORDS_CHARS_MAX]
@@ -491,14 +536,9 @@ class _Run:
         """
 
         def may_begin() -> bool:
-            return undoes or self._may_try()
+            return undoes or (self._may_try() and not ask.is_cancelled)
 
-        run = f"{self._id}/{self._activation.began_ns}" if self._activation.is_successor else self._id
-        key = f"{run}/{ask.name}"
-        call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
-        own_key = f"{run}/undo:{ask.name}" if undoes and self._replay.has_undo_keys else key
-        identity = StepIdentity(self._id, self._incarnation, ask.name, undoes)
-        STEP.set(Step(own_key, cast(ServiceHandle, self._node), call, key if undoes else None, identity))
+        STEP.set(self._step_for(ask, undoes=undoes))
         before = self._replay.failures.get((ask.name, undoes), _NO_FAILURES)
         failure = f"Failed {before.attempts} times: {before.why}" if before.attempts else ""
         # The log's time may have been set back, or this activation was enqueued before the failure.
@@ -512,14 +552,16 @@ class _Run:
             if self._is_paused:
                 await self._until_resumed(may_begin, may_park=may_park)
             if not may_begin():
-                if is_new and tried == 1:
+                if is_new and tried == 1 and not self._replay.misfit:
                     # The journal says that it has begun. It has not, so there is nothing to undo.
                     return What.REFUSED, b"", self._why_not_begun()
-                if self._replay.is_over:
+                if self._replay.is_over or ask.is_cancelled:
                     return None
+                ask.is_doubtful = self._workflow.sticks and ask.is_attempted
                 # An earlier try may have done it, also one before a restart. So it will be undone.
                 why = f"{self._replay.cancelled}. {failure}" if failure else self._replay.cancelled
                 return What.GAVE_UP, b"", why[:WORDS_CHARS_MAX]
+            self._calling[ask.name] = ask
             try:
                 value = await self._workers.call(_bound(function, ask, what))
             except Declined as error:
@@ -537,27 +579,67 @@ class _Run:
                 why = described(error)
             else:
                 return What.DONE, b"" if undoes else _checked(value, function, ask.name), ""
+            finally:
+                del self._calling[ask.name]
             failure = f"Failed {tried} times: {why}"
             kind = "The undo of the step" if undoes else "The step"
             LOG.warning("%s %s of the run %s failed at attempt %d: %s", kind, ask.name, self._id, tried, why)
-            if tried >= what.tries:
+            sticks = self._workflow.sticks and not undoes and (may_begin() or self._replay.misfit)
+            if tried >= what.tries and not sticks:
                 ask.is_doubtful = not undoes
                 return What.GAVE_UP, b"", failure[:WORDS_CHARS_MAX]
             # Beyond the limit only this worker counts the attempts, so the run stays here.
             if may_park := self._next_serial() <= FAILURES_MAX:
                 failed = What.UNDO_FAILED if undoes else What.ATTEMPT_FAILED
                 await self._noted(
-                    failed, ask.name, value=encode_value(tried), why=why[:WORDS_CHARS_MAX], serial=self._serial
+                    failed,
+                    ask.name,
+                    value=encode_value(tried),
+                    digest=ask.digest,
+                    why=why[:WORDS_CHARS_MAX],
+                    serial=self._serial,
                 )
+            if tried >= what.tries:
+                raise self._stuck_at(ask, failure)
             await self._pause(ask.name, _pause_s(what, tried), undoes=undoes, may_park=may_park)
         raise AssertionError("a count never ends")
 
     async def _until_archived(self, ask: StepRequest, *, undoes: bool = False, only_probes: bool = False) -> None:
         """Wait for the archive, unless the step may no longer begin. During an outage the run may be parked."""
-        while undoes or self._may_try():
+        while undoes or (self._may_try() and not ask.is_cancelled):
             if not (retry_s := await self._journal.until_archived(self._id, only_probes=only_probes)):
                 return
             await self._pause(ask.name, retry_s, undoes=undoes)
+
+    def _step_for(self, ask: StepRequest, *, undoes: bool) -> Step:
+        """Return `this_step()` for a step that is called here, or for its undo."""
+        prefix, node = self._key_prefix(ask), cast(ServiceHandle, self._node)
+        key = f"{prefix}/{ask.name}"
+        call = f"{self._journal.name}\n{self._activation.began_ns}\n{undoes}\n{key}"
+        identity = StepIdentity(self._id, self._incarnation, ask.name, undoes)
+        if not undoes:
+            return Step(key, node, call, None, identity, None, self._share_number)
+        own_key = f"{prefix}/undo:{ask.name}" if self._replay.has_undo_keys else key
+        read_result = partial(self._replay.result_of, ask)
+        return Step(own_key, node, call, self._key_of(ask), identity, read_result, self._share_number)
+
+    def _key_prefix(self, ask: StepRequest) -> str:
+        if self._activation.is_successor:
+            return f"{self._id}/{self._activation.began_ns}"
+        return key_prefix(self._id, self._replay.terms, ask.name)
+
+    def _key_of(self, ask: StepRequest) -> str:
+        """Return the key that a step has had. That of an app's job or child is its id."""
+        function, incarnation = cast(Do, ask.what).function, self._incarnation or self._activation.began_ns
+        match function.target if isinstance(function, Call) and self._workflow.terms else None:
+            case Enqueue():
+                return job_id(self._id, incarnation, f"step/{ask.name}")
+            case Child():
+                return child_id(self._id, incarnation, ask.name)
+        return f"{self._key_prefix(ask)}/{ask.name}"
+
+    def _share_number(self) -> None:
+        self._has_shared_number = True
 
     def _next_serial(self) -> int:
         self._serial = max(self._serial, self._replay.serial) + 1
@@ -583,7 +665,9 @@ class _Run:
         """Journal how the function ended, and undo its steps if it raised Rejected."""
         replay = self._replay
         if replay.misfit:
-            await self._be_stuck(replay.misfit)
+            await self._be_stuck(
+                replay.misfit, self._failed_step or replay.dropped_step, sticks=bool(self._failed_step)
+            )
         elif replay.refusal is not None:
             await self._undo(replay.refusal)
         else:
@@ -601,43 +685,63 @@ class _Run:
             await self._noted(What.COMPENSATING, value=self._keys_mark, why=why)
         await self._until(self._is_idle)
         delegated = [ask for ask in self._replay.asked.values() if ask.is_delegated and ask.ended is None]
-        await self._until(lambda: self._is_idle() and all(ask.ended is not None for ask in delegated))
+        await self._until(lambda: self._is_idle() and all(ask.ended or not ask.is_delegated for ask in delegated))
         for ask in list(self._replay.to_undo()):
             what = ask.what
             if ask.lost_undo:
-                await self._be_stuck(ask.lost_undo)
+                await self._be_stuck(ask.lost_undo, ask.name)
                 return
             if not isinstance(what, Do) or what.undo is None:
                 continue
-            if ask.name in self._replay.changed_steps:
+            if is_changed := ask.name in self._replay.changed_steps and not self._replay.accepts_changed_undos:
+                if self._workflow.declares_version:
+                    advice = "If they are right, use `ropewalk workflow retry --accept`."
+                    await self._be_stuck(
+                        f"Since a migration, the undo of {ask.name} has other arguments than its step. {advice}",
+                        ask.name,
+                    )
+                    return
                 LOG.warning(
                     "Since a migration, the undo of %s in %s has other arguments than its step.", ask.name, self._id
                 )
             if isinstance(what.undo, Call) and isinstance(what.undo.target, Enqueue):
-                failure = await self._undo_by_job(ask, _job_of(ask, what.undo.target))
+                failure = await self._undo_by_job(ask, _job_of(ask, what.undo.target), is_changed=is_changed)
             else:
                 end = await self._tried(what.undo, ask, what, undoes=True)
                 failure = None if end is None or end[0] is What.DONE else end[2]
                 if failure is None:
-                    await self._noted(What.UNDONE, ask.name, digest=ask.digest)
+                    await self._noted(What.UNDONE, ask.name, digest=ask.digest, is_changed=is_changed)
             if failure is not None:
-                await self._be_stuck(f"{ask.name} can't be undone: {failure}")
+                await self._be_stuck(f"{ask.name} can't be undone: {failure}", ask.name)
                 return
-        await self._noted(What.COMPENSATED, value=self._replay.stored_refusal, open_waits=self._replay.open_waits())
+        # The replay may not have the last undo's entry yet.
+        step = "" if any(cast(Do, ask.what).undo for ask in self._replay.to_undo()) else self._replay.retriable_step()
+        await self._noted(
+            What.COMPENSATED,
+            value=self._replay.stored_refusal,
+            open_waits=self._replay.open_waits(),
+            failed_step=step,
+        )
 
-    async def _undo_by_job(self, ask: StepRequest, job: Enqueue) -> str | None:
+    async def _undo_by_job(self, ask: StepRequest, job: Enqueue, *, is_changed: bool) -> str | None:
         """Have a job undo a step. Return its error, or None if it succeeded."""
         failures, key = self._replay.failures, (ask.name, True)
         await self._until(self._is_idle)
         if key not in failures and ask.name not in self._replay.undoing:
-            await self._noted(What.UNDO_ENQUEUED, ask.name, job=job, serial=self._next_serial())
+            if isinstance(function := cast(Do, ask.what).function, Call):
+                result = (as_json(ask.done.value), ask.done.value_stamp) if ask.done else (b"", b"")
+                undone = UndoneStep(self._key_of(ask), function.module, function.name, *result)
+                job = job.with_options(context=encode_value(undone))
+            await self._noted(
+                What.UNDO_ENQUEUED, ask.name, job=job, serial=self._next_serial(), is_changed=is_changed
+            )
         await self._until(lambda: ask.is_undone or key in failures)
         return None if ask.is_undone else failures[key].why
 
-    async def _be_stuck(self, why: str) -> None:
+    async def _be_stuck(self, why: str, step: str, *, sticks: bool = False) -> None:
         why = readable(why)[:WORDS_CHARS_MAX]
         LOG.warning("The workflow run %s is stuck: %s", self._id, why)
-        await self._noted(What.STUCK, why=why)
+        await self._noted(What.STUCK, why=why, failed_step=step, sticks=sticks)
 
     def _is_idle(self) -> bool:
         """Return True if all steps have ended and the function has received their results."""
@@ -655,7 +759,7 @@ class _Run:
 
 def _job_of(ask: StepRequest, job: Enqueue) -> Enqueue:
     """Return the job of a step or of its undo, with the step's `after_archive`."""
-    return msgspec.structs.replace(job, after_archive=True) if cast(Do, ask.what).after_archive else job
+    return job.with_options(after_archive=True) if cast(Do, ask.what).after_archive else job
 
 
 def _may_leave_effect(what: Do) -> bool:

@@ -8,7 +8,7 @@ Promise:    the same id starts one run; a run that was started goes on whatever 
 Checked by: tests/coordination/workflows/test_client.py
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from operator import attrgetter
 from typing import Final, Literal, cast
 
@@ -35,7 +35,7 @@ from ropewalk.coordination.workflows.messages import (
     Summary,
     View,
 )
-from ropewalk.coordination.workflows.state import State, What
+from ropewalk.coordination.workflows.state import RunTerms, State, What
 from ropewalk.core.codec import encode_value
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.old_marks import without_type_stamp
@@ -51,6 +51,9 @@ SUFFIX: Final = "-workflows"
 
 ANSWER_STAMP: Final = ExtensionKey[Callable[[object], bytes] | None]("ropewalk.answer_stamp", default=None)
 """A function that returns `Answer.stamp` for a value."""
+
+RUN_TERMS: Final = ExtensionKey[Mapping[str, RunTerms]]("ropewalk.run_terms", default={})
+"""For each of an app's workflows, the terms of a run whose key a user has chosen."""
 
 _NO_PAGE: Final = Refused(
     "bad_input", "Invalid `before`. Use the `next` of the last page, or nothing for the newest."
@@ -69,7 +72,16 @@ async def start(
     node: ServiceHandle, workflow: str, input_: object, *, id_: str, caller: CallOptions = ANYBODY
 ) -> Summary:
     """Start a workflow run unless it exists, and return its summary. Raises Rejected on a refusal."""
-    return await _RUNS.call(node, Start(id_, workflow, input_), caller)
+    return await submit_start(node, Start(id_, workflow, input_), caller, is_keyed=True)
+
+
+async def submit_start(
+    node: ServiceHandle, command: Start, caller: CallOptions = ANYBODY, *, is_keyed: bool
+) -> Summary:
+    """Start a run on the terms that the node's code declares."""
+    if (service := getattr(node, "service", None)) and (terms := RUN_TERMS.of(service).get(command.workflow)):
+        command = msgspec.structs.replace(command, terms=terms if is_keyed else RunTerms(terms.version))
+    return await _RUNS.call(node, command, caller)
 
 
 async def wait_workflow(node: ServiceHandle, id_: str, *, deadline_s: float = DEADLINE_DEFAULT_S) -> Summary:
@@ -164,9 +176,14 @@ async def cancel(node: ServiceHandle, id_: str, *, who: str, why: str = "", call
     return await _RUNS.call(node, Operate(id_, What.CANCELLED, who, why), caller)
 
 
-async def retry(node: ServiceHandle, id_: str, *, who: str, why: str = "", caller: CallOptions = ANYBODY) -> Summary:
-    """Resume a stuck run with the current code."""
-    return await _RUNS.call(node, Operate(id_, What.RETRIED, who, why), caller)
+async def retry(
+    node: ServiceHandle, id_: str, *, who: str, why: str = "", caller: CallOptions = ANYBODY, accept: bool = False
+) -> Summary:
+    """Continue a run with the current code: a stuck one, or one that a failed step has ended with nothing undone.
+
+    With `accept`, the code may drop a step whose outcome is unknown, or undo one with other arguments.
+    """
+    return await _RUNS.call(node, Operate(id_, What.RETRIED, who, why, accepts=accept or msgspec.UNSET), caller)
 
 
 async def abandon(

@@ -119,7 +119,8 @@ def queued(run: Run) -> QueuedRun:
 def _activated(id_: str, run: QueuedRun, settings: WorkflowSettings, now_ns: int) -> tuple[QueuedRun, Send]:
     """Return the run with its next activation, and the message that enqueues it."""
     run = replace(run, activation=run.activation + 1, attempt=1, is_active=True, seen=run.entries)
-    arguments = Activation(id_, run.began_ns, run.activation, now_ns, run.trace, run.is_successor).encoded()
+    version = (run.version or 1) if run.needs_version_9 else 0
+    arguments = Activation(id_, run.began_ns, run.activation, now_ns, run.trace, run.is_successor, version).encoded()
     queue = queue_settings(run.workflow)
     job = Enqueue(
         job_id(id_, run.began_ns, str(run.activation)), queue.name, arguments, priority=run.priority, settings=queue,
@@ -142,25 +143,29 @@ def delegated(id_: str, run: QueuedRun, note: Note, settings: WorkflowSettings) 
     """Return the id of the job or child that a note asks for, and the messages that start it."""
     effects: list[Effect]
     if note.job is not None:
-        role = f"undo{note.serial}" if note.what is What.UNDO_ENQUEUED else "step"
+        role = "step" if note.what is not What.UNDO_ENQUEUED else "undo" if run.version else f"undo{note.serial}"
         other = job_id(id_, run.incarnation, f"{role}/{note.step}")
         effects = [Send("", replace(note.job, id=other, reply_to=settings.own.log_of(id_)), at=settings.queue)]
+        if note.serial and role in ("step", "undo"):
+            # A retry has the id of the failed job, since that is its idempotency key.
+            effects.insert(0, Send("", RemoveJobs([other]), at=settings.queue))
     else:
-        other = f"{id_[:96]}~{checksum(job_id(id_, run.incarnation, note.step).encode())[:12].hex()}"
-        effects = [
-            Send(
-                other,
-                StartChild(other, note.child, note.value, id_, run.began_ns, note.step, note.stamp or msgspec.UNSET),
-            )
-        ]
+        other = child_id(id_, run.incarnation, note.step)
+        stamp, terms = note.stamp or msgspec.UNSET, note.terms or msgspec.UNSET
+        effects = [Send(other, StartChild(other, note.child, note.value, id_, run.began_ns, note.step, stamp, terms))]
     # The activation had not heard of the cancellation yet.
     if note.what is not What.UNDO_ENQUEUED and any(_phase(run)):
-        effects.append(_cancellation(id_, note.what, other, settings))
+        effects.append(cancellation(id_, note.what, other, settings))
     return other, effects
 
 
+def child_id(parent: str, incarnation: int, step: str) -> str:
+    """Return the id of the run that does a step."""
+    return f"{parent[:96]}~{checksum(job_id(parent, incarnation, step).encode())[:12].hex()}"
+
+
 def is_child_id(id_: str) -> bool:
-    """Return True if an id has the form that `delegated` gives a child run."""
+    """Return True if an id has the form of a `child_id`."""
     return re.fullmatch("~[0-9a-f]{24}", id_[-25:]) is not None
 
 
@@ -176,7 +181,7 @@ def _on_stopping(
     if before.delegated and not any(_phase(before)):
         for _, entry in journal_from(state, before.last):
             if entry.what in (What.ENQUEUED, What.CHILD_STARTED) and not _has_ended(state, id_, entry):
-                yield _cancellation(id_, entry.what, entry.who, settings)
+                yield cancellation(id_, entry.what, entry.who, settings)
     if run.state is State.ABANDONED and run.is_active:
         yield Send("", RemoveJobs([job_id(id_, run.began_ns, str(run.activation))]), at=settings.queue)
     if run.ended_ns is not None and run.parent is not None:
@@ -197,7 +202,8 @@ def _has_ended(state: Mapping[str, Value], id_: str, begun: Entry) -> bool:
     return entry_key(id_, "end", begun.step) in state
 
 
-def _cancellation(id_: str, what: What, other: str, settings: WorkflowSettings) -> Send:
+def cancellation(id_: str, what: What, other: str, settings: WorkflowSettings) -> Send:
+    """Return the message that cancels the job or child which an entry of the kind `what` has started."""
     who = f"the run {id_}"
     if what is What.CHILD_STARTED:
         return Send(other, Operate(other, What.CANCELLED, who))

@@ -25,6 +25,7 @@ import msgspec
 
 from ropewalk.coordination.jobs.messages import Enqueue, Stamped
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
+from ropewalk.coordination.workflows.state import RunTerms
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
 from ropewalk.runtime.handles import ServiceHandle
@@ -51,6 +52,7 @@ class Child(msgspec.Struct, frozen=True):
     workflow: str
     input: object
     stamp: bytes = b""
+    terms: RunTerms | None = None
 
 
 class Call(msgspec.Struct, Generic[R_co], frozen=True):
@@ -58,7 +60,7 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
 
     `arguments` are only hashed, to notice changed code. `decode` turns the JSON of the result into the step's value.
     `spellings` yields equal arguments, which earlier code may have hashed. If it `is_deduplicated`, as a command is,
-    its refusal proves that no attempt has taken effect.
+    its refusal proves that no attempt has taken effect. `module` is where an app's plain function is defined.
     """
 
     name: str
@@ -67,6 +69,7 @@ class Call(msgspec.Struct, Generic[R_co], frozen=True):
     decode: Callable[[bytes], R_co]
     spellings: Callable[[], Iterable[bytes]] = tuple
     is_deduplicated: bool = False
+    module: str = ""
 
 
 class StepTarget(Protocol[R_co]):
@@ -99,6 +102,8 @@ class Wait(msgspec.Struct, frozen=True):
 class StepScheduler(Protocol):
     """The interface through which a `Flow` requests steps and gets their results."""
 
+    version: int
+
     async def ask(self, name: str, what: Do | Wait) -> Any:
         """Return the result of a step. Raises Rejected if it was refused."""
         ...
@@ -112,6 +117,11 @@ class Flow:
     def __init__(self, id_: str, asks: StepScheduler) -> None:
         self.id = id_
         self._asks = asks
+
+    @property
+    def version(self) -> int:
+        """The `version` of the code that has started this run. It never changes."""
+        return self._asks.version
 
     async def do(
         self,
@@ -186,12 +196,21 @@ class StepIdentity(msgspec.Struct, frozen=True, gc=False):
     is_undo: bool = False
 
 
+class UndoneStep(msgspec.Struct, frozen=True, gc=False):
+    """The `context` of an undo's job: its step's key and function, and that step's result as JSON, if it has one."""
+
+    key: str
+    module: str
+    function: str
+    result: bytes
+    stamp: bytes
+
+
 class Step(msgspec.Struct, frozen=True):
     """The context of the running step.
 
     `key` is the same on every attempt: pass it to other systems as an idempotency key. `call` identifies the step
-    across all runs, including earlier runs with the same id. In an undo that is a plain function, `undoes` is the
-    `key` that its step has as a plain function.
+    across all runs, including earlier runs with the same id. In an undo, `undoes` is the `key` of its step.
     """
 
     key: str
@@ -199,6 +218,13 @@ class Step(msgspec.Struct, frozen=True):
     call: str
     undoes: str | None = None
     _identity: StepIdentity | None = None
+    _read_result: Callable[[], Any] | None = None
+    _on_sharing_identity: Callable[[], None] | None = None
+
+    @property
+    def result(self) -> Any:
+        """In an undo, its step's result, or None if that step's outcome is unknown. Elsewhere it is None."""
+        return None if self._read_result is None else self._read_result()
 
     @property
     def request_id(self) -> bytes:

@@ -21,6 +21,7 @@ from ropewalk.coordination.workflows.state import (
     INCIDENT_KEYS,
     Incident,
     IncidentCount,
+    IncidentKind,
     Run,
     Value,
     What,
@@ -45,6 +46,15 @@ _KINDS: Final = {
     "dropped_answer": "an answer that no run has read",
     "refused_step": "a step that was refused after a failed attempt",
     "failed_step": "a step that has used up its tries",
+    "cancelled_step": "a step that may have taken effect although its task was cancelled",
+    "changed_undo": "an undo with other arguments than its step",
+}
+
+_STEP_REASONS: Final = {
+    "refused_step": "The step was refused after a failed attempt, which may have taken effect. It won't be undone.",
+    "failed_step": "The step has used up its tries, and may have taken effect. Only an `undo` reverses that.",
+    "cancelled_step": "The step's task was cancelled, but an attempt had begun, and may have taken effect.",
+    "changed_undo": "Since a migration, the undo has other arguments than its step had.",
 }
 
 _EVENT: Final = Publish("workflow_incident", SUBJECT, None)
@@ -87,20 +97,20 @@ def with_unread_answers(
     return applied
 
 
-def with_refused_step(
-    state: Mapping[str, Value], applied: Applied[Value], id_: str, step: str, now_ns: int
+def with_step(
+    state: Mapping[str, Value], applied: Applied[Value], kind: IncidentKind, id_: str, step: str, now_ns: int
 ) -> Applied[Value]:
-    """Return a step's refusal with an incident, unless the journal has not taken it."""
-    why = "The step was refused after a failed attempt, which may have taken effect. It won't be undone."
-    return _with(state, applied, Incident(id_, "refused_step", step, why, now_ns)) if applied.writes else applied
+    """Return a step's entry with an incident, unless the journal has not taken it."""
+    return (
+        _with(state, applied, Incident(id_, kind, step, _STEP_REASONS[kind], now_ns)) if applied.writes else applied
+    )
 
 
-def with_failed_step(
+def with_late_step(
     state: Mapping[str, Value], applied: Applied[Value], id_: str, step: str, now_ns: int
 ) -> Applied[Value]:
-    """Return a step's last failure with an incident, unless the journal has not taken it."""
-    why = "The step has used up its tries, and may have taken effect. Only an `undo` reverses that."
-    return _with(state, applied, Incident(id_, "failed_step", step, why, now_ns)) if applied.writes else applied
+    """Return a change with the incident of a cancelled step, even if its run has ended and takes no entry."""
+    return _with(state, applied, Incident(id_, "cancelled_step", step, _STEP_REASONS["cancelled_step"], now_ns))
 
 
 def _with(state: Mapping[str, Value], applied: Applied[Value], incident: Incident) -> Applied[Value]:

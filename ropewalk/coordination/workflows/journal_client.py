@@ -117,7 +117,8 @@ def _partition(node: ServiceHandle, number: int) -> PartitionHandle:
 
 async def _add(node: ServiceHandle, asked: AddNotes, terms: CallOptions) -> list[int]:
     for note in asked.notes:
-        if note.what in _NOT_FROM_WORKERS or (note.what in _REPEATED) != (note.serial > 0):
+        has_valid_serial = note.what is What.ENQUEUED or (note.what in _REPEATED) == (note.serial > 0)
+        if note.what in _NOT_FROM_WORKERS or not has_valid_serial:
             raise bad_request(f"A worker can't add the entry {note.what} with the serial number {note.serial}.")
     requests = [Request(NO_ID, encode_message(note)) for note in asked.notes]
     partition = _partition(node, asked.partition)

@@ -91,7 +91,7 @@ class JournalWriter:
         for waiting in islice(self._waiting, count_max):
             note = waiting.note
             size += len(note.value) + len(note.step) + len(note.why) + len(note.stamp)
-            size += len(note.job.arguments) + len(note.job.stamp) if note.job else 0
+            size += len(note.job.arguments) + len(note.job.stamp) + len(note.job.options.context) if note.job else 0
             if note.open_waits:
                 size += sum(map(len, note.open_waits))
             if notes and (size > _TOGETHER_BYTES or waiting.span is not first_span):

@@ -50,6 +50,12 @@ DATA_BYTES_MAX: Final = 65_536
 WORKFLOWS_KEPT_S: Final = 86_400
 """Default retention of an ended run: one day. Until then its id can't start another run."""
 
+HISTORY_KEPT_S: Final = 90 * 86_400
+"""How long a key's history is kept after its last run has ended: 90 days, which outlasts providers' keys."""
+
+UNDONE_STEPS_MAX: Final = 1_000
+"""Maximum number of undone steps in a key's history. With more, all steps of its next run get new keys."""
+
 RUN_ID_CHARS_MAX: Final = 128
 """Maximum length of a run id: enough for a UUID in any format, or a prefixed order number."""
 

@@ -22,8 +22,15 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import AFTER_EARLIER_ATTEMPT, Issued, JobEnded, JobState, UnstorableResult
-from ropewalk.coordination.workflows import dispatch, incidents, overdue, unclaimed
+from ropewalk.coordination.jobs.messages import (
+    AFTER_EARLIER_ATTEMPT,
+    KEY_IS_SPENT,
+    Issued,
+    JobEnded,
+    JobState,
+    UnstorableResult,
+)
+from ropewalk.coordination.workflows import dispatch, incidents, key_history, overdue, unclaimed
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
 from ropewalk.coordination.workflows.limits import (
     ACTIVATION_TRIES,
@@ -49,6 +56,7 @@ from ropewalk.coordination.workflows.messages import (
     ConfirmTimer,
     ExpireUnclaimed,
     Forget,
+    ForgetHistory,
     ForgetIncident,
     GetJournal,
     GetJournals,
@@ -80,21 +88,27 @@ from ropewalk.coordination.workflows.messages import (
     View,
     Wake,
 )
+from ropewalk.coordination.workflows.reopening import reopened
 from ropewalk.coordination.workflows.state import (
+    ACCEPTED,
     HAS_UNDO,
     INCIDENT_COUNT,
     JSON,
     PARTITION,
+    SLOTS,
     TIME_MAX_NS,
     TIMEOUT_HOLD,
+    TRIES_USED,
     Adoption,
     Entry,
+    IncidentKind,
     Listing,
     Parent,
     Partition,
     Past,
     QueuedRun,
     Run,
+    RunTerms,
     State,
     TimeoutHold,
     Value,
@@ -106,6 +120,7 @@ from ropewalk.coordination.workflows.state import (
     journal_from,
     newest_cursor,
     plain,
+    terms_in,
 )
 from ropewalk.core import keyed
 from ropewalk.core.attention import STALLED_S, Finding, ReportingMachine
@@ -121,13 +136,14 @@ Writes = Mapping[str, Value | None]
 
 UNKNOWN: Final = Refused("unknown", "No run with this id is remembered.")
 
-VERSION: Final = 8
+VERSION: Final = 9
 """The version of the rules. Since 2, functions run on the job queue, and the number of runs has no limit.
 
 Since 3, a start may replace a cancelled run. Since 4, messages wait for their run, and runs have a `nonce`.
 Since 5, a timeout can wait for answers in transit, an answer keeps its `types`, and a step whose job has run is
 undone even if its result was rejected. Since 6, it keeps `incidents`, and since 7 also those of failed steps.
-Since 8, it keeps the stamps of values.
+Since 8, it keeps the stamps of values. Since 9, runs have `RunTerms` and a `key_history`, a step can be cancelled,
+and one that has used up its tries can be retried.
 """
 
 _SUCCESSOR: Final = msgspec.msgpack.Decoder(StartWithOptions | Answer)
@@ -151,30 +167,11 @@ _RUNS_SAMPLED: Final = 16
 
 _CHANGING_STATE: Final = frozenset({What.STUCK, What.COMPENSATING, What.COMPLETED, What.COMPENSATED})
 
-_SLOTS: Final = {
-    What.STARTED: "start",
-    What.BEGUN: "begin",
-    What.SLEEPING: "begin",
-    What.WAITING: "begin",
-    What.ENQUEUED: "begin",
-    What.CHILD_STARTED: "begin",
-    What.DONE: "end",
-    What.REFUSED: "end",
-    What.GAVE_UP: "end",
-    What.SLEPT: "end",
-    What.ANSWERED: "answer",
-    What.TIMED_OUT: "answer",
-    What.UNDONE: "undo",
-    What.COMPENSATING: "turn",
-    What.COMPLETED: "finish",
-    What.COMPENSATED: "finish",
-    What.ABANDONED: "finish",
-}
-"""Deduplication slots of entries that occur at most once per step or run. Others are keyed by number."""
-
 
 def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message]) -> Applied[Value]:
     """Apply one command, timer or message to a partition's workflow runs."""
+    if entry.version < 9:
+        entry = msgspec.structs.replace(entry, command=_as_in_version_8(entry.command))
     if entry.version < 8:
         entry = msgspec.structs.replace(entry, command=_without_stamps(entry.command))
     if entry.version < 2:
@@ -220,6 +217,8 @@ def apply(state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Messa
             return incidents.with_refused_answer(state, _apply_to_run(state, entry, command), command, now_ns)
         case ForgetIncident(key):
             return Applied(None, {key: None})
+        case ForgetHistory():
+            return key_history.expire(state, command)
         case Operate(issued=Issued()):
             applied = _apply_to_run(state, entry, command)
             return applied if applied.writes else unclaimed.keep(state, command, now_ns)
@@ -286,6 +285,21 @@ def _answer_in_time(
     return _apply_to_run(state, entry, answer)
 
 
+def _as_in_version_8(command: Command | Timer | Message) -> Command | Timer | Message:
+    """Return a command without the fields that a leader of that version has ignored."""
+    match command:
+        case Note(job=job):
+            return msgspec.structs.replace(
+                command, terms=None, is_changed=False, sticks=False, failed_step="", has_shared_number=False,
+                job=job and job.as_of_version_5(),
+            )  # fmt: skip
+        case Start() | StartChild():
+            return msgspec.structs.replace(command, terms=msgspec.UNSET)
+        case Operate():
+            return msgspec.structs.replace(command, accepts=msgspec.UNSET, if_state=msgspec.UNSET)
+    return command
+
+
 def _without_stamps(command: Command | Timer | Message) -> Command | Timer | Message:
     """Return a command as a leader before version 8 has read it."""
     if isinstance(command, Note):
@@ -312,7 +326,9 @@ def _start_and_claim(
         _SCHEDULED_ID.fullmatch(start.id) and dispatch.settings_in(entry.settings).kept_s >= WORKFLOWS_KEPT_S
     )
     if is_scheduled and type(start) is Start:
-        start = StartWithOptions(start.id, start.workflow, start.input, nonce=1, stamp=start.stamp)
+        start = StartWithOptions(start.id, start.workflow, start.input, nonce=1, stamp=start.stamp, terms=start.terms)
+    if start.terms and start.terms.reuse == "new" and (ended_ns := _end_of_earlier_run(state, start.id, start.terms)):
+        return _start_again(state, entry, start, ended_ns)
     if isinstance(start, Start) and isinstance(start.input, dict) and (run := _run(state, start.id)):
         start = _as_first_stamped(state, run, start)
     applied = _apply_to_run(state, entry, start)
@@ -347,6 +363,30 @@ def _as_first_stamped(state: Mapping[str, Value], run: Run, start: Start) -> Sta
     return start
 
 
+def _end_of_earlier_run(state: Mapping[str, Value], id_: str, terms: RunTerms) -> int | None:
+    """Return when the run with an id has ended, unless an earlier attempt of the same start has begun it."""
+    if (run := _run(state, id_)) is None or run.ended_ns is None:
+        return None
+    earlier = terms_in(cast(Entry, _noted(state, id_, run, What.STARTED)))
+    return None if earlier and terms.start_id and terms.start_id == earlier.start_id else run.ended_ns
+
+
+def _start_again(
+    state: Mapping[str, Value],
+    entry: keyed.Entry[Command | Timer | Message],
+    start: Start | StartChild,
+    ended_ns: int,
+) -> Applied[Value]:
+    """Forget an ended run, and start another with its id in the same write."""
+    forgotten = _apply_to_run(state, entry, Forget(start.id, ended_ns))
+    after: Mapping[str, Any] = ChainMap(dict(forgotten.writes), cast(Any, state))
+    began_ns = max(entry.time_ns, cast(Run, state[start.id]).began_ns + 1)
+    started = _start_and_claim(after, msgspec.structs.replace(entry, time_ns=began_ns), start)
+    if not started.writes:
+        return started
+    return Applied(started.reply, {**forgotten.writes, **started.writes}, [*forgotten.effects, *started.effects])
+
+
 def _apply_to_run(
     state: Mapping[str, Value], entry: keyed.Entry[Command | Timer | Message], command: Command | Timer | Message
 ) -> Applied[Value]:
@@ -366,10 +406,8 @@ def _apply_to_run(
     match command:
         case Note():
             id_, applied = command.id, _note(state, command, entry.time_ns, settings)
-            if command.is_doubtful and command.what is What.GAVE_UP and entry.version >= 7:
-                return incidents.with_failed_step(state, applied, id_, command.step, entry.time_ns)
-            if command.is_doubtful and entry.version >= 6:
-                return incidents.with_refused_step(state, applied, id_, command.step, entry.time_ns)
+            if kind := _incident_in(state, command, applied, entry.version):
+                return incidents.with_step(state, applied, kind, id_, command.step, entry.time_ns)
             if command.what not in _CHANGING_STATE:
                 # Only an active run takes notes, so nothing follows from these.
                 return applied
@@ -390,6 +428,33 @@ def _apply_to_run(
     return _dispatched(state, id_, applied, entry, settings)
 
 
+def _incident_in(
+    state: Mapping[str, Value], note: Note, applied: Applied[Value], version: int
+) -> IncidentKind | None:
+    """Return the kind of incident that a note stands for, if any."""
+    if note.what is What.STEP_CANCELLED:
+        end = state.get(entry_key(note.id, SLOTS[What.DONE], note.step))
+        return "cancelled_step" if note.is_doubtful or (isinstance(end, Entry) and end.what is What.DONE) else None
+    if note.is_doubtful and version >= 6:
+        return "failed_step" if note.what is What.GAVE_UP and version >= 7 else "refused_step"
+    if note.is_changed:
+        return "changed_undo"
+    run = applied.writes.get(note.id)
+    if isinstance(run, QueuedRun) and run.needs_version_9 and note.what in (What.DONE, What.ATTEMPT_FAILED):
+        return "cancelled_step" if _noted(state, note.id, run, What.STEP_CANCELLED, note.step) else None
+    return None
+
+
+def _with_late_effect(
+    state: Mapping[str, Value], applied: Applied[Value], id_: str, step: str, now_ns: int
+) -> Applied[Value]:
+    """Return the end of a job or child that may have taken effect, with an incident if its step was cancelled."""
+    run = cast(QueuedRun, state[id_])
+    if not (run.needs_version_9 and _noted(state, id_, run, What.STEP_CANCELLED, step)):
+        return applied
+    return incidents.with_late_step(state, applied, id_, step, now_ns)
+
+
 def _for_successor(command: StartWithOptions | Answer | Operate, run: QueuedRun, now_ns: int) -> QueuedRun | None:
     """Return a cancelled run after a command that is meant for the run which replaces it. Else return None."""
     match command:
@@ -403,7 +468,7 @@ def _for_successor(command: StartWithOptions | Answer | Operate, run: QueuedRun,
             return msgspec.structs.replace(run, successor=(encode_value(start),))
         case Answer() if 0 < len(run.successor) <= EARLY_MAX:
             return msgspec.structs.replace(run, successor=(*run.successor, encode_value(command)))
-        case Operate(what=What.CANCELLED) if run.successor:
+        case Operate(what=What.CANCELLED) if run.successor and not command.if_state:
             return msgspec.structs.replace(run, successor=())
     return None
 
@@ -426,7 +491,7 @@ def _dispatched(
     now_ns = max(entry.time_ns, run.began_ns + 1)
     for command in Forget(id_, run.ended_ns), *map(_SUCCESSOR.decode, run.successor):
         changed = _changed(after, msgspec.structs.replace(entry, command=command, time_ns=now_ns), settings)
-        if isinstance(new := changed.writes.get(id_), QueuedRun):
+        if isinstance(new := changed.writes.get(id_), QueuedRun) and not new.version:
             marked = {**changed.writes, id_: msgspec.structs.replace(new, is_successor=True)}
             changed = Applied(changed.reply, marked, changed.effects)
         if entry.version >= 6:
@@ -447,19 +512,23 @@ def _changed(
             return _note(state, command, now_ns, settings)
         case StartWithOptions() as command if settings is not None:
             return _start_with_options(state, command, now_ns)
-        case Start(id_, workflow, input_, stamp=stamp):
+        case Start(id_, workflow, input_, stamp=stamp, terms=terms):
             return _start(
                 state,
                 id_,
                 Run(workflow, now_ns, now_ns),
                 encode_value(input_),
                 stamp or b"",
+                terms or None,
                 has_limits=settings is None,
             )
         case StartChild() as command:
             return _start_child(state, command, now_ns)
         case ChildEnded(id_, began_ns, step, what, value, why, stamp):
-            return _step_ended(state, id_, began_ns, Entry(0, what, step, now_ns, value, why=why, stamp=stamp))
+            applied = _step_ended(state, id_, began_ns, Entry(0, what, step, now_ns, value, why=why, stamp=stamp))
+            if what is not What.REFUSED and (run := _run(state, id_)) and run.began_ns == began_ns:
+                return _with_late_effect(state, applied, id_, step, now_ns)
+            return applied
         case Wake(id_, began_ns, activation):
             run = _run(state, id_)
             if not isinstance(run, QueuedRun) or (run.began_ns, run.activation) != (began_ns, activation):
@@ -487,8 +556,11 @@ def _changed(
                 return Applied(None)
             partition = _partition(state)
             counted = msgspec.structs.replace(partition, remembered=partition.remembered - 1)
-            keys = [key for key, _ in journal_from(state, run.last)]
-            return Applied(None, {**dict.fromkeys(keys), id_: None, PARTITION: counted})
+            keys, journal = zip(*journal_from(state, run.last), strict=True)
+            kept: Applied[Value] = Applied(None)
+            if entry.version >= 9 and settings:
+                kept = key_history.left_by(id_, dispatch.queued(run), journal, is_in_app=settings.defers_timeouts)
+            return Applied(None, {**dict.fromkeys(keys), id_: None, PARTITION: counted, **kept.writes}, kept.effects)
         case _:
             return _refused("bad_input", "Version 1 of the workflows has no such command.")
 
@@ -520,7 +592,7 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
         if isinstance(timer, ExpireUnclaimed):
             return bool(unclaimed.expire(self._state, timer, 0).effects)
         if not isinstance(timer, TimeOver | Wake):
-            return not isinstance(timer, Forget | ForgetIncident)
+            return not isinstance(timer, Forget | ForgetIncident | ForgetHistory)
         run = _run(self._state, timer.id)
         if run is None or run.began_ns != timer.began_ns or run.ended_ns is not None:
             return False
@@ -546,7 +618,12 @@ class WorkflowMachine(keyed.KeyedMachine[Value, Command | Timer | Message, Query
                 progress=waiting[0],
             )
         for kind, state, reason, verb in (
-            ("workflow", State.STUCK, "Their code or an undo has failed, or doesn't match the journal.", "retry"),
+            (
+                "workflow",
+                State.STUCK,
+                "Their code, a step or an undo has failed, or doesn't match the journal.",
+                "retry",
+            ),
             ("paused", State.PAUSED, "An operator has paused them.", "resume"),
         ):
             # Until the runs of version 1 are converted, a list would read them all.
@@ -639,11 +716,19 @@ def _in_list(state: Mapping[str, Value], id_: str, run: Run) -> Listed:
     is_stuck = run.state is State.STUCK
     journal = journal_from(state, run.last) if is_stuck else ()
     stuck_ns = next((entry.time_ns for _, entry in journal if entry.what is What.STUCK), None)
-    return Listed(**msgspec.structs.asdict(summary_of(id_, run)), stuck_ns=stuck_ns)
+    summary, run = msgspec.structs.asdict(summary_of(id_, run)), dispatch.queued(run)
+    return Listed(**summary, stuck_ns=stuck_ns, version=run.version or 1, failed_step=run.failed_step)
 
 
 def _start(
-    state: Mapping[str, Value], id_: str, new: Run, value: bytes, stamp: bytes, *, has_limits: bool
+    state: Mapping[str, Value],
+    id_: str,
+    new: Run,
+    value: bytes,
+    stamp: bytes,
+    terms: RunTerms | None,
+    *,
+    has_limits: bool,
 ) -> Applied[Value]:
     if not 1 <= len(id_) <= RUN_ID_CHARS_MAX or "/" in id_ or not id_.isprintable():
         return _refused("bad_id", f"Invalid id. Use 1 to {RUN_ID_CHARS_MAX} printable characters without /.")
@@ -667,8 +752,14 @@ def _start(
         )
         return _refused("full", detail)
     counted = msgspec.structs.replace(partition, unended=partition.unended + 1, remembered=partition.remembered + 1)
-    added = _added(id_, new, What.STARTED, new.began_ns, value=value, why=new.workflow, stamp=stamp)
-    return Applied(added.reply, {**added.writes, PARTITION: counted}, added.effects)
+    digest, taken = b"", cast("Writes", {})
+    if terms is not None:
+        new, terms, taken = key_history.continued(state, id_, dispatch.queued(new), terms)
+        if terms.history and terms.reuse == "never":
+            return Applied(KEY_IS_SPENT)
+        digest = encode_value(terms)
+    added = _added(id_, new, What.STARTED, new.began_ns, value=value, digest=digest, why=new.workflow, stamp=stamp)
+    return Applied(added.reply, {**added.writes, PARTITION: counted, **taken}, added.effects)
 
 
 def _start_with_options(state: Mapping[str, Value], command: StartWithOptions, now_ns: int) -> Applied[Value]:
@@ -676,7 +767,15 @@ def _start_with_options(state: Mapping[str, Value], command: StartWithOptions, n
     run = QueuedRun(
         command.workflow, now_ns, now_ns, priority=command.priority, is_delayed=due_ns > now_ns, nonce=command.nonce
     )
-    started = _start(state, command.id, run, encode_value(command.input), command.stamp or b"", has_limits=False)
+    started = _start(
+        state,
+        command.id,
+        run,
+        encode_value(command.input),
+        command.stamp or b"",
+        command.terms or None,
+        has_limits=False,
+    )
     if not (started.writes and run.is_delayed):
         return started
     return Applied(started.reply, started.writes, [*started.effects, At(due_ns, Wake(command.id, now_ns, 0))])
@@ -689,7 +788,9 @@ def _start_child(state: Mapping[str, Value], command: StartChild, now_ns: int) -
     else:
         nonce = above.nonce if isinstance(above := _run(state, parent.id), QueuedRun) else 0
         run = QueuedRun(command.workflow, now_ns, now_ns, parent=parent, nonce=nonce)
-        started = _start(state, command.id, run, command.input, command.stamp or b"", has_limits=False)
+        started = _start(
+            state, command.id, run, command.input, command.stamp or b"", command.terms or None, has_limits=False
+        )
         if not isinstance(started.reply, Refused):
             return started
         why = started.reply.detail
@@ -726,40 +827,15 @@ def _job_ended(
     if run is None and settings.own.partitions > 1 and entry.sender.startswith(f"{settings.queue.service}/"):
         # A split may have moved the run since it enqueued the job.
         return id_, Applied(None, {}, [Send(id_, ended)])
-    if (
-        not isinstance(run, QueuedRun)
-        or began not in (str(run.began_ns), str(run.nonce or ""))
-        or run.ended_ns is not None
-    ):
+    if not isinstance(run, QueuedRun) or began not in (str(run.began_ns), str(run.nonce or "")):
         return id_, Applied(None)
-    error = ended.error.partition("\n")[0]
     if name:
-        what = _JOB_ENDS.get(ended.state, What.GAVE_UP)
-        value = JSON + ended.result if ended.result else b""
-        if ended.state is JobState.FAILED:
-            error = f"Failed {ended.failures} times: {error}"
-        elif ended.state is JobState.REJECTED:
-            if entry.version >= 5 and error.startswith(f"{UnstorableResult.__name__}: "):
-                # The step has taken effect, so it must be undone.
-                what, value = What.GAVE_UP, b""
-            error = error.partition(": ")[2] or error
-        if role != "step":
-            what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
-        why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
-        applied = _step_ended(
-            state,
-            id_,
-            run.began_ns,
-            Entry(0, what, name[0], now_ns, value, why=why, stamp=ended.stamp if value else msgspec.UNSET),
-        )
-        if entry.version >= 7 and what is What.GAVE_UP and ended.state is JobState.FAILED:
-            applied = incidents.with_failed_step(state, applied, id_, name[0], now_ns)
-        if entry.version >= 6 and what is What.REFUSED:
-            begun = _noted(state, id_, run, What.ENQUEUED, name[0])
-            if begun and begun.value == HAS_UNDO and (ended.failures or ended.error.endswith(AFTER_EARLIER_ATTEMPT)):
-                applied = incidents.with_refused_step(state, applied, id_, name[0], now_ns)
+        applied = _step_job_ended(state, id_, run, name[0], ended, entry, is_undo=role != "step")
+        if role == "step" and (ended.state is JobState.DONE or ended.failures):
+            applied = _with_late_effect(state, applied, id_, name[0], now_ns)
         return id_, applied
-    if not run.is_active or role != str(run.activation):
+    error = ended.error.partition("\n")[0]
+    if run.ended_ns is not None or not run.is_active or role != str(run.activation):
         return id_, Applied(None)
     after, effects = dispatch.parked(id_, run, ended, now_ns)
     if ended.state not in (JobState.FAILED, JobState.REJECTED) or run.entries > run.seen or run.stuck:
@@ -774,15 +850,66 @@ def _job_ended(
     return id_, Applied(None, writes, told)
 
 
+def _step_job_ended(
+    state: Mapping[str, Value],
+    id_: str,
+    run: QueuedRun,
+    step: str,
+    ended: JobEnded,
+    entry: keyed.Entry[Command | Timer | Message],
+    *,
+    is_undo: bool,
+) -> Applied[Value]:
+    """Return a run's change by the end of the job of a step, or of its undo."""
+    what, error, now_ns = _JOB_ENDS.get(ended.state, What.GAVE_UP), ended.error.partition("\n")[0], entry.time_ns
+    value = JSON + ended.result if ended.result else b""
+    if ended.state is JobState.FAILED:
+        error = f"Failed {ended.failures} times: {error}"
+        value = TRIES_USED if entry.version >= 9 else value
+    elif ended.state is JobState.REJECTED:
+        if entry.version >= 5 and error.startswith(f"{UnstorableResult.__name__}: "):
+            # The step has taken effect, so it must be undone.
+            what, value = What.GAVE_UP, b""
+        error = error.partition(": ")[2] or error
+    if is_undo:
+        what, value = What.UNDONE if what is What.DONE else What.UNDO_FAILED, b""
+    elif what is What.GAVE_UP and ended.state is not JobState.CANCELLED and run.sticks and not _is_stopping(run):
+        what, value = What.ATTEMPT_FAILED, b""
+    why = "" if ended.state is JobState.DONE else error[:WORDS_CHARS_MAX]
+    end = Entry(0, what, step, now_ns, value, why=why, stamp=ended.stamp if value else msgspec.UNSET)
+    applied = _step_ended(state, id_, run.began_ns, end)
+    if entry.version >= 7 and what is What.GAVE_UP and ended.state is JobState.FAILED:
+        return incidents.with_step(state, applied, "failed_step", id_, step, now_ns)
+    if entry.version >= 6 and what is What.REFUSED:
+        begun = _noted(state, id_, run, What.ENQUEUED, step)
+        if begun and begun.value == HAS_UNDO and _had_failed(state, run, step, ended):
+            return incidents.with_step(state, applied, "refused_step", id_, step, now_ns)
+    return applied
+
+
+def _had_failed(state: Mapping[str, Value], run: QueuedRun, step: str, ended: JobEnded) -> bool:
+    """Return True if a step had an attempt before its last one, in this job or before an operator's retry."""
+    if ended.failures or ended.error.endswith(AFTER_EARLIER_ATTEMPT):
+        return True
+    journal = journal_from(state, run.last) if run.needs_version_9 else ()
+    return any((each.what, each.step) == (What.ATTEMPT_FAILED, step) for _, each in journal)
+
+
+def _is_stopping(run: Run) -> bool:
+    return run.is_cancelled or run.is_turned_back
+
+
 def _step_ended(state: Mapping[str, Value], id_: str, began_ns: int, end: Entry) -> Applied[Value]:
     """Add the entry that a step's job or child has ended with."""
     run = _run(state, id_)
     if not isinstance(run, QueuedRun) or run.began_ns != began_ns or run.ended_ns is not None:
         return Applied(None)
     begun = _noted(state, id_, run, What.BEGUN, end.step) or _noted(state, id_, run, What.DONE, end.step)
-    if begun is None or (end.what in _SLOTS and _noted(state, id_, run, end.what, end.step) is not None):
+    if begun is None or (end.what in SLOTS and _noted(state, id_, run, end.what, end.step) is not None):
         return Applied(None)
     changes = {} if end.what in (What.UNDONE, What.UNDO_FAILED) else {"delegated": run.delegated - 1}
+    if end.what is What.ATTEMPT_FAILED:
+        changes["needs_version_9"] = True
     return _added(
         id_, run, end.what, end.time_ns, step=end.step, value=end.value, digest=begun.digest, why=end.why,
         stamp=end.stamp or b"", changes=changes,
@@ -818,6 +945,9 @@ def _note(
     if what is What.STUCK:
         if run.stuck:
             return Applied(run.entries)
+        if command.sticks and run.is_cancelled:
+            # The next activation sees the cancellation, and undoes the run.
+            return Applied(_SUPERSEDED)
     else:
         first = state.get(entry_key(id_, slot, step)) if slot else _noted(state, id_, run, what, step)
         if isinstance(first, Entry):
@@ -846,12 +976,21 @@ def _note(
     other = ""
     if what in _DELEGATING and settings is not None and isinstance(run, QueuedRun):
         other, effects = dispatch.delegated(id_, run, command, settings)
-        changes = {"delegated": run.delegated + (what is not What.UNDO_ENQUEUED)}
+        changes = {"delegated": run.delegated + (what is not What.UNDO_ENQUEUED), "sticks": command.sticks}
+    elif what is What.STEP_CANCELLED and settings is not None:
+        changes = {"needs_version_9": True}
+        if (begun := _noted(state, id_, run, What.BEGUN, step)) and begun.what in _DELEGATING:
+            effects = [dispatch.cancellation(id_, begun.what, begun.who, settings)]
     elif command.wait_ns:
         over = What.SLEPT if what is What.SLEEPING else What.TIMED_OUT
         due_ns = now_ns + command.wait_ns
         timer = TimeOver(id_, run.began_ns, step, over, due_ns if settings and settings.defers_timeouts else 0)
         effects = [At(due_ns, timer)]
+    # A cancellation is final, and a parent goes on with its child's end.
+    if command.failed_step and (what is What.STUCK or not (run.is_cancelled or dispatch.queued(run).parent)):
+        changes["failed_step"] = command.failed_step
+    if command.has_shared_number:
+        changes["has_shared_number"] = True
     writes = _written(
         id_, run, what, now_ns, step=step, value=command.value, digest=command.digest, why=command.why, who=other,
         slot=slot, stamp=command.stamp, changes=changes,
@@ -907,11 +1046,17 @@ def _operate(
         return Applied(UNKNOWN)
     if not (1 <= len(command.who) <= WORDS_CHARS_MAX and len(command.why) <= WORDS_CHARS_MAX):
         return _refused("bad_words", f"Say who you are, and why, each in up to {WORDS_CHARS_MAX} characters.")
-    if run.ended_ns is not None:
+    if command.if_state and run.state is not command.if_state:
+        return _refused("not_running", f"The run is no longer {command.if_state}, but {run.state}.")
+    has_failed_step = isinstance(run, QueuedRun) and bool(run.failed_step)
+    if run.ended_ns is not None and not (has_failed_step and command.what is What.RETRIED):
         return _refused("ended", f"The run is {run.state}. It can't be changed any more.")
     if run.entries >= ENTRIES_MAX and command.what in (What.PAUSED, What.RETRIED):
         detail = f"The run has {run.entries} entries in its journal. With {ENTRIES_MAX} it can't be {command.what}."
         return _refused("too_many", detail)
+    if run.ended_ns is not None:
+        changed = reopened(state, dispatch.queued(run), command, now_ns)
+        return Applied(summary_of(command.id, cast(Run, changed[command.id])), changed)
     changes: dict[str, object]
     match command.what:
         case What.PAUSED:
@@ -940,8 +1085,13 @@ def _operate(
             changes = {"ended_ns": now_ns, "stuck": run.stuck or f"Abandoned by {command.who}"}
         case _:
             return _refused("bad_input", f"An operator can't say that a run is {command.what}.")
+    if has_failed_step and command.what is not What.RESUMED:
+        changes["failed_step"] = ""
     if command.what is not What.ABANDONED:
-        return _added(command.id, run, command.what, now_ns, why=command.why, who=command.who, changes=changes)
+        value = ACCEPTED if command.accepts and command.what is What.RETRIED else b""
+        return _added(
+            command.id, run, command.what, now_ns, value=value, why=command.why, who=command.who, changes=changes
+        )
     if isinstance(settings, WorkflowSettings):
         settings = settings_of(settings.kept_s)
     # The journal has the settings because replicas compare their writes, but not their timers: a replica of 0.2.0,
@@ -993,7 +1143,7 @@ def _written(
 ) -> Writes:
     """Return the writes for the next journal entry and the updated run."""
     number = run.entries + 1
-    key = entry_key(id_, slot or _SLOTS.get(what) or str(number), step)
+    key = entry_key(id_, slot or SLOTS.get(what) or str(number), step)
     entry = Entry(number, what, step, now_ns, value, digest, why, who, run.last, stamp or msgspec.UNSET)
     return {key: entry, id_: msgspec.structs.replace(run, entries=number, last=key, changed_ns=now_ns, **changes)}
 
@@ -1025,12 +1175,12 @@ def _folded(state: Mapping[str, Value], id_: str, run: Run, writes: Writes) -> W
 
 def _noted(state: Mapping[str, Value], id_: str, run: Run, what: What, step: str = "") -> Entry | None:
     """Return a step's existing journal entry of the kind `what`, or of a kind that excludes it; else None."""
-    slot = _SLOTS[what]
+    slot = SLOTS[what]
     found = state.get(entry_key(id_, slot, step))
     if isinstance(found, Entry) or run.ended_ns is None or not isinstance(state.get(run.last), Past):
         return found if isinstance(found, Entry) else None
     said = (entry for _, entry in journal_from(state, run.last))
-    return next((entry for entry in said if (_SLOTS.get(entry.what), entry.step) == (slot, step)), None)
+    return next((entry for entry in said if (SLOTS.get(entry.what), entry.step) == (slot, step)), None)
 
 
 def _partition(state: Mapping[str, Value]) -> Partition:
@@ -1093,6 +1243,8 @@ def _view(state: Mapping[str, Value], id_: str, run: Run) -> View:
         run.parent.id if isinstance(run, QueuedRun) and run.parent else "",
         incidents.listed(state, id_=id_),
         started.stamp if started is not None else msgspec.UNSET,
+        dispatch.queued(run).version or 1,
+        dispatch.queued(run).failed_step,
     )
 
 

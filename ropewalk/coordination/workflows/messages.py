@@ -12,7 +12,15 @@ import msgspec
 from ropewalk.coordination.jobs.limits import QUEUE_NAME_CHARS_MAX
 from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded
 from ropewalk.coordination.workflows.limits import WAIT_MAX_S
-from ropewalk.coordination.workflows.state import TIME_MAX_NS, Entry, IncidentKind, State, What, newest_cursor
+from ropewalk.coordination.workflows.state import (
+    TIME_MAX_NS,
+    Entry,
+    IncidentKind,
+    RunTerms,
+    State,
+    What,
+    newest_cursor,
+)
 from ropewalk.core.refusals import Refused as Refused
 
 ENTRY: Final = "workflow_entry"
@@ -40,9 +48,15 @@ def run_of_job(job: str) -> str | None:
     return job.split("/", 2)[1] if job.startswith(JOB_PREFIX) else None
 
 
+def function_of(step: str) -> str:
+    """Return a step's name without its key or number."""
+    return step.partition("/")[0].partition("#")[0]
+
+
 class _Stamped(msgspec.Struct, frozen=True, kw_only=True, gc=False):
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
     """How an app has written the input. It doesn't count when starts are compared."""
+    terms: RunTerms | msgspec.UnsetType = msgspec.UNSET
 
 
 class Start(_Stamped, frozen=True, tag="workflow_start", gc=False):
@@ -91,13 +105,18 @@ class Answer(msgspec.Struct, frozen=True, tag="workflow_answer", gc=False):
 
 
 class Operate(msgspec.Struct, frozen=True, tag="workflow_operate", gc=False):
-    """Pause, resume, cancel, retry or abandon a run. `what` is the journal entry to add."""
+    """Pause, resume, cancel, retry or abandon a run. `what` is the journal entry to add.
+
+    For a retry that `accepts`, see `state.ACCEPTED`. With `if_state`, a run in another state is left alone.
+    """
 
     id: str
     what: What
     who: str
     why: str = ""
     issued: Issued | msgspec.UnsetType = msgspec.UNSET
+    accepts: bool | msgspec.UnsetType = msgspec.UNSET
+    if_state: State | msgspec.UnsetType = msgspec.UNSET
 
 
 class HoldTimeouts(msgspec.Struct, frozen=True, tag="workflow_hold_timeouts", gc=False):
@@ -124,6 +143,9 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
 
     A step's end `is_doubtful` if its tries are used up, or if it is refused after an attempt that may need its undo.
     A run's end names its `open_waits`, whose results the function has not received.
+
+    Since version 9, a child has `terms`, and an undo `is_changed` if it has other arguments than its step. A note
+    `sticks` if its job, or its being stuck, follows `on_failure="stuck"`. `QueuedRun` explains the last two fields.
     """
 
     id: str
@@ -143,6 +165,11 @@ class Note(msgspec.Struct, frozen=True, tag="workflow_note", omit_defaults=True,
     is_doubtful: bool = False
     open_waits: tuple[str, ...] = ()
     stamp: bytes = b""
+    terms: RunTerms | None = None
+    is_changed: bool = False
+    sticks: bool = False
+    failed_step: str = ""
+    has_shared_number: bool = False
 
 
 class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -154,15 +181,17 @@ class Activation(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     time_ns: int
     trace: dict[str, str] | None = None
     is_successor: bool = False
+    version: int = 0
+    """The run's version if it `needs_version_9`, else 0."""
 
     def encoded(self) -> bytes:
-        """Return the JSON. A successor's is in an array, so that older workers fail instead of reusing step keys."""
-        return msgspec.json.encode([self] if self.is_successor else self)
+        """Return the JSON. It is wrapped, so that workers fail if they are too old to derive the steps' keys."""
+        return msgspec.json.encode([9, self] if self.version else [self] if self.is_successor else self)
 
 
 def decode_activation(json: bytes) -> Activation:
     """Return the activation in a job's arguments."""
-    return msgspec.json.decode(json.strip(b"[]"), type=Activation)
+    return msgspec.json.decode(json.strip(b"[]").removeprefix(b"9,"), type=Activation)
 
 
 class Parked(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
@@ -183,6 +212,7 @@ class StartChild(msgspec.Struct, frozen=True, tag="workflow_start_child", gc=Fal
     parent_began_ns: int
     step: str
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
+    terms: RunTerms | msgspec.UnsetType = msgspec.UNSET
 
 
 class ChildEnded(msgspec.Struct, frozen=True, tag="workflow_child_ended", gc=False):
@@ -248,6 +278,13 @@ class ForgetIncident(msgspec.Struct, frozen=True, tag="workflow_forget_incident"
     """Timer that deletes the incident whose state key is `id`."""
 
     id: str
+
+
+class ForgetHistory(msgspec.Struct, frozen=True, tag="workflow_forget_history", gc=False):
+    """Timer that deletes the `KeyHistory` whose state key is `id`, if it still counts so many `runs`."""
+
+    id: str
+    runs: int
 
 
 class ListIncidents(msgspec.Struct, frozen=True, tag="workflow_list_incidents", gc=False):
@@ -334,9 +371,21 @@ class Listed(Summary, frozen=True, tag="Summary", gc=False):
     """A workflow run's summary in a list.
 
     `stuck_ns` is when it got stuck, if it is stuck. An answer updates `changed_ns`, but not `stuck_ns`.
+    A retry continues a stuck or compensated run at its `failed_step`. A compensated run without one is final.
     """
 
     stuck_ns: int | None = None
+    version: int = 1
+    failed_step: str = ""
+
+    @property
+    def failed_function(self) -> str:
+        """The function of the `failed_step`."""
+        return function_of(self.failed_step)
+
+    def has_failed_at(self, step: str) -> bool:
+        """Return True if `step` is empty, or names the failed step or its function."""
+        return step in ("", self.failed_step, self.failed_function)
 
     @property
     def since_ns(self) -> int:
@@ -388,6 +437,8 @@ class View(msgspec.Struct, frozen=True, gc=False):
     parent: str = ""
     incidents: Sequence[ListedIncident] = []
     stamp: bytes | msgspec.UnsetType = msgspec.UNSET
+    version: int = 1
+    failed_step: str = ""
 
 
 class JournalPage(msgspec.Struct, frozen=True, gc=False):
@@ -410,7 +461,7 @@ Reason = Literal[
 ]  # fmt: skip
 
 Command = Start | StartWithOptions | Answer | Operate | Lead | Note | Adopt | HoldTimeouts | ConfirmTimer
-Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident
+Timer = TimeOver | Forget | Wake | ExpireUnclaimed | ReportOvertaken | ForgetIncident | ForgetHistory
 Message = JobEnded | StartChild | ChildEnded
 Query = (
     GetRun | GetSummary | GetJournal | GetJournals | ListRuns | ListNewest | ListUnended | ListOverdue | ListIncidents

@@ -27,6 +27,7 @@ def misfit_of(
     `varying` counts the fields that have another value at each replay. A run may wait for the `newer` releases.
     """
     replay = replayed(id_, workflow, journal, newer)
+    replay.check_attempts()
     replay.check_new_steps()
     replay.close()
     if replay.is_declined and newer:

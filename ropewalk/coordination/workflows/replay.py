@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple, cast, get_type_hints
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Stamped
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Enqueue, Stamped
 from ropewalk.coordination.workflows.event_loop import UnavailableInWorkflow, WorkflowEventLoop
 from ropewalk.coordination.workflows.flow import Call, Child, Do, Flow, Function, GaveUp, Wait, WorkflowUsageError
 from ropewalk.coordination.workflows.limits import (
@@ -33,7 +33,18 @@ from ropewalk.coordination.workflows.limits import (
     STEPS_MAX,
     WORDS_CHARS_MAX,
 )
-from ropewalk.coordination.workflows.state import HAS_UNDO, JSON, Entry, What, as_json
+from ropewalk.coordination.workflows.state import (
+    ACCEPTED,
+    HAS_UNDO,
+    INTERRUPTED,
+    JSON,
+    TRIES_USED,
+    Entry,
+    RunTerms,
+    What,
+    as_json,
+    terms_in,
+)
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected, described, sentence
@@ -62,6 +73,9 @@ class Workflow(msgspec.Struct, frozen=True):
     `encode_refusal` returns JSON that is stored with a refusal, or empty bytes. `decode_refusal` restores the error.
     With `undo_keys`, an undo has another idempotency key than its step. `differences` names the fields in which two
     values differ, as in `Replay.varying_fields`.
+
+    Only an app's workflow has `terms`. It continues the runs from the version `oldest` up to that of its terms. If it
+    `sticks`, a step that uses up its tries makes the run stuck.
     """
 
     name: str
@@ -71,10 +85,22 @@ class Workflow(msgspec.Struct, frozen=True):
     decode_refusal: Callable[[bytes], Rejected] | None = None
     undo_keys: bool = False
     differences: Callable[[Any, Any], set[str]] = lambda *_: set()
+    terms: RunTerms | None = None
+    oldest: int = 1
+    declares_version: bool = False
+    sticks: bool = False
 
     @property
     def __name__(self) -> str:
         return self.name
+
+    def version_misfit(self, version: int) -> str:
+        """Return why this code can't continue a run of a version, or an empty string."""
+        if version < self.oldest:
+            return f"A run of {self.name} has version {version}, but this code has oldest={self.oldest}."
+        if self.terms and version > self.terms.version:
+            return f"A run of {self.name} has version {version}, but this code has version={self.terms.version}."
+        return ""
 
     def stored_refusal(self, error: Rejected) -> bytes:
         """Return the value of the journal entry for a refusal."""
@@ -118,15 +144,22 @@ class StepRequest:
     `args` is a copy, so every attempt and the undo get the original arguments. `begun` is the number of the step's
     first entry, or 0. `ended` is how it ended, or None. `is_delegated` says that its job or child was sent.
     `had_undo` says that the code which began it had an undo. For `is_doubtful`, see `Note`.
+
+    `done` is the entry with its result. It `is_attempted` once the journal has a failed attempt, and `has_failed_job`
+    if that was a job's last. It `is_cancelled` once the function has cancelled its task.
     """
 
     __slots__ = (
         "args",
         "begun",
         "digest",
+        "done",
         "ended",
         "future",
         "had_undo",
+        "has_failed_job",
+        "is_attempted",
+        "is_cancelled",
         "is_delegated",
         "is_doubtful",
         "is_undone",
@@ -148,6 +181,8 @@ class StepRequest:
         self.is_delegated = False
         self.is_doubtful = False
         self.had_undo = False
+        self.done: Entry | None = None
+        self.is_attempted = self.has_failed_job = self.is_cancelled = False
 
     @property
     def arguments(self) -> object:
@@ -201,6 +236,19 @@ class Replay:
         self.misfit = ""
         self.is_over = False
         self.cancelled = ""
+        self.terms: RunTerms | None = None
+        self.version = 1
+        self.newly_cancelled: dict[str, StepRequest] = {}
+        """The steps that the function has cancelled, until the journal says so."""
+        self.accepts_changed_undos = False
+        self.dropped_step = ""
+        """The step that the `misfit` is about, if an attempt of it may have taken effect."""
+        self._dropped: dict[str, Entry] = {}
+        """The failed attempts that match no step. A later retry may accept them."""
+        self._is_compensating = False
+        self._exhausted: dict[BaseException, tuple[str, int]] = {}
+        """The errors of steps that have used up their tries, with the number of steps that were requested by then."""
+        self._cause: BaseException | None = None
         self._id = id_
         self._workflow = workflow
         self._early: dict[str, Entry] = {}
@@ -229,10 +277,20 @@ class Replay:
                     ask.ended = entry.what
                     # A step without `undo` has no entry for its beginning. Newer code may have an `undo` for it.
                     ask.begun = ask.begun or entry.number
+                    if entry.what is What.DONE:
+                        ask.done = entry
+                    elif entry.what is not What.SLEPT and not _has_used_tries(ask, entry):
+                        self._exhausted.clear()
                     self._resolve(ask, entry)
             case What.STARTED:
                 self.input_stamp = entry.stamp or b""
-                self._start(entry.value)
+                self.terms = terms_in(entry)
+                self.version = self.terms.version if self.terms else 1
+                if why := self._workflow.version_misfit(self.version):
+                    self.is_declined = True
+                    self._fail(why)
+                else:
+                    self._start(entry.value)
             case What.BEGUN | What.SLEEPING | What.WAITING:
                 if ask := self._found(entry):
                     ask.begun, ask.had_undo = entry.number, entry.what is What.BEGUN
@@ -241,22 +299,32 @@ class Replay:
                         self._resolve(ask, early)
             case What.ENQUEUED | What.CHILD_STARTED:
                 if ask := self._found(entry):
-                    ask.begun, ask.is_delegated = entry.number, True
+                    ask.begun, ask.is_delegated = ask.begun or entry.number, True
+                    self.serial += ask.has_failed_job
                     ask.had_undo = entry.what is What.ENQUEUED and entry.value == HAS_UNDO
             case What.ATTEMPT_FAILED | What.UNDO_FAILED:
-                # Not matched with a request: changed code may leave out a step that has only failed.
                 key = entry.step, entry.what is What.UNDO_FAILED
-                self.failures[key] = Failures(
-                    self.failures.get(key, Failures()).attempts + 1, entry.why, entry.time_ns
-                )
+                if entry.what is What.ATTEMPT_FAILED:
+                    self._match_attempt(entry)
+                if entry.value != INTERRUPTED:
+                    attempts = self.failures.get(key, Failures()).attempts + 1
+                    self.failures[key] = Failures(attempts, entry.why, entry.time_ns)
                 self.undoing.discard(entry.step)
                 self.serial += 1
             case What.UNDO_ENQUEUED:
                 self.undoing.add(entry.step)
                 self.serial += 1
-            case What.STUCK:
+            case What.STUCK | What.RETRIED:
                 # After a retry, steps have all their tries again.
                 self.failures.clear()
+                if entry.value == ACCEPTED:
+                    self._dropped.clear()
+                    self.accepts_changed_undos = self._is_compensating
+            case What.STEP_CANCELLED:
+                self.newly_cancelled.pop(entry.step, None)
+                self._exhausted.clear()
+                if (ask := self._found(entry)) and not (ask.is_cancelled or self.is_over):
+                    self._mismatch(f"Step {entry.step} was cancelled, but the code here waits for it.")
             case What.ANSWERED | What.TIMED_OUT:
                 self.answers[entry.step] = entry
                 waiting = self.asked.get(entry.step)
@@ -271,9 +339,34 @@ class Replay:
                 self._cancel(entry)
             case What.COMPENSATING if self.refusal is None:
                 self._mismatch(f"The run is being undone ({entry.why}), but the code here does not refuse it.")
+            case What.COMPENSATING:
+                self._is_compensating = True
             case _:
                 return
         self._go_on()
+
+    def _match_attempt(self, entry: Entry) -> None:
+        """Match a failed attempt with its step. Its arguments may differ, since they may be what was mended."""
+        ask = self.asked.get(entry.step)
+        if self._workflow.terms and (ask is None or ask.is_delegated != _is_job_or_child(ask.what)):
+            self._dropped[entry.step] = entry
+        if ask is not None:
+            ask.is_attempted = True
+            if ask.is_delegated:
+                ask.is_delegated, ask.has_failed_job = False, True
+                if ask not in self.new:
+                    self.new.append(ask)
+
+    def check_attempts(self) -> None:
+        """Fail if the code has dropped a step that may have taken effect, or would give it another key."""
+        if self._dropped and not self.misfit:
+            step = self.dropped_step = next(iter(self._dropped))
+            change = "gives it another key" if step in self.asked else "doesn't ask for it at that point"
+            self._mismatch(
+                f"An attempt of step {step} may have taken effect, but the code here {change}. Restore the step, or "
+                "settle its effect and use `ropewalk workflow retry --accept`."
+            )
+            self._go_on()
 
     def _start(self, input_: bytes) -> None:
         try:
@@ -332,6 +425,7 @@ class Replay:
         """Close, and drop the steps. They may refer to this replay, so only the garbage collector would free it."""
         self.close()
         self.asked, self.new, self._main, self._unchecked = {}, [], None, None
+        self.newly_cancelled, self._exhausted, self._cause = {}, {}, None
 
     def take_new(self) -> list[StepRequest]:
         """Return and clear `new`. A wait takes an early answer as it begins, so these are in order of arrival."""
@@ -346,6 +440,25 @@ class Replay:
         for ask in sorted(begun, key=lambda ask: ask.begun, reverse=True):
             if ask.ended is not What.REFUSED and not ask.is_undone:
                 yield ask
+
+    def result_of(self, ask: StepRequest) -> object:
+        """Return a fresh copy of a step's result, or None if it has none."""
+        if ask.done is None:
+            return None
+        self.step_stamp = ask.done.value_stamp
+        return _result_of(ask.what, ask.done.value)
+
+    def retriable_step(self) -> str:
+        """Return the step whose failure has ended the run, if a retry could continue as though it had not.
+
+        No step may have begun, been refused or been cancelled since, and none been undone. An ended run drops timers.
+        """
+        step, steps = self._exhausted.get(self._cause, ("", 0)) if self._cause else ("", 0)
+        is_final = steps != len(self.asked) or any(
+            ask.is_undone or (isinstance(ask.what, Wait) and ask.begun and not ask.ended and name not in self.answers)
+            for name, ask in self.asked.items()
+        )
+        return "" if is_final else step
 
     async def ask(self, name: str, what: Do | Wait) -> Any:
         """Request a step for the function, and return its result once the journal has it."""
@@ -369,6 +482,10 @@ class Replay:
             self._open_waits.add(name)
         try:
             result = await ask.future
+        except asyncio.CancelledError:
+            if self.terms and not self._is_closed and isinstance(what, Do) and ask.ended is None:
+                ask.is_cancelled, self.newly_cancelled[ask.name] = True, ask
+            raise
         finally:
             self._waits_for -= 1
         self._open_waits.discard(name)
@@ -430,6 +547,9 @@ class Replay:
                 return None
             self.changed_steps.append(entry.step)
         ask.digest = entry.digest
+        if self._dropped:
+            # Earlier releases wrote no digest for an attempt, and went on without its step.
+            self._dropped = {step: each for step, each in self._dropped.items() if each.digest}
         return ask
 
     def _resolve(self, ask: StepRequest, entry: Entry) -> None:
@@ -441,7 +561,9 @@ class Replay:
                 ask.future.set_exception(self._workflow.decode_refusal(as_json(entry.value)))
             case What.REFUSED | What.GAVE_UP:
                 kind = GaveUp if entry.what is What.GAVE_UP else Rejected
-                ask.future.set_exception(kind(f"{ask.name}: {entry.why}"))
+                ask.future.set_exception(failure := kind(f"{ask.name}: {entry.why}"))
+                if _has_used_tries(ask, entry):
+                    self._exhausted[failure] = ask.name, len(self.asked)
             case What.SLEPT | What.TIMED_OUT:
                 ask.future.set_result(None)
             case _:
@@ -487,6 +609,7 @@ class Replay:
         if all(isinstance(each, Rejected) for each in leaves):
             self.refusal = "; ".join(dict.fromkeys(map(text_of, leaves)))[:WORDS_CHARS_MAX]
             self.stored_refusal = self._workflow.stored_refusal(cast(Rejected, leaves[0]))
+            self._cause = leaves[0] if all(isinstance(each, GaveUp) for each in leaves) else None
             self.is_over = True
         else:
             mistake = next(each for each in leaves if not isinstance(each, Rejected))
@@ -572,6 +695,16 @@ def _hints(function: Function) -> Mapping[str, Any]:
 @lru_cache(4_096)
 def _is_async(function: Function) -> bool:
     return inspect.iscoroutinefunction(inspect.unwrap(function))
+
+
+def _is_job_or_child(what: Do | Wait) -> bool:
+    return (
+        isinstance(what, Do) and isinstance(what.function, Call) and isinstance(what.function.target, Enqueue | Child)
+    )
+
+
+def _has_used_tries(ask: StepRequest, end: Entry) -> bool:
+    return end.what is What.GAVE_UP and (end.value == TRIES_USED or not ask.is_delegated)
 
 
 def _equal_digests(what: Do | Wait) -> Iterator[bytes]:

@@ -4,6 +4,7 @@
     GET  /workflows?state=stuck   which there are            GET /workflows/o1    one, with its journal
     POST /workflows/o1/answer     {"name": "approve", "value": true, "who": "ada"}
     POST /workflows/o1/pause      {"who": "ada", "why": "…"}             also resume, cancel, retry and abandon
+    POST /workflow-retries        {"workflow": "order", "step": "ship", "who": "ada"}    also -cancellations
 
 Checked by: tests/coordination/workflows/test_routes.py
 """
@@ -40,12 +41,13 @@ from ropewalk.coordination.workflows.incidents import PAGE_MAX
 from ropewalk.coordination.workflows.limits import RUNS_PAGE_MAX
 from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, Summary, View
 from ropewalk.coordination.workflows.replay import Workflow
-from ropewalk.coordination.workflows.state import State
+from ropewalk.coordination.workflows.selections import RunsChanged, RunSelection, change_runs
+from ropewalk.coordination.workflows.state import State, What
 from ropewalk.core.pagination import Page, Paged, next_after, page_of, page_type
 from ropewalk.http.endpoints import CallOptions, operation_of, operations_of
-from ropewalk.http.router import check_limit
+from ropewalk.http.router import Router, check_limit
 from ropewalk.runtime.handles import ServiceHandle
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.operations import DEADLINE_PARAMETER, Operation
 
 RunId = ById
 Operating = Doing
@@ -67,6 +69,12 @@ class Answering(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     name: str
     value: object
     who: str = ""
+
+
+class RunRetry(Doing, frozen=True, forbid_unknown_fields=True):
+    """A retry. With `accept`, the code may drop a step whose outcome is unknown, or undo one with other arguments."""
+
+    accept: bool = False
 
 
 class Choice(Paged, frozen=True):
@@ -112,6 +120,20 @@ async def _answer(node: ServiceHandle, given: Answering, terms: CallOptions) -> 
     return await answer(node, given.id, given.name, given.value, who=given.who, caller=terms)
 
 
+async def _retry(node: ServiceHandle, given: RunRetry, terms: CallOptions) -> Summary:
+    # A caller in the same process may pass a plain `Doing`.
+    accept = isinstance(given, RunRetry) and given.accept
+    return await retry(node, given.id, who=given.who, why=given.why, caller=terms, accept=accept)
+
+
+async def _retry_many(node: ServiceHandle, given: RunSelection, terms: CallOptions) -> RunsChanged:
+    return await change_runs(node, What.RETRIED, given, terms)
+
+
+async def _cancel_many(node: ServiceHandle, given: RunSelection, terms: CallOptions) -> RunsChanged:
+    return await change_runs(node, What.CANCELLED, given, terms)
+
+
 _MEANINGS: Final = {
     "state": f"List only runs in this state: {', '.join(State)}.",
     "after": "List only runs after this one: the `next` of the last page.",
@@ -145,8 +167,19 @@ RESUME: Final = operated("/workflows/{id}/resume", "Let a paused run go on", res
 CANCEL: Final = operated(
     "/workflows/{id}/cancel", "Refuse a run's waits and new steps, so that it is undone", cancel, Summary
 )
-RETRY: Final = operated(
-    "/workflows/{id}/retry", "Let a stuck run go on with the code that is there now", retry, Summary
+RETRY: Final = _ROUTER.endpoint(
+    "/workflows/{id}/retry",
+    "Let a stuck or failed run go on with the code that is there now",
+    handler=_retry,
+    method="POST",
+    needs="operate",
+)
+_FOR_MANY: Final = Router(write_terms=(DEADLINE_PARAMETER,), read_needs="operate", write_needs="operate")
+_RETRY_MANY: Final = _FOR_MANY.endpoint(
+    "/workflow-retries", "Retry the runs of a workflow and step", handler=_retry_many, method="POST"
+)
+_CANCEL_MANY: Final = _FOR_MANY.endpoint(
+    "/workflow-cancellations", "Cancel the runs of a workflow and step", handler=_cancel_many, method="POST"
 )
 ABANDON: Final = operated(
     "/workflows/{id}/abandon", "End a stuck or paused run as it is, and undo nothing", abandon, Summary
@@ -162,6 +195,8 @@ def workflow_operations(known: Mapping[str, Workflow]) -> list[Operation]:
         return await _start(node, given, terms)
 
     checked = msgspec.structs.replace(START, give=start_checked)
-    others = operations_of([LIST, INCIDENTS, SHOW, JOURNAL, ANSWER, PAUSE, RESUME, CANCEL, RETRY, ABANDON])
+    others = operations_of(
+        [LIST, INCIDENTS, SHOW, JOURNAL, ANSWER, PAUSE, RESUME, CANCEL, RETRY, ABANDON, _RETRY_MANY, _CANCEL_MANY]
+    )
     inputs = {name: each.input for name, each in known.items()}
     return [operation_of(checked, body=documented(NewRun, inputs, field="workflow", prefix="NewRun_")), *others]

@@ -12,7 +12,7 @@ import msgspec
 from ropewalk.coordination.jobs.messages import Enqueue, LeasedJob, QueueSettings, ScheduleSettings
 from ropewalk.coordination.jobs.schedules import Schedule
 from ropewalk.coordination.jobs.worker import JobKind, WorkerContext
-from ropewalk.coordination.workflows.client import SUFFIX, start
+from ropewalk.coordination.workflows.client import SUFFIX, submit_start
 from ropewalk.coordination.workflows.flow import Function
 from ropewalk.coordination.workflows.limits import RUN_ID_CHARS_MAX
 from ropewalk.coordination.workflows.messages import GetSummary, Start, Summary
@@ -60,8 +60,7 @@ def start_in(job: LeasedJob) -> Start:
 
 
 async def _start(context: WorkerContext, job: LeasedJob) -> bytes:
-    command = start_in(job)
-    await start(cast(ServiceHandle, context.at), command.workflow, command.input, id_=command.id)
+    await submit_start(cast(ServiceHandle, context.at), start_in(job), is_keyed=False)
     return b"null"
 
 

@@ -26,7 +26,7 @@ from ropewalk.coordination.jobs.service import with_jobs
 from ropewalk.coordination.jobs.worker import Handler, JobKind, WorkerContext, running_jobs
 from ropewalk.coordination.workflows import incidents, overdue
 from ropewalk.coordination.workflows.activation import Workflows, activate
-from ropewalk.coordination.workflows.client import SUFFIX
+from ropewalk.coordination.workflows.client import RUN_TERMS, SUFFIX
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings, queue_settings
 from ropewalk.coordination.workflows.flow import Call, Function, StepTarget, WorkflowUsageError
 from ropewalk.coordination.workflows.journal_client import WORKER_ENDPOINTS, JournalClients
@@ -37,6 +37,7 @@ from ropewalk.coordination.workflows.messages import (
     Command,
     ConfirmTimer,
     Forget,
+    ForgetHistory,
     ForgetIncident,
     ListOverdue,
     Message,
@@ -134,6 +135,7 @@ def with_workflows(
     return extend(
         with_jobs(service, *kinds, schedules=schedules, is_recoverable=True),
         WORKFLOWS.to(functions),
+        RUN_TERMS.to({name: each.terms for name, each in workflows.items() if each.terms}),
         operations=[*restricted(workflow_operations(workflows), [service], needs), *operations_of(WORKER_ENDPOINTS)],
     )
 
@@ -303,6 +305,6 @@ def _vet(workflows: Mapping[str, Workflow], command: Command) -> None:
 
 
 def _id(message: msgspec.Struct) -> str:
-    if isinstance(message, ForgetIncident):
+    if isinstance(message, ForgetIncident | ForgetHistory):
         return home_of(message.id) or ""
     return str(getattr(message, "id", ""))

@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from ropewalk.coordination.jobs.messages import RELEASE_BYTES
+from ropewalk.coordination.jobs.messages import RELEASE_BYTES, Reuse
 
 
 class State(StrEnum):
@@ -57,14 +57,38 @@ class What(StrEnum):
     CHILD_STARTED = "child_started"
     UNDO_ENQUEUED = "undo_enqueued"
     UNDO_FAILED = "undo_failed"
+    STEP_CANCELLED = "step_cancelled"
+
+
+SLOTS: Final = {
+    What.STARTED: "start",
+    What.BEGUN: "begin",
+    What.SLEEPING: "begin",
+    What.WAITING: "begin",
+    What.ENQUEUED: "begin",
+    What.CHILD_STARTED: "begin",
+    What.DONE: "end",
+    What.REFUSED: "end",
+    What.GAVE_UP: "end",
+    What.SLEPT: "end",
+    What.ANSWERED: "answer",
+    What.TIMED_OUT: "answer",
+    What.STEP_CANCELLED: "cancel",
+    What.UNDONE: "undo",
+    What.COMPENSATING: "turn",
+    What.COMPLETED: "finish",
+    What.COMPENSATED: "finish",
+    What.ABANDONED: "finish",
+}
+"""Deduplication slots of entries that occur at most once per step or run. Others are keyed by number."""
 
 
 class Entry(msgspec.Struct, frozen=True, tag="entry", gc=False):
     """An entry in a workflow run's journal. `number` is its position, starting at 1.
 
     `value` is an encoded input, result or answer. `digest` is a hash of a step's arguments, an answer's `types`,
-    or a timeout's deadline. `why` is the reason for a step's refusal or an operator's action. `who` is an operator,
-    or the id of a step's job or child. `before` is the key of the previous entry.
+    a timeout's deadline, or a start's `RunTerms`. `why` is the reason for a step's refusal or an operator's action.
+    `who` is an operator, or the id of a step's job or child. `before` is the key of the previous entry.
     """
 
     number: int
@@ -128,6 +152,28 @@ class Run(msgspec.Struct, frozen=True, tag="run", gc=False):
         return State.COMPENSATING if self.is_turned_back else State.RUNNING
 
 
+class KeyHistory(msgspec.Struct, frozen=True, tag="history", omit_defaults=True, gc=False):
+    """A key's earlier `runs`, how many were cancelled and `replaced`, and how often each step was `undone`."""
+
+    runs: int = 0
+    replaced: int = 0
+    undone: dict[str, int] = {}
+    is_permanent: bool = False
+
+
+class RunTerms(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """The terms on which an app starts a run. It `is_keyed` if a user chose its key. The machine adds the `history`.
+
+    With `reuse="new"`, `start_id` tells the retries of one start from another start.
+    """
+
+    version: int = 1
+    reuse: Reuse = "same"
+    is_keyed: bool = False
+    start_id: int = 0
+    history: KeyHistory | None = None
+
+
 class Parent(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The run and the step that wait for a child run."""
 
@@ -145,7 +191,7 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     While it `is_delayed`, only a cancellation activates it. `successor` has the encoded start and answers of the
     run that takes this cancelled one's id when it ends. That run `is_successor`, and its steps have their own keys.
     A `nonce` replaces `began_ns` in the ids of its steps' jobs and children, so that they are the same if a restore
-    repeats its start.
+    repeats its start. It is seeded, or else the run's number among those of its key.
     """
 
     activation: int = 0
@@ -161,6 +207,16 @@ class QueuedRun(Run, frozen=True, tag="queued_run", omit_defaults=True, gc=False
     is_successor: bool = False
     nonce: int = 0
     result_stamp: bytes = b""
+    version: int = 0
+    """The version of its workflow, or 0 if it has no `RunTerms`."""
+    failed_step: str = ""
+    """The step at which a retry continues this stuck or compensated run."""
+    sticks: bool = False
+    """True if a step's job that uses up its tries leaves the step open."""
+    has_shared_number: bool = False
+    """True if another database may have stored the `incarnation`."""
+    needs_version_9: bool = False
+    """True if an earlier worker would misread its keys or its journal."""
 
     @property
     def incarnation(self) -> int:
@@ -212,7 +268,7 @@ class Overdue(msgspec.Struct, frozen=True, tag="overdue", gc=False):
     number: int
 
 
-IncidentKind = Literal["dropped_answer", "refused_step", "failed_step"]
+IncidentKind = Literal["dropped_answer", "refused_step", "failed_step", "cancelled_step", "changed_undo"]
 
 
 class Incident(msgspec.Struct, frozen=True, tag="incident", gc=False):
@@ -238,7 +294,7 @@ class IncidentCount(msgspec.Struct, frozen=True, tag="incident_count", gc=False)
 
 Value = (
     Run | QueuedRun | Entry | Past | Listing | Partition | Adoption | Unclaimed | TimeoutHold | Overdue | Incident
-    | IncidentCount
+    | IncidentCount | KeyHistory
 )  # fmt: skip
 
 INCIDENT_COUNT: Final = "\nincidents"
@@ -253,12 +309,28 @@ JSON: Final = b"\xc1"
 HAS_UNDO: Final = JSON + b'{"has_undo":true}'
 """The value of an ENQUEUED entry whose step has an undo, and may take effect in an attempt that fails."""
 
+TRIES_USED: Final = JSON + b'{"tries_used":true}'
+"""The value of a GAVE_UP entry whose job has used up its tries, and was not cancelled."""
+
+ACCEPTED: Final = JSON + b'{"accepted":true}'
+"""The value of a RETRIED entry whose operator accepts a dropped step, or an undo with other arguments."""
+
+INTERRUPTED: Final = JSON + b'{"interrupted":true}'
+"""The value of an ATTEMPT_FAILED entry from a stopping worker. It uses no try."""
+
 _SEPARATOR: Final = "\n"
 _INDEX: Final = "\t"
+HISTORY_KEYS: Final = f"{_INDEX}h/"
 INCIDENT_KEYS: Final = f"{_INDEX}n"
 OVERDUE_KEYS: Final = f"{_INDEX}o"
 TIME_MAX_NS: Final = 2**63 - 1
 _ENTRIES: Final = msgspec.msgpack.Decoder(list[Entry])
+_TERMS: Final = msgspec.msgpack.Decoder(RunTerms)
+
+
+def terms_in(started: Entry) -> RunTerms | None:
+    """Return the terms in a run's first entry. Only an app's runs since version 9 have some."""
+    return _TERMS.decode(started.digest) if started.digest else None
 
 
 def state_of(value: Value) -> State | None:

@@ -25,7 +25,16 @@ _BEGINNINGS: Final = {
     What.WAITING: "waiting",
     What.UNDO_ENQUEUED: "enqueued",
 }
-_ENDS: Final = (What.DONE, What.REFUSED, What.GAVE_UP, What.SLEPT, What.ANSWERED, What.TIMED_OUT, What.UNDONE)
+_ENDS: Final = (
+    What.DONE,
+    What.REFUSED,
+    What.GAVE_UP,
+    What.SLEPT,
+    What.ANSWERED,
+    What.TIMED_OUT,
+    What.UNDONE,
+    What.STEP_CANCELLED,
+)
 _UNDOS: Final = (What.UNDO_ENQUEUED, What.UNDO_FAILED, What.UNDONE)
 
 

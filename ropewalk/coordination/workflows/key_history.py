@@ -1,0 +1,101 @@
+"""The history of a run's key, from which a later run with that key derives the idempotency keys of its steps.
+
+    row ──a start moves it──► the run's first entry ──the run is forgotten or replaced──► row, with its undos counted
+
+So a resent start repeats the keys of effects that still stand, and gets new keys for those that were undone. Nothing
+here depends on a time, so a restore rewinds the counts with the runs. Keys and steps are stored as checksums.
+
+Pure:       no I/O, clock or randomness.
+Promise:    no step gets a key whose effect an earlier run has undone, for `HISTORY_KEPT_S` after that run's end.
+Checked by: tests/app/effects/test_keys.py
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from ropewalk.coordination.workflows.limits import HISTORY_KEPT_S, UNDONE_STEPS_MAX
+from ropewalk.coordination.workflows.messages import ForgetHistory
+from ropewalk.coordination.workflows.state import (
+    HISTORY_KEYS,
+    Entry,
+    KeyHistory,
+    QueuedRun,
+    RunTerms,
+    Value,
+    What,
+    terms_in,
+)
+from ropewalk.core.codec import checksum
+from ropewalk.core.effects import At
+from ropewalk.core.keyed import Applied
+
+_NO_HISTORY: Final = KeyHistory()
+_UNDOS: Final = frozenset({What.UNDONE, What.UNDO_FAILED, What.UNDO_ENQUEUED})
+"""An undo that was only attempted counts too: its run was abandoned, and settled by hand."""
+
+_NUMBERED: Final = frozenset({What.ENQUEUED, What.CHILD_STARTED, What.UNDO_ENQUEUED})
+
+
+def key_prefix(id_: str, terms: RunTerms | None, step: str) -> str:
+    """Return the part of a function step's key, and of its undo's, that comes before the name."""
+    if terms is None or not terms.is_keyed:
+        return id_
+    history = terms.history or _NO_HISTORY
+    # No function's name begins with a digit, so these differ from all other keys.
+    if terms.reuse == "new":
+        return f"{id_}/{history.runs + 1}.0"
+    count = history.replaced + (history.undone.get(_hashed(step), 0) if history.undone else 0)
+    return f"{id_}/{count}" if count else id_
+
+
+def continued(
+    state: Mapping[str, Value], id_: str, run: QueuedRun, terms: RunTerms
+) -> tuple[QueuedRun, RunTerms, dict[str, None]]:
+    """Return a new run and its terms with the history of their key, and the write that deletes that row."""
+    stored = state.get(key := _row_key(id_)) if terms.is_keyed else None
+    history = stored if isinstance(stored, KeyHistory) else _NO_HISTORY
+    run = replace(
+        run,
+        version=terms.version,
+        nonce=run.nonce or (history.runs + 1 if terms.is_keyed else 0),
+        needs_version_9=bool(terms.version > 1 or terms.reuse == "new" or history.replaced or history.undone),
+    )
+    return run, replace(terms, history=history if stored else None), {key: None} if stored else {}
+
+
+def left_by(id_: str, run: QueuedRun, journal: Sequence[Entry], *, is_in_app: bool) -> Applied[Value]:
+    """Return the change that keeps the history of a run which is deleted. Its `journal` is newest first."""
+    if (terms := terms_in(journal[-1])) is None:
+        # Before version 9, a run didn't say who chose its key, and a successor's keys had its beginning.
+        history = KeyHistory(replaced=run.began_ns if run.is_successor else 0)
+        terms = RunTerms(is_keyed=is_in_app and run.parent is None, history=history)
+    if not terms.is_keyed:
+        return Applied(None)
+    before = terms.history or _NO_HISTORY
+    undone = Counter(before.undone) + Counter({_hashed(each.step) for each in journal if each.what in _UNDOS})
+    replaced = before.replaced + bool(run.successor)
+    if len(undone) > UNDONE_STEPS_MAX:
+        replaced, undone = replaced + max(undone.values()), Counter()
+    has_used_number = run.version > 0 and (run.has_shared_number or any(each.what in _NUMBERED for each in journal))
+    is_permanent = before.is_permanent or terms.reuse != "same" or has_used_number
+    key, after = _row_key(id_), KeyHistory(before.runs + 1, replaced, dict(sorted(undone.items())), is_permanent)
+    expiry = At(run.changed_ns + HISTORY_KEPT_S * 10**9, ForgetHistory(key, after.runs))
+    return Applied(None, {key: after}, [] if is_permanent else [expiry])
+
+
+def expire(state: Mapping[str, Value], timer: ForgetHistory) -> Applied[Value]:
+    """Delete a key's history, unless it has had another run since the timer was set."""
+    stored = state.get(timer.id)
+    is_due = isinstance(stored, KeyHistory) and stored.runs == timer.runs and not stored.is_permanent
+    return Applied(None, {timer.id: None} if is_due else {})
+
+
+def _row_key(id_: str) -> str:
+    return HISTORY_KEYS + checksum(id_.encode()).hex()
+
+
+def _hashed(step: str) -> str:
+    return checksum(step.encode())[:8].hex()

@@ -1,0 +1,72 @@
+"""The retry or cancellation of many runs, selected by their workflow and the step at which they have failed.
+
+Promise:    a pass changes each run once, and only if it is still in the selected state.
+Checked by: tests/app/effects/test_operating.py
+"""
+
+from typing import Annotated, Final
+
+import msgspec
+
+from ropewalk.coordination.workflows.client import SUFFIX, workflows
+from ropewalk.coordination.workflows.limits import WORDS_CHARS_MAX
+from ropewalk.coordination.workflows.messages import Listed, Operate, Refused
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.core.machine import NO_ID
+from ropewalk.errors import NotAccepted
+from ropewalk.host.tasks import open_tasks
+from ropewalk.http.companions import call_companion, companion_of
+from ropewalk.http.endpoints import CallOptions
+from ropewalk.runtime.handles import ServiceHandle
+
+_PAGE_RUNS: Final = 200
+
+
+class RunSelection(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """The runs of a `workflow` in one `state`, optionally only those that have failed at a `step`.
+
+    Pass a response's `next` as `after`, until that is null. `accept` is as for the retry of one run.
+    """
+
+    workflow: str
+    who: Annotated[str, msgspec.Meta(min_length=1, max_length=WORDS_CHARS_MAX)]
+    why: Annotated[str, msgspec.Meta(max_length=WORDS_CHARS_MAX)] = ""
+    step: str = ""
+    state: State = State.STUCK
+    accept: bool = False
+    after: str = ""
+
+    def includes(self, run: Listed) -> bool:
+        """Return True for a selected run. Of the compensated ones, only those that can be retried count."""
+        is_final = run.state is State.COMPENSATED and not run.failed_step
+        return run.workflow == self.workflow and run.has_failed_at(self.step) and not is_final
+
+
+class RunsChanged(msgspec.Struct, frozen=True):
+    """How many runs of a page were changed, and why each of the other selected ones was not."""
+
+    count: int
+    unchanged: dict[str, str]
+    next: str | None
+
+
+async def change_runs(node: ServiceHandle, what: What, selection: RunSelection, terms: CallOptions) -> RunsChanged:
+    """Retry or cancel the selected runs of one page."""
+    journal, terms = (
+        companion_of(node, SUFFIX, made_by="with_workflows"),
+        msgspec.structs.replace(terms, request_id=NO_ID),
+    )
+    runs = await workflows(node, state=selection.state, after=selection.after, limit=_PAGE_RUNS)
+
+    async def refusal_of(id_: str) -> str:
+        command = Operate(id_, what, selection.who, selection.why, accepts=selection.accept, if_state=selection.state)
+        try:
+            reply = await call_companion(journal, command, terms)
+        except NotAccepted as error:
+            return str(error)
+        return reply.detail if isinstance(reply, Refused) else ""
+
+    async with open_tasks() as tasks:
+        refusals = {run.id: tasks.create_task(refusal_of(run.id)) for run in runs if selection.includes(run)}
+    unchanged = {id_: each.result() for id_, each in refusals.items() if each.result()}
+    return RunsChanged(len(refusals) - len(unchanged), unchanged, runs[-1].id if len(runs) == _PAGE_RUNS else None)

@@ -1,0 +1,180 @@
+"""A step that uses up its tries, or whose task is cancelled."""
+
+import asyncio
+from contextlib import contextmanager, suppress
+from types import SimpleNamespace
+
+import pytest
+
+from ropewalk import App, Flow, Refuse, this_step
+from ropewalk.coordination.workflows import client, machine
+from ropewalk.coordination.workflows.state import State, What
+from ropewalk.errors import Rejected
+from ropewalk.testing.virtual_time import run_virtual
+from tests.app.effects.journals import operate, settle, view, virtual_node
+
+both_forms = pytest.mark.parametrize("as_job", [False, True])
+
+
+def shop(body, *, as_job=False, **options):
+    app, bugs, tries, effects = App("shop"), {"label"}, [], []
+
+    async def charge() -> None:
+        effects.append("charge")
+
+    async def refund() -> None:
+        effects.append("refund")
+
+    async def label() -> None:
+        tries.append((this_step().key, this_step()._identity))
+        if bugs:
+            raise OSError("no carrier")
+        effects.append("label")
+
+    step = app.job(label, tries=2) if as_job else label
+
+    @app.workflow(**options)
+    async def order(flow: Flow) -> None:
+        await flow.sleep(0.001, key="first")
+        await body(flow, s)
+
+    @app.workflow
+    async def parent(flow: Flow) -> None:
+        await flow.do(order)
+
+    s = SimpleNamespace(**locals())
+    return s
+
+
+@contextmanager
+def failed(body, **options):
+    s = shop(body, **options)
+    with s.app.test() as test:
+        run = s.order.using(key="a").start_sync()
+        settle(test)
+        yield s, test, run.id
+
+
+async def paid(flow, s):
+    await flow.do(s.charge, undo=s.refund)
+    await flow.do(s.step, tries=2)
+
+
+async def without_undo(flow, s):
+    await flow.do(s.charge)
+    await flow.do(s.step, tries=2)
+
+
+async def parallel(flow, s):
+    await asyncio.gather(*(flow.do(s.step, key=key, tries=2) for key in "xyz"))
+
+
+@both_forms
+@pytest.mark.parametrize("state", ["stuck", "compensated", "compensated with a long journal"])
+def test_each_retry_gives_the_step_fresh_tries_under_the_same_key(as_job, state, monkeypatch):
+    body, options = (paid, {"on_failure": "stuck"}) if state == "stuck" else (without_undo, {})
+    if "long" in state:
+        monkeypatch.setattr(machine, "JOURNAL_PAGE_MAX", 4)
+    with failed(body, as_job=as_job, **options) as (s, test, id_):
+        for tries in 2, 4, 6:
+            shown = view(test, id_)
+            assert (shown.summary.state, shown.failed_step, len(s.tries)) == (state.split()[0], "label", tries)
+            if tries == 6:
+                s.bugs.clear()
+            test.restart()
+            operate(test, id_, What.RETRIED)
+        assert (view(test, id_).summary.state, s.effects) == (State.COMPLETED, ["charge", "label"])
+        assert len(set(s.tries)) == 1
+        test.advance(days=8)
+        assert not [key for key in test._partitions[test._journal_at].machine._state if id_ in key]
+
+
+@both_forms
+def test_cancelling_a_stuck_run_compensates_it(as_job):
+    with failed(paid, as_job=as_job, on_failure="stuck") as (s, test, id_):
+        operate(test, id_, What.CANCELLED)
+        assert (s.effects, len(s.tries)) == (["charge", "refund"], 2)
+        assert [each.kind for each in view(test, id_).incidents] == ["failed_step"]
+        assert operate(test, id_, What.RETRIED).reason == "ended"
+
+
+@pytest.mark.parametrize(("as_job", "on_failure"), [(False, "stuck"), (True, "stuck"), (False, "compensate")])
+def test_one_retry_continues_parallel_steps_with_the_same_bug(as_job, on_failure):
+    with failed(parallel, as_job=as_job, on_failure=on_failure) as (s, test, id_):
+        s.bugs.clear()
+        operate(test, id_, What.RETRIED)
+        assert (view(test, id_).summary.state, s.effects) == (State.COMPLETED, ["label"] * 3)
+
+
+async def goes_on(flow, s):
+    try:
+        await flow.do(s.step, tries=2)
+    finally:
+        await flow.do(s.charge)
+
+
+async def refuses(flow, s):
+    with suppress(Rejected):
+        await flow.do(s.step, tries=2)
+    raise Refuse("no")
+
+
+async def also_sleeps(flow, s):
+    await asyncio.gather(flow.sleep(60), flow.do(s.step, tries=2))
+
+
+@pytest.mark.parametrize(
+    ("body", "as_job"), [(paid, False), (goes_on, False), (refuses, False), (also_sleeps, False), (parallel, True)]
+)
+def test_an_end_is_final_once_something_has_followed_from_the_failure(body, as_job):
+    with failed(body, as_job=as_job) as (_, test, id_):
+        assert operate(test, id_, What.RETRIED).reason == "ended"
+
+
+def test_the_end_of_a_child_is_final():
+    s = shop(without_undo)
+    with s.app.test() as test:
+        id_ = s.parent.start_sync().id
+        settle(test)
+        child = view(test, id_).journal[1].who
+        assert [operate(test, each, What.RETRIED).reason for each in (child, id_)] == ["ended"] * 2
+
+
+@both_forms
+def test_a_cancelled_step_starts_no_attempt_and_an_earlier_one_is_an_incident(as_job):
+    async def impatient(flow, s):
+        task = asyncio.create_task(flow.do(s.step))
+        await flow.sleep(0.5)
+        task.cancel()
+        await flow.sleep(60, key="more")
+
+    with failed(impatient, as_job=as_job) as (s, test, id_):
+        shown = view(test, id_)
+    assert (len(s.tries), shown.summary.state) == (1, State.COMPLETED)
+    assert [each.kind for each in shown.incidents] == ["cancelled_step"]
+
+
+@pytest.mark.parametrize("as_child", [False, True])
+def test_an_attempt_that_finishes_after_its_cancellation_is_an_incident(as_child):
+    app = App("shop")
+
+    async def charge() -> None:
+        await asyncio.sleep(30)
+
+    @app.workflow
+    async def child(flow: Flow) -> None:
+        await flow.do(charge)
+
+    @app.workflow
+    async def order(flow: Flow) -> None:
+        task = asyncio.create_task(flow.do(child if as_child else charge))
+        await flow.sleep(5)
+        task.cancel()
+
+    async def story():
+        async with virtual_node(app) as node:
+            await client.start(node, "order", {}, id_="a")
+            await asyncio.sleep(40)
+            return [(each.id, each.kind) for each in await client.list_incidents(node)]
+
+    assert run_virtual(story()) == [("a", "cancelled_step")]
