@@ -16,7 +16,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from contextvars import Context
 from functools import partial
-from typing import Annotated, Any, Final, NoReturn
+from typing import Annotated, Any, Final, NoReturn, cast
 
 import msgspec
 
@@ -38,6 +38,7 @@ from ropewalk.http.problems import bad_request
 from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
+from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import DEADLINE_PARAMETER
 
 _NUMBERS: Final = msgspec.msgpack.Decoder(int | Refused)
@@ -152,7 +153,7 @@ async def _await_entries(node: ServiceHandle, asked: AwaitEntries, _: CallOption
 
 
 async def _archived(node: ServiceHandle, asked: GetArchived, terms: CallOptions) -> ArchivedPosition:
-    partition, archive = _partition(node, asked.partition), node.cluster.archive
+    partition, archive = _partition(node, asked.partition), cast(Node, node).cluster.archive
     read = await partition.read(encode_message(GetJournals([])), deadline_s=terms.left_s)
     retry_s = archive.defer_steps() if archive.is_stopped else 0.0
     return ArchivedPosition(read.position, archive.restorable.get(partition.log_name, 0), retry_s)
