@@ -108,6 +108,7 @@ NEWEST_INSTALL := .venv-newest/bin/python -m pip install --quiet --disable-pip-v
 # Every second seed has five partitions, so these are 2,000 of them; about three hours on two cores.
 prove: compile  ## simulate each system under faults: make prove SEEDS=100
 	$(BIN)/python -m ropewalk prove payments --seeds $(or $(SEEDS),4000)
+	$(BIN)/python -m ropewalk prove bank --seeds $(or $(SEEDS),200)
 	$(BIN)/python -m ropewalk prove coordination --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove commerce --seeds $(or $(SEEDS),4000)
 	$(BIN)/python -m ropewalk prove logistics --seeds $(or $(SEEDS),4000)

@@ -34,6 +34,13 @@ def caplog(caplog, monkeypatch):
     return caplog
 
 
+@pytest.fixture(autouse=True, scope="module")
+def frozen_survivors():
+    """Exempt what earlier files have left from garbage collection. Each full collection would take half a second."""
+    gc.collect()
+    gc.freeze()
+
+
 @pytest.fixture(autouse=True, scope="session")
 def records_without_time_budget():
     """Keep a pause of the machine from ending a record early, which changes the commands that commit together."""

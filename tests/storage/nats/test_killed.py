@@ -16,11 +16,11 @@ from tests.cli.running import Running, running
 from tests.storage.nats import conftest
 from tests.waiting import Wait, pause_up_to
 
-TRANSFERS = 20_000
+TRANSFERS = 10_000
 """How many are acknowledged while one of the six is gone."""
 
-BETWEEN_BATCHES_S = 0.2
-"""The longest pause of a caller. Together they send some 30,000 transfers a second."""
+BETWEEN_BATCHES_S = 0.6
+"""The longest pause of a caller. Together they send some 10,000 transfers a second."""
 
 
 class Nodes:

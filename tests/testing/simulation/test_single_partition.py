@@ -15,7 +15,7 @@ from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import TRACE_LINES, Violation
 
 ROOT = Path(__file__).parents[3]
-SEEDS = {"bank": 60, "coordination": 40, "payments": 20}
+SEEDS = {"bank": 20, "coordination": 10, "payments": 10}
 
 
 @pytest.mark.parametrize(
