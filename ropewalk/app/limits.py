@@ -68,6 +68,9 @@ CONSOLE_REPAIR_ROWS_MAX: Final = 10_000
 IMPORT_RECORD_DAYS: Final = 30
 """How long an app keeps the record of an import's last run, with checksums of its file and its refused lines."""
 
+STEP_THREADS_MAX: Final = 16
+"""Threads in which a worker runs the steps of one plain `def`. Each may hold a database connection."""
+
 LINK_STEP_ENTRIES: Final = 500
 """Calls and changed rows that one write takes from a link. Other callers of partition 0 wait for it."""
 

@@ -25,6 +25,7 @@ from ropewalk.errors import Rejected
 from ropewalk.runtime.extensions import ExtensionKey
 
 if TYPE_CHECKING:
+    from ropewalk.app.background.stand_ins import StandIns
     from ropewalk.app.calls.event_handlers import EventSource
     from ropewalk.app.workflows import Workflow
     from ropewalk.coordination.jobs.schedules import Schedule
@@ -68,6 +69,7 @@ class Registry:
         self.schedules: dict[str, Schedule] = {}
         self.invariants: list[Callable[[], object]] = []
         self.job_hooks = JobHooks()
+        self.stand_ins: StandIns | None = None
         self.refused_jobs = RefusedJobs()
         self.sources: dict[str, EventSource] = {}
         self.handlers: dict[tuple[str, str], Command[Any, Any]] = {}

@@ -143,6 +143,7 @@ class AppTest:
         self._reply: Reply = None
         self._errors: list[BaseException] = []
         self._unchecked: set[int] = set()
+        self._checks_invariants = True
         self.deployed = ExitStack()
         """Closes the apps that `restart` has deployed."""
         self.events: list[PublishedEvent] = []
@@ -300,20 +301,32 @@ class AppTest:
             )
 
     def put(self, table: Table[R], *rows: R) -> None:
-        """Insert or replace rows of a followed table, as if PostgreSQL had."""
+        """Insert or replace rows, under the table's constraints. A followed table gets them as if from PostgreSQL.
+
+        After a change of the app's own table, invariants wait for the next command, since they may span tables.
+        """
         definition = table.definition
         if any(type(each) is not definition.row_type for each in rows):
             raise AppUsageError(f"The table holds rows of type {definition.row_type.__name__}.")
         encoded = [definition.codec.dump(definition.codec.validated_copy(each)) for each in rows]
-        self._send_linked(FillTable(_source_of(table), rows=encoded))
+        self._fill(table, FillTable(definition.name, rows=encoded))
 
     def delete(self, table: Table[Any], *keys: object) -> None:
-        """Delete the rows of a followed table that have these keys, as if PostgreSQL had."""
+        """Delete the rows that have these keys, in the same way as `put` writes rows."""
         with self._lock:
             encoded = self._machines[0].queries.reading(
                 "delete", "the test", lambda: [table.definition.key_of(table[each]) for each in keys]
             )
-        self._send_linked(FillTable(_source_of(table), keys=encoded))
+        self._fill(table, FillTable(table.definition.name, keys=encoded))
+
+    def _fill(self, table: Table[Any], change: FillTable) -> None:
+        if change.table not in self._code.tables:
+            raise AppUsageError(f"{self._name} has no table {change.table}. For another app's, use `test.of(app)`.")
+        self._checks_invariants = bool(table.definition.follows)
+        try:
+            self._send_linked(change)
+        finally:
+            self._checks_invariants = True
 
     def deliver(self, *entries: LinkedCall | RowUpsert | RowDeletion) -> None:
         """Take entries of a link's outbox, and run their calls."""
@@ -613,6 +626,8 @@ class AppTest:
             machines[number].check()
         if unchecked and len(machines) > 1:
             check_together(machines[0].present(), len(machines))
+        if not self._checks_invariants:
+            return
         for number in sorted(unchecked)[: None if machines[0].has_local_invariants else 1]:
             machines[number].check_invariants(time_ns=self._now_ns)
 
@@ -634,12 +649,6 @@ class AppTest:
             if failure.step is Step.TIMER:
                 LOG.warning("%s has a new dead letter: %s", self._log_names[number], failure.error)
         return [None if isinstance(reply, Failure) else reply for reply in replies]
-
-
-def _source_of(table: Table[Any]) -> str:
-    if not table.definition.follows:
-        raise AppUsageError(f"The app owns the table {table.definition.name}. Change it with a command.")
-    return table.definition.follows
 
 
 def _check_ends(records: int) -> None:

@@ -176,8 +176,8 @@ def test_a_mistake_in_a_workflow_reaches_the_test_and_leaves_the_run_stuck(caplo
         elif how == "foreign":
             await flow.do(onboarding().greet, "ada")
         elif how == "twice":
-            await flow.sleep(0)
-            await flow.sleep(0)
+            await flow.sleep(0, key="nap")
+            await flow.sleep(0, key="nap")
         return how
 
     causes = {"call": "each replay", "option": "after=", "foreign": "own app", "result": "annotation", "twice": "two"}

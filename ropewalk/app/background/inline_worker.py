@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple, cast
 import msgspec
 
 from ropewalk.app.background.job_service import command_call, kinds_of, run_job
+from ropewalk.app.background.stand_ins import SimulatedFailure
 from ropewalk.app.background.steps import MISTAKES, definitions_of
 from ropewalk.app.calls.functions import Backend, Options
 from ropewalk.app.errors import AppUsageError
@@ -214,7 +215,7 @@ class InlineWorker:
             view = self.job(leased.id)
         if mistakes:
             raise mistakes[0]
-        if report.outcome is AttemptOutcome.FAILED and isinstance(result, BaseException):
+        if report.outcome is AttemptOutcome.FAILED and not isinstance(result, AttemptResult | SimulatedFailure):
             is_mistake = job is None or isinstance(result, AssertionError | AppUsageError)
             if is_mistake or not isinstance(result, Exception) or (view and view.state is JobState.FAILED):
                 raise result
@@ -231,7 +232,8 @@ class InlineWorker:
         MISTAKES.set(mistakes)
         journal = DirectJournal(lambda _, each: self._journal.write(each), lambda _, each: self._journal.read(each))
         result = await activate(leased, definitions_of(self._code), journal, node=None, lingers=False)
-        if (summary := self._summary(run_of_job(leased.id) or "")) is not None and summary.state is State.STUCK:
+        summary = self._summary(run_of_job(leased.id) or "")
+        if summary is not None and summary.state is State.STUCK and SimulatedFailure.__name__ not in summary.stuck:
             mistakes.append(Failed(f"The workflow {summary.id} is stuck: {summary.stuck}"))
         return result
 
@@ -245,6 +247,8 @@ class InlineWorker:
             except BaseException as error:  # noqa: BLE001 - whatever the app's function raises
                 return error
 
+        if self._code.stand_ins is not None:
+            return self._code.stand_ins.run(attempt(None))
         # A loop is used again, since jobs may share a client that is bound to it.
         with self._lock:
             loop = self._idle_loops.pop() if self._idle_loops else BackgroundLoop(nullcontext, name="ropewalk jobs")

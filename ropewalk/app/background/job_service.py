@@ -12,10 +12,8 @@ Checked by: tests/app/test_jobs.py
 
 import asyncio
 import inspect
-import threading
-from collections.abc import Callable, Collection, Sequence
-from concurrent.futures import Future
-from contextvars import copy_context
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
 from typing import Annotated, Any, Final, cast
@@ -254,24 +252,15 @@ async def run_job(
     if leased.newer:
         NEWER_RELEASES.set(leased.newer)
     work = partial(job.function, **job.arguments_of_run(leased.arguments, leased.stamp)[0])
+    if code.stand_ins is not None:
+        return await code.stand_ins.result_of(job.name, job.results)
     hooks = code.job_hooks
     with checking_refusals(job.name, code.refused_jobs if is_job_id(leased.id) else None):
         if job.is_async:
             result = await hooks.run_in_task(partial(_awaited, work))
         else:
             ids = [] if threads is None else threads
-
-            async def in_thread() -> object:
-                ids.append(leased.id)
-                try:
-                    return await _in_thread(job.name, partial(hooks.run_in_thread, work))
-                finally:
-                    ids.remove(leased.id)
-
-            result = returned = await hooks.run_in_task(in_thread, with_plain=False)
-            # A decorator may have hidden that the function is async.
-            if inspect.isawaitable(returned):
-                result = await hooks.run_in_task(lambda: returned)
+            result = await hooks.run_blocking(job.name, work, partial(_listed, ids, leased.id))
     encoded = job.encoded_result(result)
     return encoded if result is None else job.results.stamped(encoded, result, is_step=not is_job_id(leased.id))
 
@@ -348,22 +337,13 @@ async def _awaited(work: Callable[[], object]) -> object:
     return await result if inspect.isawaitable(result := work()) else result
 
 
-async def _in_thread(name: str, work: Callable[[], object]) -> object:
-    """Run a function in a daemon thread, so that one that hangs blocks neither a pool nor the process's exit."""
-    ended: Future[tuple[object, BaseException | None]] = Future()
-    ended.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            ended.set_result((work(), None))
-        except BaseException as error:  # noqa: BLE001 - raised in the task that waits
-            ended.set_result((None, error))
-
-    threading.Thread(target=copy_context().run, args=[run], name=f"ropewalk job {name}", daemon=True).start()
-    result, error = await asyncio.wrap_future(ended)
-    if error is not None:
-        raise error
-    return result
+@contextmanager
+def _listed(ids: list[str], id_: str) -> Iterator[None]:
+    ids.append(id_)
+    try:
+        yield
+    finally:
+        ids.remove(id_)
 
 
 def _start_options(http: Request) -> Options:

@@ -5,12 +5,14 @@
     a command                is called under the step's key, so it takes effect once
     an internal command      likewise, but from a job that only nodes run, since no route leads to it
     a query, an async def    is called, and its result recorded
+    a plain def              likewise, in a thread
 
 Values pass as JSON, through the codecs of the functions' annotations.
 
 Checked by: tests/app/test_workflows.py
 """
 
+import asyncio
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Mapping
@@ -18,11 +20,14 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import lru_cache, partial
 from types import GenericAlias
-from typing import Any, Final, cast, get_type_hints
+from typing import Any, Final, NamedTuple, cast, get_type_hints
+from weakref import WeakValueDictionary
 
 import msgspec
 
 from ropewalk.app.background.escaped_refusals import checking_refusals
+from ropewalk.app.background.mocks import MOCK_RESULTS, mock_in, mocked_name, recorded
+from ropewalk.app.background.stand_ins import StandIns
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
 from ropewalk.app.commits.attempt import StepAttempt
@@ -34,6 +39,7 @@ from ropewalk.app.evolution.renames import Renames
 from ropewalk.app.evolution.shapes import actual_type, names_in
 from ropewalk.app.evolution.stamps import NEWER_RELEASES, AppCode, Declared, decoded, undeclared
 from ropewalk.app.jobs import COMMAND_STEPS, CommandStep, Job, encode_refusal, step_result
+from ropewalk.app.limits import STEP_THREADS_MAX
 from ropewalk.app.messages import Call as AppCall
 from ropewalk.app.registry import JOB_BACKEND, Registry
 from ropewalk.app.rows.codec import RowCodec
@@ -48,7 +54,17 @@ from ropewalk.coordination.jobs.limits import ERROR_CHARS_MAX
 from ropewalk.coordination.jobs.messages import NO_OPTIONS, Declined, Enqueue, Stamped
 from ropewalk.coordination.workflows import replay
 from ropewalk.coordination.workflows.dispatch import is_child_id
-from ropewalk.coordination.workflows.flow import STEP, Call, Child, Flow, GaveUp, Step, UndoneStep, this_step
+from ropewalk.coordination.workflows.flow import (
+    STEP,
+    Call,
+    Child,
+    Flow,
+    GaveUp,
+    Step,
+    StepTarget,
+    UndoneStep,
+    this_step,
+)
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX
 from ropewalk.core.json_layouts import Layout, spellings
 from ropewalk.core.signatures import signature_of
@@ -58,6 +74,9 @@ _STEP_FIELDS: Final = len(Step.__struct_fields__)
 
 MISTAKES: Final[ContextVar[list[BaseException] | None]] = ContextVar("ropewalk_workflow_mistakes", default=None)
 """In `App.test`: collects the exceptions that the test is to raise, and that a run would only record."""
+
+_THREAD_SLOTS: Final = WeakValueDictionary[tuple[asyncio.AbstractEventLoop, str], asyncio.Semaphore]()
+"""The limit of each plain function that has running steps. One that hangs holds up no other."""
 
 
 def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
@@ -92,6 +111,8 @@ async def _run(
     MISTAKES.set(mistakes)
     run, json = cast(replay.Replay, flow._asks), to_json(given)
     NEWER_RELEASES.set(run.newer)
+    if code.stand_ins is not None:
+        code.stand_ins.note_run(flow.id, workflow.name, run)
     run.release = b"" if run.input_stamp.startswith(code.release) else code.release
     try:
         arguments, is_migrated = workflow.arguments_of_run(json, run.input_stamp)
@@ -130,7 +151,8 @@ class _AppFlow(Flow):
             codec = _answer_codec(type_)
         except TypeError as error:
             raise AppUsageError(f"The type of the answer to {name} can't be stored: {error}.") from error
-        code = cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
+        if (code := _running_code()).stand_ins is not None:
+            code.stand_ins.note_wait(self.id, name, codec)
         run, (declared, renames) = cast(replay.Replay, self._asks), _answer_type(codec, code)
 
         def read(answer: object) -> Any:
@@ -164,12 +186,38 @@ class _AppFlow(Flow):
         return read
 
 
+def _running_code() -> Registry:
+    return cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
+
+
 def _as_step(function: Any, run: replay.Replay) -> Any:
-    """Wrap an app's function or an async one. `Flow.do` refuses anything else."""
+    """Wrap an app's function, a mock or a named function. `Flow.do` takes or refuses anything else."""
+    if function is None:
+        return None
+    code = _running_code()
+    if mock_in(function) is not None:
+        name = mocked_name(function, code)
+        # The real function may have run before the patch.
+        return _PlainStep(function, run, name, _codecs_by_name(code).get(name), is_mock=True)
     if isinstance(function, Function):
         return _FunctionStep(function, run)
-    is_plain = hasattr(function, "__name__") and inspect.iscoroutinefunction(inspect.unwrap(function))
-    return _PlainStep(function, run) if is_plain else function
+    is_target = hasattr(function, "as_call")
+    if hasattr(function, "__name__") and callable(function) and (not is_target or _is_async(function)):
+        return _PlainStep(function, run, function.__name__, _result_codec(function, code))
+    if code.stand_ins is not None and is_target:
+        return _SimulatedTarget(function, code.stand_ins)
+    return function
+
+
+class _SimulatedTarget(NamedTuple):
+    """A user's own `StepTarget` in a simulation. It declares no type for its result."""
+
+    target: StepTarget[Any]
+    stand_ins: StandIns
+
+    def as_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Call[Any]:
+        call, results = self.target.as_call(args, kwargs), _untyped_results(_running_code())
+        return msgspec.structs.replace(call, target=partial(self.stand_ins.result_of, call.name, results))
 
 
 class _FunctionStep:
@@ -203,6 +251,8 @@ class _FunctionStep:
             target = Enqueue(
                 "step", COMMAND_STEPS.name, arguments, settings=COMMAND_STEPS, stamp=function.arguments.stamp_of(json)
             )
+        elif (code := _running_code()).stand_ins is not None and function.code is not code:
+            target = partial(code.stand_ins.result_of, function.name, function.results)
         else:
             target = partial(_call, function, call)
         # With all fields, as earlier releases hashed them.
@@ -225,14 +275,23 @@ class _FunctionStep:
 
 
 class _PlainStep:
-    def __init__(self, function: Callable[..., Awaitable[Any]], run: replay.Replay) -> None:
-        self._function, self._run = function, run
+    def __init__(
+        self,
+        function: Callable[..., Any],
+        run: replay.Replay,
+        name: str,
+        codec: ResultCodec | None,
+        *,
+        is_mock: bool = False,
+    ) -> None:
+        self._function, self._run, self._name, self._codec, self._is_mock = function, run, name, codec, is_mock
 
     def as_call(self, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Call[Any]:
-        code = cast("tuple[Registry, None]", JOB_BACKEND.get())[0]
-        name, codec = self._function.__name__, _result_codec(self._function, code)
+        code = _running_code()
+        name, codec = self._name, self._codec or _untyped_results(code)
         try:
-            _signature(self._function).bind(*args, **kwargs)
+            if not self._is_mock:
+                _signature(self._function).bind(*args, **kwargs)
             fingerprint = _fingerprint(_without_random(partial(_untyped_json, [dict(enumerate(args)), kwargs])))
         except INVALID as error:
             raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error
@@ -252,9 +311,19 @@ class _PlainStep:
     ) -> Stamped:
         args, kwargs = copy_of(arguments)
         STEP.set(StepAttempt(*msgspec.structs.astuple(this_step())[:_STEP_FIELDS], _code=code))
+        if code.stand_ins is not None:
+            return await code.stand_ins.result_of(self._name, codec)
+        work = partial(self._function, *args, **kwargs)
         try:
-            with checking_refusals(self._function.__name__):
-                result = await code.job_hooks.run_in_task(partial(self._function, *args, **kwargs))
+            with checking_refusals(self._name):
+                if not self._is_mock and _is_async(self._function):
+                    result = await code.job_hooks.run_in_task(work)
+                else:
+                    place = asyncio.get_running_loop(), self._name
+                    async with _THREAD_SLOTS.setdefault(place, asyncio.Semaphore(STEP_THREADS_MAX)):
+                        result = await code.job_hooks.run_blocking(self._name, work)
+            if self._is_mock:
+                return Stamped(recorded(result), b"")
             json = _encoded(codec.encode_whole, result, self._function)
             if _has_untyped_parts(codec.codec) and not same(codec.decode_whole(json), result):
                 warn_once(
@@ -287,6 +356,8 @@ def undone_result(undo: Job[Any, Any], step: UndoneStep) -> Any:
     """Return the result of the step that a job undoes, as the type that the step's function is annotated with."""
     if not step.result:
         return None
+    if step.result in MOCK_RESULTS:
+        return copy_of(MOCK_RESULTS[step.result])
     code = cast(Registry, undo.code)
     if not step.module:
         results = code.functions[step.function].results if step.function in code.functions else None
@@ -304,6 +375,8 @@ def undone_result(undo: Job[Any, Any], step: UndoneStep) -> Any:
 
 
 def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
+    if MOCK_RESULTS and json in MOCK_RESULTS:
+        return copy_of(MOCK_RESULTS[json])
     if run.newer:
         NEWER_RELEASES.set(run.newer)
     try:
@@ -319,18 +392,39 @@ def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
 
 @lru_cache(4_096)
 def _signature(function: Callable[..., Any]) -> inspect.Signature:
-    return signature_of(function)
+    # Some built-in functions have none.
+    with suppress(ValueError):
+        return signature_of(function)
+    return signature_of(lambda *_, **__: None)
+
+
+@lru_cache(4_096)
+def _is_async(function: Callable[..., Any]) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(inspect.unwrap(function))
 
 
 @lru_cache(4_096)
 def _result_codec(function: Callable[..., Any], code: Registry) -> ResultCodec:
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise AppUsageError(f"The step {function.__name__} is a generator. Return a list.", where=line_of(function))
     try:
-        return ResultCodec(
+        codec = _codecs_by_name(code)[function.__name__] = ResultCodec(
             Codec(get_type_hints(inspect.unwrap(function), include_extras=True).get("return", Any)), code
         )
     except (NameError, TypeError) as error:
         mistake = f"The result of the step {function.__name__} can't be stored: {error}."
         raise AppUsageError(mistake, where=line_of(function)) from error
+    return codec
+
+
+@lru_cache(64)
+def _codecs_by_name(_: Registry) -> dict[str, ResultCodec]:
+    return {}
+
+
+@lru_cache(64)
+def _untyped_results(code: Registry) -> ResultCodec:
+    return ResultCodec(Codec(Any), code)
 
 
 @lru_cache(4_096)

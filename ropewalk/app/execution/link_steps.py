@@ -58,6 +58,7 @@ from ropewalk.app.store.schema import OPEN_TRANSACTION, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ORDERED, claim_linked_key
 from ropewalk.app.transactions.link_gate import queue_time_ns
+from ropewalk.app.transactions.references import cascade
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.core.codec import checksum
@@ -153,9 +154,10 @@ class _StepRun:
                 if state.marks_rows and state.sweep_start is None:
                     state.marks_rows, link.garbage = False, [*link.garbage, marks_of(state)]
             case FillTable():
-                table = transaction.table(definition := self._definition(action.source))
+                table = transaction.table(definition := self._code.tables[action.table])
                 for key in action.keys:
-                    transaction.delete(table, key)
+                    if transaction.delete(table, key) and not definition.follows:
+                        cascade(transaction, table, key)
                 for row in map(table.codec.load, action.rows):
                     remember(row, transaction.origins, is_valid=True)
                     transaction.add(definition, row, True)

@@ -148,7 +148,7 @@ class SweepRows(msgspec.Struct, frozen=True, tag="sweep"):
 class FillTable(msgspec.Struct, frozen=True, tag="fill"):
     """A test's change: rows in their stored form, and encoded keys to delete."""
 
-    source: str
+    table: str
     rows: Sequence[bytes] = ()
     keys: Sequence[bytes] = ()
 

@@ -4,9 +4,21 @@ Promise:    a plain hook runs in the thread of the job's function; no hook can h
 Checked by: tests/app/frameworks/test_job_hooks.py
 """
 
+import asyncio
 import inspect
+import threading
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, asynccontextmanager, contextmanager
+from concurrent.futures import Future
+from contextlib import (
+    AbstractContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    contextmanager,
+    nullcontext,
+)
+from contextvars import copy_context
+from functools import partial
 from typing import Any, TypeVar
 
 from ropewalk.app.errors import AppUsageError
@@ -34,6 +46,19 @@ class JobHooks:
             self.asynchronous.append(asynccontextmanager(hook) if inspect.isasyncgenfunction(hook) else hook)
         else:
             self.plain.append(contextmanager(hook) if inspect.isgeneratorfunction(hook) else hook)
+
+    async def run_blocking(
+        self, name: str, work: Callable[[], object], waiting: Callable[[], AbstractContextManager[None]] = nullcontext
+    ) -> object:
+        """Call a plain function in a new thread, inside the hooks. `waiting` encloses the wait for that thread."""
+
+        async def in_thread() -> object:
+            with waiting():
+                return await _in_thread(name, partial(self.run_in_thread, work))
+
+        result = await self.run_in_task(in_thread, with_plain=False)
+        # A decorator may have hidden that the function is async.
+        return await self.run_in_task(lambda: result) if inspect.isawaitable(result) else result
 
     def run_in_thread(self, work: Callable[[], T]) -> T:
         """Call a plain function inside the plain hooks, in a thread that ends afterwards."""
@@ -68,6 +93,24 @@ class JobHooks:
             if not isinstance(manager := hook(), AbstractContextManager):
                 raise _invalid(hook)
             stack.enter_context(manager)
+
+
+async def _in_thread(name: str, work: Callable[[], object]) -> object:
+    """Run a function in a daemon thread, so that one that hangs blocks neither a pool nor the process's exit."""
+    ended: Future[tuple[object, BaseException | None]] = Future()
+    ended.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            ended.set_result((work(), None))
+        except BaseException as error:  # noqa: BLE001 - raised in the task that waits
+            ended.set_result((None, error))
+
+    threading.Thread(target=copy_context().run, args=[run], name=f"ropewalk job {name}", daemon=True).start()
+    result, error = await asyncio.wrap_future(ended)
+    if error is not None:
+        raise error
+    return result
 
 
 def _invalid(hook: object) -> AppUsageError:

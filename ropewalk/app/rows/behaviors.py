@@ -65,7 +65,9 @@ def behavior_of(
             return inner(value.fget if isinstance(value, property) else value.func)
         if not inspect.isroutine(value) or not inspect.isfunction(function := inspect.unwrap(value)):
             return ""
-        code = function.__code__
+        if type(code := function.__code__) is not CodeType:
+            # A mock only claims to be a function.
+            return ""
         if folder and _is_foreign(code.co_filename, folder):
             return function.__qualname__
         names = sorted(set(_names_in(code)))

@@ -80,6 +80,9 @@ class StepTarget(Protocol[R_co]):
         ...
 
 
+_Undo = Callable[..., Any] | StepTarget[Any] | None
+
+
 class Do(msgspec.Struct, frozen=True):
     """A request to run a step: call `function` with `args` and `kwargs`."""
 
@@ -90,6 +93,8 @@ class Do(msgspec.Struct, frozen=True):
     pause_s: float
     kwargs: Mapping[str, Any] = {}
     after_archive: bool = False
+    is_numbered: bool = False
+    """True if it has no key, so that a repeat gets a number."""
 
 
 class Wait(msgspec.Struct, frozen=True):
@@ -97,6 +102,7 @@ class Wait(msgspec.Struct, frozen=True):
 
     wait_ns: int
     is_sleep: bool = False
+    is_numbered: bool = False
 
 
 class StepScheduler(Protocol):
@@ -123,18 +129,30 @@ class Flow:
         """The `version` of the code that has started this run. It never changes."""
         return self._asks.version
 
+    @overload
+    async def do(
+        self, function: StepTarget[R] | Callable[..., Awaitable[R]], *args: Any, key: str = "",
+        undo: _Undo = None, tries: int = 10, pause_s: float = 1, after_archive: bool = False, **kwargs: Any,
+    ) -> R: ...  # fmt: skip
+
+    @overload
+    async def do(
+        self, function: Callable[..., R], *args: Any, key: str = "",
+        undo: _Undo = None, tries: int = 10, pause_s: float = 1, after_archive: bool = False, **kwargs: Any,
+    ) -> R: ...  # fmt: skip
+
     async def do(
         self,
-        function: StepTarget[R] | Callable[..., Awaitable[R]],
+        function: StepTarget[R] | Callable[..., Any],
         *args: Any,
         key: str = "",
-        undo: Function | StepTarget[Any] | None = None,
+        undo: _Undo = None,
         tries: int = 10,
         pause_s: float = 1,
         after_archive: bool = False,
         **kwargs: Any,
     ) -> R:
-        """Run an async function as a step, with retries, and return its result.
+        """Run a function as a step, with retries, and return its result.
 
         A finished step is not called again after a restart. The step is named after the function, with `/key`
         appended to distinguish several steps of one function. If the function raises Rejected, it had no effect, and
@@ -142,7 +160,8 @@ class Flow:
         seconds, then after pauses that double up to a minute. If the run is undone, `undo` is called with the same
         arguments.
 
-        A job runs in its own queue, with that queue's tries and limits. A workflow runs as a child.
+        A job runs in its own queue, with that queue's tries and limits. A workflow runs as a child. In an app, a
+        plain `def` runs in a thread. Steps without a key that one task repeats are numbered: `poll`, `poll#2`.
 
         With `after_archive`, each attempt of the step or its undo waits until the archive can restore the journal.
         """
@@ -154,13 +173,13 @@ class Flow:
         undoing = None if undo is None else _step_of(undo, args, kwargs)
         if isinstance(step, Call) and isinstance(step.target, Enqueue) and step.target.settings:
             after_archive = after_archive or step.target.settings.after_archive
-        what = Do(step, args, undoing, tries, pause_s, kwargs, after_archive=after_archive)
+        what = Do(step, args, undoing, tries, pause_s, kwargs, after_archive=after_archive, is_numbered=key == "")
         result: R = await self._asks.ask(_name_of(step, key), what)
         return result
 
     async def sleep(self, seconds: float | timedelta, *, key: str = "") -> None:
         """Sleep for `seconds`. The timer survives restarts, and downtime counts."""
-        await self._asks.ask(_with("sleep", key), Wait(_ns(seconds), is_sleep=True))
+        await self._asks.ask(_with("sleep", key), Wait(_ns(seconds), is_sleep=True, is_numbered=key == ""))
 
     @overload
     async def wait(self, name: str, *, timeout_s: float | timedelta, type: type[R]) -> R | None: ...

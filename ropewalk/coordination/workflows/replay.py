@@ -253,6 +253,9 @@ class Replay:
         self._workflow = workflow
         self._early: dict[str, Entry] = {}
         self._open_waits: set[str] = set()
+        self._series: dict[str, tuple[int, int]] = {}
+        """For each name of steps without a key: the number of their task, and how many there are."""
+        self._rejected_asks = 0
         self._is_closed = False
         self._turns = WorkflowEventLoop()
         self._main: asyncio.Task[Any] | None = None
@@ -462,15 +465,19 @@ class Replay:
 
     async def ask(self, name: str, what: Do | Wait) -> Any:
         """Request a step for the function, and return its result once the journal has it."""
-        if self._is_closed:
+        if self._is_closed or self.misfit:
             raise asyncio.CancelledError
         try:
+            if what.is_numbered:
+                name = self._numbered(name)
             args, digest = self._checked(name, what)
         except WorkflowUsageError as error:
             # The function may catch it.
             self._fail(str(error))
             raise
         if self.cancelled:
+            # A loop that catches this must still end.
+            self._rejected_asks += 1
             raise Rejected(self.cancelled)
         if isinstance(what, Do) and what.kwargs:
             what = msgspec.structs.replace(what, kwargs=deepcopy(what.kwargs))
@@ -495,6 +502,26 @@ class Replay:
         """Return the waits that the function has left without their result. Those that have one come first."""
         return tuple(sorted(self._open_waits, key=lambda name: (name not in self.answers, name))[:INCIDENTS_MAX])
 
+    def _numbered(self, name: str) -> str:
+        """Return the name for a step without a key: `poll`, and then `poll#2`, which no key can produce.
+
+        The steps of two tasks are not numbered, since their keys would depend on timing.
+        """
+        task = hash(asyncio.current_task())
+        owner, count = self._series.get(name, (task, 0))
+        if owner != task:
+            return name
+        self._series[name] = task, count + 1
+        if not count:
+            return name
+        last = None if self.cancelled else self.asked[name if count == 1 else f"{name}#{count}"]
+        if last and isinstance(last.what, Do) and (last.ended is What.GAVE_UP or last.future.cancelled()):
+            raise WorkflowUsageError(
+                f"Step {last.name} may have taken effect, and its repeat would have another idempotency key. Give it "
+                "more `tries`, or pass `key=` if a second effect is harmless."
+            )
+        return f"{name}#{count + 1}"
+
     def _checked(self, name: str, what: Do | Wait) -> tuple[tuple[Any, ...], bytes]:
         """Return a copy of a step's arguments, and their digest.
 
@@ -508,7 +535,7 @@ class Replay:
             raise WorkflowUsageError(f"The name of step {readable(name)} is not valid Unicode. Use another key.")
         if not 1 <= len(name) <= STEP_CHARS_MAX:
             raise WorkflowUsageError(f"A step's name has {len(name)} characters. Use 1 to {STEP_CHARS_MAX}.")
-        if len(self.asked) >= STEPS_MAX:
+        if len(self.asked) + self._rejected_asks >= STEPS_MAX:
             raise WorkflowUsageError(f"The run has {STEPS_MAX} steps. Let a step start another run for the rest.")
         if isinstance(what, Wait):
             return (), b""

@@ -163,7 +163,7 @@ class _ConcurrentCalls(RetryingCallers):
 
     async def _call_at_once(self) -> None:
         for table, row in self._generator.followed_rows(2):
-            step = LinkStep(FillTable(table.follows, [table.codec.dump(row)]))
+            step = LinkStep(FillTable(table.name, [table.codec.dump(row)]))
             await self.call(Call(LINK_STEP, msgspec.json.encode(step)))
         await asyncio.wait([self.tasks.create_task(self._caller()) for _ in range(_CALLERS)])
 
