@@ -10,7 +10,7 @@ import json
 import os
 import signal
 import sys
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor
 from contextlib import contextmanager
@@ -31,6 +31,7 @@ from ropewalk.cli.chaos.sites import PROVED, prove_sites
 from ropewalk.cli.main import INTERRUPTED
 from ropewalk.cli.nodes import words_of
 from ropewalk.cli.processes import without_proxies
+from ropewalk.cli.prove_coverage import app_report, tell_app_report
 from ropewalk.cli.serve import app_named, found_function, found_service
 from ropewalk.cli_toolkit.environment import without_access
 from ropewalk.cli_toolkit.options import Seconds
@@ -48,9 +49,9 @@ from ropewalk.testing.cluster.timeline import KINDS
 from ropewalk.testing.simulation.command_generator import CommandGenerator, CommandOf
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.simulation.merge_laws import check_merge
-from ropewalk.testing.simulation.user_app import callable_functions, run_app
+from ropewalk.testing.simulation.user_app import callable_functions, run_app, simulated_functions
 from ropewalk.testing.simulation.user_service import run_own
-from ropewalk.testing.verdict import COUNTS, SUCCEEDED, Passed, Violation
+from ropewalk.testing.verdict import COUNTS, Passed, Violation
 
 SEEDS: Final = 1_000
 SEEDS_OWN: Final = 100
@@ -69,6 +70,7 @@ class Proof(msgspec.Struct, frozen=True):
     service: str
     commands: str | None = None
     partitions: int | None = None
+    is_one_seed: bool = False
 
     @property
     def is_own(self) -> bool:
@@ -186,6 +188,7 @@ def prove(
 
     For an app, such as credits:app, it makes calls from the signatures, with retries, waits and restarts between
     them, and checks the invariants and indexes after each command. It counts how many calls of each function succeed.
+    Workflows run too, but their jobs and function steps are replaced by generated results, refusals and failures.
     With `--partitions 4` it also sends concurrent calls while leaders crash and messages are lost. Their answers must
     be those of a serial run on one partition, every call must end, and no lock may remain.
 
@@ -203,7 +206,7 @@ def prove(
     Exits with 1 if a promise is broken, or could not be checked. Ctrl-C stops early and prints the results so far.
     """
     context.with_resource(without_access())
-    proof = Proof(_own_service_of(service, nodes) or service, commands, partitions)
+    proof = Proof(_own_service_of(service, nodes) or service, commands, partitions, seed is not None)
     _check(proof, nodes)
     if (access or partitions) and _app(proof) is None:
         option = "--access" if access else "--partitions"
@@ -240,7 +243,7 @@ def prove(
         raise click.ClickException(str(error)) from error
     took_s = monotonic() - began_s
     if as_json:
-        say(json.dumps(_as_json(proof, results, took_s=took_s)))
+        say(json.dumps(_as_json(proof, results, took_s=took_s, is_simulated=True)))
     else:
         if seed is not None:
             _show_trace(results)
@@ -355,7 +358,7 @@ def _check(proof: Proof, nodes: str) -> None:
     if proof.is_own:
         service, command_of = _own(proof)
         if (app := _app(proof)) is not None:
-            _check_app(proof, app)
+            _check_app(proof, app, nodes)
             return
         with reporting():
             placed = service if AT_SITE.of(service) is None else at_site(service, _SITE)
@@ -375,12 +378,12 @@ def _check(proof: Proof, nodes: str) -> None:
         )
 
 
-def _check_app(proof: Proof, app: App) -> None:
+def _check_app(proof: Proof, app: App, nodes: str) -> None:
     if proof.commands:
         advice = "An app's calls are made from its signatures. To suggest values, give a parameter's type `examples`."
         raise click.BadParameter(advice, param_hint="--commands")
     with reporting():
-        callable_functions(app)
+        (simulated_functions if nodes == "1" and proof.partitions in (None, 1) else callable_functions)(app)
 
 
 @cache
@@ -478,9 +481,13 @@ def _run_seed(proof: Proof, seed: int) -> Passed | Violation:
     """Run the simulation for one seed in the current process."""
     if (app := _app(proof)) is not None:
         # A mistake of the app's has a shorter story when calls come one at a time.
-        if isinstance(verdict := run_app(app, seed), Violation) or proof.partitions in (None, 1):
+        serial = run_app(app, seed, shortens_warning=proof.is_one_seed)
+        if isinstance(serial, Violation) or proof.partitions in (None, 1):
+            return serial
+        verdict = run_concurrently(app, seed, partitions=proof.partitions, splits=seed % 3 == 2)
+        if isinstance(verdict, Violation):
             return verdict
-        return run_concurrently(app, seed, partitions=proof.partitions, splits=seed % 3 == 2)
+        return msgspec.structs.replace(verdict, steps=serial.steps, replaced=serial.replaced, warning=serial.warning)
     if proof.is_own:
         service, command_of = _own(proof)
         if AT_SITE.of(service) is None:
@@ -500,38 +507,22 @@ def _counted(results: Sequence[Passed | Violation]) -> str:
     return ", ".join(f"{count:,} {name.replace('_', ' ')}" for name, count in _totals(results).items() if count)
 
 
-def _as_json(proof: Proof, results: Sequence[Passed | Violation], *, took_s: float) -> dict[str, object]:
+def _as_json(
+    proof: Proof, results: Sequence[Passed | Violation], *, took_s: float, is_simulated: bool = False
+) -> dict[str, object]:
     breaches = [msgspec.to_builtins(result) for result in results if isinstance(result, Violation)]
     told: dict[str, object] = {"workload": proof.service, "seeds": len(results), "seconds": round(took_s, 1)}
-    if calls := _calls(proof, results):
-        told["calls"] = {
-            name: {"succeeded": outcomes.pop(SUCCEEDED, 0), "refused": outcomes} for name, outcomes in calls.items()
-        }
-    return {**told, **_totals(results), "breaches": breaches}
-
-
-def _calls(proof: Proof, results: Sequence[Passed | Violation]) -> dict[str, Counter[str]]:
-    """Return how often each function of an app had each outcome, in the runs that passed."""
-    app, passed = _app(proof), [each for each in results if isinstance(each, Passed)]
-    names = [each.name for each in callable_functions(app)] if app is not None and passed else []
-    return {name: sum((Counter(each.calls.get(name)) for each in passed), Counter[str]()) for name in names}
-
-
-def _tell_calls(calls: dict[str, Counter[str]]) -> None:
-    for name, outcomes in calls.items():
-        refused = ", ".join(f"{count:,} {code}" for code, count in outcomes.most_common() if code != SUCCEEDED)
-        line = f"{name:{max(map(len, calls))}}  {outcomes[SUCCEEDED]:5,} of {outcomes.total():5,} succeeded"
-        say(f"{line}; refused: {refused}" if refused else line)
-    if untested := [name for name, outcomes in calls.items() if 20 * outcomes[SUCCEEDED] <= outcomes.total()]:
-        say(
-            f"Hardly any call of {', '.join(untested)} succeeded, so little is proved of that. Run more --seeds, or "
-            "give the parameters' types `examples`."
-        )
+    return {
+        **told,
+        **app_report(_app(proof), results, is_simulated=is_simulated),
+        **_totals(results),
+        "breaches": breaches,
+    }
 
 
 def _show_trace(results: Sequence[Passed | Violation]) -> None:
     for result in results:
-        if isinstance(result, Passed) or not result.story:
+        if not (result.warning if isinstance(result, Passed) else result.story):
             say("\n".join(result.trace))
 
 
@@ -547,9 +538,11 @@ def _tell(proof: Proof, results: Sequence[Passed | Violation], *, took_s: float)
             say("  No mistake of the service was found, so this may be a bug in Ropewalk. Please report it.")
         say(f"  repeat it with: {proof.words} --seed {breach.seed}")
     if not breaches:
-        _tell_calls(_calls(proof, results))
+        tell_app_report(_app(proof), results, words=proof.words, shows_stories=proof.is_one_seed)
     counted = _counted(results)
     verdict = f"{len(breaches)} broken" if breaches else "every promise held" if results else "nothing was proved"
+    if not breaches and (warned := sum(isinstance(each, Passed) and each.warning is not None for each in results)):
+        verdict = f"none broken, {warned:,} with a warning"
     simulations = "1 simulation" if len(results) == 1 else f"{len(results):,} simulations"
     speed = f"{simulations} of {proof.service} in {took_s:.0f} s, {len(results) / took_s:.1f}/s"
     say(f"{speed}: {verdict}{f' ({counted})' if counted else ''}")

@@ -19,6 +19,16 @@ SUCCEEDED = "(succeeded)"
 """The outcome of a call that was not refused. No refusal has this code."""
 
 
+class Suspicion(msgspec.Struct, frozen=True):
+    """A violation in a story with `invented` values, which may never occur. `kind` is equal for the same mistake."""
+
+    seed: int
+    kind: str
+    claim: str
+    invented: Sequence[str]
+    story: Sequence[str]
+
+
 class Passed(msgspec.Struct, frozen=True):
     """A run in which every promise held, with counts of what happened and the end of its trace.
 
@@ -26,6 +36,9 @@ class Passed(msgspec.Struct, frozen=True):
     `again` their duplicates. Delivery faults are counted under their names in `ropewalk.testing.simulation.faults`.
     `cut_off` counts cuts of links between partitions. `calls` counts the outcomes of an app's calls, by function and
     by refusal code. `moved` counts replicas that nodes added while they ran.
+
+    For an app's workflows, `steps` counts the outcomes of runs and steps by function, `replaced` names the functions
+    that were not called, and `warning` is a violation that needs invented values.
     """
 
     seed: int
@@ -50,9 +63,16 @@ class Passed(msgspec.Struct, frozen=True):
     retaken: int = 0
     calls: Mapping[str, Mapping[str, int]] = {}
     moved: int = 0
+    steps: Mapping[str, Mapping[str, int]] = {}
+    replaced: Sequence[str] = ()
+    warning: Suspicion | None = None
 
 
-COUNTS = tuple(field for field in Passed.__struct_fields__ if field not in ("seed", "trace", "calls"))
+COUNTS = tuple(
+    field
+    for field in Passed.__struct_fields__
+    if field not in ("seed", "trace", "calls", "steps", "replaced", "warning")
+)
 """The names of the counts in `Passed`."""
 
 

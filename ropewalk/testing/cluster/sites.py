@@ -51,7 +51,16 @@ class SiteProcesses:
             invariant(bool(self._causality.acknowledged) or stopped.is_set(), "clients are answered", **self._counts)
         except Bug as error:
             return Violation(self._seed, str(error), [])
-        return Passed(self._seed, [], acknowledged=len(self._causality.acknowledged), calls={}, **self._counts)
+        return Passed(
+            self._seed,
+            [],
+            acknowledged=len(self._causality.acknowledged),
+            calls={},
+            steps={},
+            replaced=(),
+            warning=None,
+            **self._counts,
+        )
 
     async def _client(self) -> None:
         """Run a client that reads a key and one of its causes at a random site, then writes, in a loop."""

@@ -7,7 +7,7 @@ Checked by: tests/app/test_prove.py
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from random import Random
@@ -34,6 +34,16 @@ _TRIES_MAX: Final = 50
 _DEFAULTS: Final = 0.4
 _SUFFIXED: Final = 0.7
 _codec_of: Final = lru_cache(64)(Codec)
+
+
+def values_of(codec: Codec, random: Random) -> Iterator[Any]:
+    """Yield some random values of a type, or none if it accepts none that can be made."""
+    for attempt in range(_TRIES_MAX):
+        with suppress(Rejected, *INVALID):
+            if attempt % 2:
+                yield codec.load(codec.dump(make(codec.type, random)))
+            else:
+                yield codec.load(msgspec.json.encode(make_json(*codec.json_schema, random)))
 
 
 class CallGenerator:
@@ -67,13 +77,9 @@ class CallGenerator:
         return [(table, self._row_for(table)) for table in tables for _ in range(count)]
 
     def _row_for(self, table: TableDefinition) -> Any:
-        codec = _codec_of(table.row_type)
-        for attempt in range(_TRIES_MAX):
+        for row in values_of(_codec_of(table.row_type), self._random):
             with suppress(Rejected, *INVALID):
-                if attempt % 2:
-                    return table.codec.validated_copy(codec.load(codec.dump(make(codec.type, self._random))))
-                json = msgspec.json.encode(make_json(*codec.json_schema, self._random))
-                return table.codec.validated_copy(codec.load(json))
+                return table.codec.validated_copy(row)
         raise Rejected(f"{table.line}: No valid row can be made for {table.name}. Give its fields' types examples.")
 
     def learn(self, function: Function[Any, Any], result: bytes | None, used: Used | None = None) -> None:

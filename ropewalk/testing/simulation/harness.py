@@ -77,7 +77,9 @@ class Harness(SimulationContext):
 
         async def judged() -> Passed:
             await self.run_phases()
-            return Passed(self.seed, self.trace[-TRACE_LINES:], calls={}, **self.counts)
+            return Passed(
+                self.seed, self.trace[-TRACE_LINES:], calls={}, steps={}, replaced=(), warning=None, **self.counts
+            )
 
         return run_judged(judged, seed=self.seed, random=self.random, trace=self.trace)
 
