@@ -1,4 +1,4 @@
-"""`ropewalk dead-letters`: list and retry the messages and timers that failed in a running service.
+"""`ropewalk dead-letters`: list, retry and discard the messages and timers that failed in a running service.
 
 Checked by: tests/cli/test_dead_letters.py
 """
@@ -28,7 +28,7 @@ _TITLES: Final = {
 dead_letters = Group(
     "dead-letters",
     help=(
-        "List and retry dead letters: failed messages and timers.\n\n"
+        "List, retry and discard failed messages and timers.\n\n"
         "A message or timer fails when the service's code raises an exception for it."
     ),
 )
@@ -67,6 +67,32 @@ def retry(
     if pending := result.get("pending"):
         text += f", {pending} may not have run yet. Check `ropewalk dead-letters list{target_options()}` later."
     print_result(result, text, as_json=as_json)
+
+
+@dead_letters.command()
+@click.option("--service", help="Their service, if another on the same node has these numbers too.")
+@click.option("--partition", type=click.IntRange(0), help="Their partition, if another has these numbers too.")
+@click.option("--why", default="", help="The reason, for the node's log and the console's audit log.")
+@click.argument("numbers", type=click.IntRange(1), nargs=-1, required=True)
+@with_client
+def discard(
+    client: CommandClient,
+    *,
+    service: str | None,
+    partition: int | None,
+    why: str,
+    numbers: tuple[int, ...],
+    as_json: bool,
+) -> None:
+    """Delete those with NUMBERS, so that no retry runs them.
+
+    This can't be undone. Nothing is deleted if a number is unknown or ambiguous.
+    """
+    body = {"service": service, "partition": partition, "numbers": list(numbers), "why": why}
+    result = client.post("/aside/discard", body, json_with(service=str, partition=int, discarded=int))
+    print_result(
+        result, f"{result['discarded']} discarded in {result['service']}/{result['partition']}", as_json=as_json
+    )
 
 
 add_app_option(*dead_letters.commands.values())

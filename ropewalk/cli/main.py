@@ -47,7 +47,7 @@ TASKS: Final[dict[str, CommandTable]] = {
         "readers": ("ropewalk.cli.readers:readers", "List and forget the readers that events are kept for."),
         "dead-letters": (
             "ropewalk.cli.dead_letters:dead_letters",
-            "List and retry dead letters: failed messages and timers.",
+            "List, retry and discard failed messages and timers.",
         ),
         "work": ("ropewalk.cli.work:work", "Run an app's jobs in a process of their own."),
     },

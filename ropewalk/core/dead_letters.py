@@ -1,6 +1,6 @@
 """Dead letters: messages, events and timers whose command raised, stored with their error until retried.
 
-Their sender has already acted, so none may be dropped. Later messages must not wait for a fix either.
+Their sender has already acted, so only an operator may discard one. Later messages must not wait for a fix either.
 
 Checked by: tests/core/test_dead_letters.py
 """
@@ -58,7 +58,7 @@ class DeadLetterQueue:
         return [each for number, each in self._kept.items() if number > after][:limit]
 
     def take(self, numbers: Sequence[int]) -> list[DeadLetter]:
-        """Remove and return dead letters for a retry. Unknown numbers are skipped."""
+        """Remove and return dead letters. Unknown numbers are skipped."""
         return [self._kept.pop(number) for number in dict.fromkeys(numbers) if number in self._kept]
 
     def keep(

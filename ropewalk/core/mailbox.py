@@ -132,6 +132,12 @@ class Retry(msgspec.Struct, frozen=True, array_like=True, tag="retry"):
     numbers: Sequence[int]
 
 
+class Discard(msgspec.Struct, frozen=True, array_like=True, tag="discard"):
+    """An operator's order to delete the dead letters with these numbers. Releases up to 0.5.0 refuse to read it."""
+
+    numbers: Sequence[int]
+
+
 class Rewind(msgspec.Struct, frozen=True, array_like=True, tag="rewind"):
     """An operator's order to set the partition's time back: see `core.machine.Rewindable`."""
 
@@ -164,7 +170,20 @@ class Callers(msgspec.Struct, frozen=True, array_like=True, tag="callers"):
     numbers: Sequence[int]
 
 
-Note = Delivery | Receipt | Opening | Settings | Result | Retry | Rewind | Retention | Evaluated | Callers | Purge
+Note = (
+    Delivery
+    | Receipt
+    | Opening
+    | Settings
+    | Result
+    | Retry
+    | Rewind
+    | Retention
+    | Evaluated
+    | Callers
+    | Purge
+    | Discard
+)
 """The kinds of metadata in a log record that the partition handles itself, instead of its state machine."""
 
 

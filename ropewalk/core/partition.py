@@ -61,6 +61,7 @@ from ropewalk.core.machine import (
 from ropewalk.core.mailbox import (
     READERS,
     Delivery,
+    Discard,
     Envelope,
     Evaluated,
     Mailbox,
@@ -467,6 +468,9 @@ class Partition:
                     self.replies.adopt(self._sessions.take_all(), time_ns=self.time_ns)
                 case Retry(numbers):
                     again.extend(self.aside.take(numbers))
+                case Discard(numbers):
+                    self.aside.take(numbers)
+                    self.traces.discard(numbers)
                 case Rewind(to_ns):
                     self._rewind(to_ns)
                 case Purge(before_ns) if before_ns:

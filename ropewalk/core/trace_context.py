@@ -159,6 +159,11 @@ class Traces:
                 self._events[number] = context
         _forget(self._events, before=oldest)
 
+    def discard(self, numbers: Sequence[int]) -> None:
+        """Forget the contexts of discarded dead letters."""
+        for number in numbers:
+            self._aside.pop(number, None)
+
     @_contained
     def set_aside(self, number: int, failure: Failure) -> None:
         """Store the context of a failed message or timer under its dead letter number."""

@@ -1,28 +1,32 @@
-"""HTTP operations to list dead letters, and to retry them once the code is fixed.
+"""HTTP operations to list dead letters, to retry them once the code is fixed, and to discard them.
 
     GET  /aside?after=0&limit=100           {"items": [{"partition": 0, "number": 1, "error": "…", …}], "next": null}
     POST /aside/retry {"partition": 0}      {"tried": 3, "left": 0}
+    POST /aside/discard {"numbers": [1]}    {"service": "shop", "partition": 0, "discarded": 1}
 
-Messages, events and timers whose command raises wait here (`ropewalk.core.dead_letters`); nothing drops them.
+Messages, events and timers whose command raises wait here (`ropewalk.core.dead_letters`) for an operator.
 
 Checked by: tests/runtime/test_failures.py
 """
 
+import logging
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
 from ropewalk.core.dead_letters import SETTLE_BY_HAND, DeadLetter
 from ropewalk.core.limits import ASIDE_LISTED_MAX
 from ropewalk.http.endpoints import CallOptions, operations_of
-from ropewalk.http.problems import not_found
+from ropewalk.http.problems import bad_request, not_found
 from ropewalk.http.requests import parse_bounded_int
 from ropewalk.http.router import Router, check_limit
 from ropewalk.runtime.extensions import ExtensionKey
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import replica_of
+
+LOG = logging.getLogger("ropewalk")
 
 
 class ListDeadLetters(msgspec.Struct, frozen=True):
@@ -72,6 +76,23 @@ class Retried(msgspec.Struct, frozen=True, omit_defaults=True):
     pending: int = 0
 
 
+class DiscardAside(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """A request to delete dead letters of one partition. It must be named if another has one of these numbers."""
+
+    numbers: Annotated[list[int], msgspec.Meta(min_length=1, max_length=ASIDE_LISTED_MAX)]
+    service: str | None = None
+    partition: int | None = None
+    why: Annotated[str, msgspec.Meta(max_length=200)] = ""
+
+
+class Discarded(msgspec.Struct, frozen=True):
+    """The number of dead letters deleted, and their partition."""
+
+    service: str
+    partition: int
+    discarded: int
+
+
 class QueuedLetters(NamedTuple):
     """The hooks of a service in which the retry of a dead letter only enqueues its command.
 
@@ -101,17 +122,8 @@ async def retry_aside(node: Node, asked: RetryAside) -> Retried:
     this raises as `Node.call` does.
     """
     tried = left = pending = 0
-    nodes = [each for name, each in _with_companions(node).items() if asked.service in (None, name)]
-    selected = [
-        (own, handle, number)
-        for own in nodes
-        for number, handle in enumerate(own.partitions)
-        if asked.partition in (None, number)
-    ]
-    if not selected:
-        raise not_found(f"This node has no partition {asked.partition} of {asked.service or node.service.name}.")
     waiting = []
-    for own, handle, partition in selected:
+    for own, handle, partition in _selected(node, asked):
         letters = await _dead_letters(own, handle)
         if not asked.numbers:
             manual = sum(SETTLE_BY_HAND in each.error for each in letters)
@@ -128,11 +140,53 @@ async def retry_aside(node: Node, asked: RetryAside) -> Retried:
         commands = [each.message.command for each in letters if each.number not in kept]
         accepted.setdefault(own.name, {})[partition] = commands
         tried, left = tried + len(letters), left + len(letters) - len(commands)
-    for own in nodes:
+    for own in _with_companions(node).values():
         if own.name in accepted and (hooks := QUEUED_LETTERS.of(own.service)):
             failed, queued = await hooks.outcome(own, accepted[own.name])
             left, pending = left + failed, pending + queued
     return Retried(tried, left, pending)
+
+
+async def _discard(node: Node, body: DiscardAside, options: CallOptions) -> Discarded:
+    # New `KERNEL_RULES` would do too, but would make every service's upgrade wait for the last node.
+    if older := [each.name for each in await node.cluster.living_members() if not each.reads_discards]:
+        raise bad_request(f"{older[0]} runs a release that can't read a discard. Update Ropewalk on all nodes first.")
+    numbers, matches = set(body.numbers), []
+    for own, handle, partition in _selected(node, body):
+        # A lagging replica may still show one that a retry has run.
+        current = await _dead_letters(own, handle, position=await handle.position())
+        if letters := [each for each in current if each.number in numbers]:
+            matches.append((own, handle, partition, letters))
+    if len(matches) > 1:
+        logs = ", ".join(each[1].log_name for each in matches)
+        raise bad_request(f"These numbers occur in {logs}. Name the service and the partition.")
+    if missing := numbers - {each.number for match in matches for each in match[3]}:
+        raise not_found(f"No dead letter with the number {min(missing)} is listed. Nothing was discarded.")
+    [(own, handle, partition, letters)] = matches
+    if awaited := [each.number for each in letters if each.message.tag]:
+        raise bad_request(
+            f"Dead letter {awaited[0]} is a request or reply for which a service waits, as in a saga or a "
+            "transaction. Fix the code, and retry it. Nothing was discarded."
+        )
+    await handle.discard_dead_letters(sorted(numbers))
+    who = "An operator" if options.caller is None else options.caller.name
+    what = f"the dead letters {sorted(numbers)} of {handle.log_name}"
+    LOG.warning("%s has discarded %s. The reason: %r.", who, what, body.why)
+    if node.record_action is not None:
+        await node.record_action(who, "discard", handle.log_name, f"Discarded {what:.200}. {body.why}".rstrip())
+    return Discarded(own.name, partition, len(numbers))
+
+
+def _selected(node: Node, asked: RetryAside | DiscardAside) -> list[tuple[Node, PartitionHandle, int]]:
+    selected = [
+        (own, handle, number)
+        for name, own in _with_companions(node).items()
+        for number, handle in enumerate(own.partitions)
+        if asked.service in (None, name) and asked.partition in (None, number)
+    ]
+    if not selected:
+        raise not_found(f"This node has no partition {asked.partition or 0} of {asked.service or node.service.name}.")
+    return selected
 
 
 async def _dead_letters(node: Node, handle: PartitionHandle, *, position: int = 0) -> list[DeadLetter]:
@@ -190,6 +244,9 @@ LIST_DEAD_LETTERS: Final = _ROUTER.endpoint(
 )
 RETRY_DEAD_LETTERS: Final = _ROUTER.endpoint(
     "/aside/retry", "Retry them, after the service's code was fixed", handler=_retry, method="POST"
+)
+DISCARD_DEAD_LETTERS: Final = _ROUTER.endpoint(
+    "/aside/discard", "Delete some of them without running them", handler=_discard, method="POST"
 )
 
 ASIDE_OPERATIONS: Final = operations_of(_ROUTER.endpoints)

@@ -177,6 +177,10 @@ class PartitionHandle(Protocol):
         """Return the number of the last message that was sent to the log `receiver`, or 0, by a Strong read."""
         ...
 
+    async def discard_dead_letters(self, numbers: Sequence[int]) -> Position:
+        """Delete dead letters without running them, and return the position of that record."""
+        ...
+
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float = DEADLINE_DEFAULT_S) -> Position:
         """Retry dead letters once, and return the position of the retry's record. Raises like `submit`."""
         ...

@@ -124,6 +124,10 @@ class RetryAside(LeaderRequest, frozen=True):
     deadline_s: float
 
 
+class DiscardAside(LeaderRequest, frozen=True):
+    numbers: Sequence[int]
+
+
 class ForgetBefore(LeaderRequest, frozen=True):
     time_ns: int
 
@@ -187,6 +191,7 @@ REQUESTS: Final = msgspec.msgpack.Decoder(
     | LastAccepted
     | LastSent
     | RetryAside
+    | DiscardAside
     | ForgetBefore
     | ReadEvents
     | Look

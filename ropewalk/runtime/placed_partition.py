@@ -148,6 +148,10 @@ class PlacedPartition:
         """Accept another partition's messages, and return the number of the last one stored in the log."""
         return await (self.local or self.remote).deliver(as_delivery(delivery))
 
+    async def discard_dead_letters(self, numbers: Sequence[int]) -> Position:
+        """Delete dead letters without running them, and return the position of that record."""
+        return await (self.local or self.remote).discard_dead_letters(as_numbers(numbers))
+
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float = DEADLINE_DEFAULT_S) -> Position:
         """Retry dead letters once, and return the position of the retry's record."""
         check_deadline(deadline_s)

@@ -287,6 +287,10 @@ class RemotePartition:
         """Return the number of the last message that was sent to the log `receiver`, or 0."""
         return await self._ask(wire.LastSent(receiver), int)
 
+    async def discard_dead_letters(self, numbers: Sequence[int]) -> Position:
+        """Delete dead letters without running them, and return the position of that record."""
+        return Position(await self._ask(wire.DiscardAside(numbers), int))
+
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float = DEADLINE_DEFAULT_S) -> Position:
         """Retry dead letters, and return the position of the retry's record."""
         return Position(await self._ask(wire.RetryAside(numbers, deadline_s), int, wait_s=deadline_s))

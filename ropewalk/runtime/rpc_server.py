@@ -416,6 +416,8 @@ async def _answered(partition: PartitionHandle, asked: wire.LeaderRequest) -> ob
             return await partition.last_accepted(sender)
         case wire.RetryAside(numbers, deadline_s):
             return await partition.retry_dead_letters(numbers, deadline_s=deadline_s)
+        case wire.DiscardAside(numbers):
+            return await partition.discard_dead_letters(numbers)
         case wire.ForgetBefore(time_ns):
             return await cast(LocalPartition, partition).forget_before(time_ns)
         case wire.ReadEvents(after, limit, wait_s):

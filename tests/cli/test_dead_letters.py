@@ -23,6 +23,12 @@ def test_an_operator_sees_what_raised_and_tries_it_again() -> None:
         lines = ropewalk("aside", "list", "--url", server.url, "--json").stdout.splitlines()
         assert [(each["number"], each["attempts"]) for each in map(json.loads, lines)] == [(1, 2)]
         assert "Add --partition" in ropewalk("dead-letters", "retry", "1", "--url", server.url).stderr
+        with httpx.Client(base_url=server.url) as client:
+            client.post("/commands/Remind", json={"room": "a", "people": 0, "at_ns": 1}).raise_for_status()
+            until_sync(lambda: client.get("/aside").json()["items"][1:])
+        discarded = ropewalk("dead-letters", "discard", "2", "--why", "settled", "--url", server.url)
+        assert discarded.stdout.startswith("1 discarded in rooms/"), discarded.stderr
+        assert ropewalk("dead-letters", "retry", "--url", server.url).stdout.startswith("1 retried")
 
 
 def test_the_log_calls_a_refused_enqueued_command_by_that_name(caplog: pytest.LogCaptureFixture) -> None:

@@ -50,6 +50,7 @@ CARDS = msgspec.structs.replace(payments, operations=(*payments.operations, *car
 NAMED_OTHERWISE = {
     "/events/{partition}/cursor": "it sets a number",
     "/event-readers/forget": "a repeat finds no such reader",
+    "/aside/discard": "a repeat finds no dead letter with these numbers",
     "/aside/retry": "what waits has a number, and is gone once it was applied: a repeat tries only what still waits",
     "/backup": "it changes nothing",
     "/claims/acquire": "a claim is named by what is claimed and the session, which may ask again",

@@ -426,6 +426,7 @@ class Cluster:
             workers=1 if self.worker is None else self.worker.count,
             home_regions_version=self.homes.version,
             attention=attention,
+            reads_discards=True,
             compiled=not why_uncompiled(),
             why_uncompiled=why_uncompiled(),
         )

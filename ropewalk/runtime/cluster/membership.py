@@ -85,6 +85,8 @@ class Member(msgspec.Struct, frozen=True):
     compiled: bool = False
     """True if it runs its hot modules as C extensions. Otherwise `why_uncompiled` has the reason."""
     why_uncompiled: str = ""
+    reads_discards: bool = False
+    """True if its release can read a record that discards dead letters."""
 
     @property
     def leading(self) -> list[str]:

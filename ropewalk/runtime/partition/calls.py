@@ -26,7 +26,7 @@ from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
 from ropewalk.core.deduplication import Reply
 from ropewalk.core.machine import Failure, Request
-from ropewalk.core.mailbox import Purge, Retention
+from ropewalk.core.mailbox import Discard, Purge, Retention
 from ropewalk.core.trace_context import Traced
 from ropewalk.errors import Failed, InvalidResult, NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.net.disconnects import CALLER, ClientConnection
@@ -68,7 +68,7 @@ class Bounds(msgspec.Struct, frozen=True):
 class Call(msgspec.Struct, eq=False):
     """One caller's requests, which are written in one record. The queue sets `bytes` and `offered_s`.
 
-    `again` are the numbers of dead letters to retry, and `purge` is a note for the record.
+    `again` are the numbers of dead letters to retry, and `note` is an operator's order for the record.
     """
 
     requests: Sequence[Request]
@@ -79,7 +79,7 @@ class Call(msgspec.Struct, eq=False):
     bytes: int = 0
     offered_s: float = 0.0
     again: Sequence[int] = ()
-    purge: Purge | None = None
+    note: Purge | Discard | None = None
     is_part: bool = False
     """True for one request of a call that was divided: see `ropewalk.runtime.partition.suspended_calls`."""
 

@@ -31,7 +31,7 @@ from ropewalk.core.consistent_cut import reached
 from ropewalk.core.earlier_ids import RekeyedRequest, resolved
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, TERM_ATTEMPTS_MAX
 from ropewalk.core.machine import Failure, Request
-from ropewalk.core.mailbox import Delivery, Purge, Retry, Rewind
+from ropewalk.core.mailbox import Delivery, Discard, Purge, Retry, Rewind
 from ropewalk.core.proposal import Proposal
 from ropewalk.core.result_digests import shown
 from ropewalk.core.trace_context import Traced
@@ -289,20 +289,28 @@ class Leader:
 
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float) -> Position:
         """Retry the dead letters with these numbers, once."""
+        return await self._write_order(again=numbers, deadline_s=deadline_s)
+
+    async def discard_dead_letters(self, numbers: Sequence[int]) -> Position:
+        """Delete the dead letters with these numbers."""
+        return await self._write_order(Discard(numbers))
+
+    async def _write_order(
+        self,
+        note: Purge | Discard | None = None,
+        *,
+        again: Sequence[int] = (),
+        deadline_s: float = DEADLINE_DEFAULT_S,
+    ) -> Position:
         self._check_serves()
-        call = Call([], deadline_s=self._loop.time() + deadline_s, answers=self._loop.create_future(), again=numbers)
+        call = Call([], self._loop.time() + deadline_s, self._loop.create_future(), again=again, note=note)
         self._calls.offer(call)
         self._sweep = self._sweep or self._loop.call_later(_SWEEP_S, self._expire_overdue)
         return (await call.answers).position
 
     async def forget_before(self, time_ns: int) -> Position:
         """Write a `Purge` note, and return its record's position."""
-        self._check_serves()
-        ends_s = self._loop.time() + DEADLINE_DEFAULT_S
-        call = Call([], deadline_s=ends_s, answers=self._loop.create_future(), purge=Purge(time_ns))
-        self._calls.offer(call)
-        self._sweep = self._sweep or self._loop.call_later(_SWEEP_S, self._expire_overdue)
-        position = (await call.answers).position
+        position = await self._write_order(Purge(time_ns))
         if time_ns and isinstance(log := self._replica.storage.log, RotatingLog):
             await log.rotate()
         return position
@@ -570,7 +578,7 @@ class Leader:
             self._owes_record = proposal.evaluation.owes_record
         if again := [number for call in calls for number in call.again]:
             notes.append(Retry(again))
-        notes += (purges := [call.purge for call in calls if call.purge is not None])
+        notes += (orders := [call.note for call in calls if call.note is not None])
         if rewind is not None:
             notes.append(rewind)
         traces: Sequence[Traced] = ()
@@ -587,7 +595,7 @@ class Leader:
         # These notes change the state in ways that the proposal doesn't show. One that may wait shows messages.
         if (
             proposal is not None
-            and not (again or purges or rewind)
+            and not (again or orders or rewind)
             and (not arrivals or (self._pipeline.is_slow and proposal.evaluation.waiting is not None))
         ):
             self._evaluator.begin_overlap(proposal, len(records))

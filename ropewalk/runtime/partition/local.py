@@ -359,6 +359,15 @@ class LocalPartition(PartitionLifecycle):
         """Return up to `limit` dead letters after number `after`."""
         return self.partition.aside.listed(after=after, limit=limit)
 
+    async def discard_dead_letters(self, numbers: Sequence[int]) -> Position:
+        """Delete dead letters without running them, and return the position of that record."""
+        numbers = as_numbers(numbers)
+        if self._elsewhere is None or not self._election.follows:
+            return await self._leader.discard_dead_letters(numbers)
+        position = await self._elsewhere.discard_dead_letters(numbers)
+        await self.read_snapshot(lambda _, last: last, level=AtLeast(self.token(position)))
+        return position
+
     async def retry_dead_letters(self, numbers: Sequence[int], *, deadline_s: float = DEADLINE_DEFAULT_S) -> Position:
         """Retry dead letters once. Those that fail again are dead-lettered again. Raises as `submit` does."""
         numbers = as_numbers(numbers)
