@@ -268,6 +268,7 @@ class App:
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
         refuses: Iterable[str] | None = None,
+        unique_key: bool = False,
     ) -> Callable[[Callable[P, R]], Command[P, R]]: ...
     def command(
         self,
@@ -281,6 +282,7 @@ class App:
         owner: Mapping[str, str] | None = None,
         timeout_s: float | None = None,
         refuses: Iterable[str] | None = None,
+        unique_key: bool = False,
     ) -> Any:
         """Define a command: a plain function with annotations, which changes tables, all or nothing.
 
@@ -293,6 +295,9 @@ class App:
         After `timeout_s` it is interrupted and refused. The default is 10 with several nodes, and else no limit.
 
         `refuses` lists the codes of its own refusals, for OpenAPI. Raising another one is a warning.
+
+        `unique_key` declares that callers never reuse an idempotency key. Other arguments then get `key_reused` on
+        any number of partitions, and a request that is resent after a restore gives its jobs the same keys.
         """
 
         def define(function: Callable[..., Any]) -> Command[Any, Any]:
@@ -312,7 +317,7 @@ class App:
                 timeout_s=timeout_s,
                 refuses=refuses,
             )
-            command.is_internal = internal
+            command.is_internal, command.has_unique_key = internal, unique_key
             return command
 
         return define if function is None else define(function)

@@ -56,6 +56,7 @@ from ropewalk.app.transactions.inbox import enqueue_in
 from ropewalk.app.transactions.seeds import next_seed
 from ropewalk.app.transactions.tables import Rows
 from ropewalk.app.transactions.transaction import CURRENT, Deferred, Parked, Transaction, current
+from ropewalk.app.transactions.unique_keys import claim_request_key
 from ropewalk.core.callers import ROLES_WITH, Caller, Permission
 from ropewalk.core.earlier_ids import EarlierId
 from ropewalk.core.limits import DEADLINE_DEFAULT_S
@@ -151,6 +152,7 @@ class Function(Generic[P, R]):
     may_be_async = False
     is_partition_local = False
     """True if it is defined as release 0.3.0 required for several partitions: see `app.sharding.view`."""
+    has_unique_key = False
     app_name = ""
     code: AppCode
     app_commands: Mapping[str, "Function[Any, Any]"]
@@ -225,8 +227,9 @@ class Function(Generic[P, R]):
     @property
     def call_with_token(self) -> Callable[P, Coroutine[Any, Any, tuple[R, VectorClock]]]:
         """Do as `call` does for a command or query, and also return a token for `using(level=AtLeast(token))`."""
-        self._check_has_token()
-        return self._call_with_token
+        self._check_outside()
+        # `autospec` reads every property, so that of a job raises only when it is called.
+        return self._call_with_token if isinstance(self, Command | Query) else cast(Any, self.call_with_token_sync)
 
     async def _call_with_token(self, *args: P.args, **kwargs: P.kwargs) -> tuple[R, VectorClock]:
         reply, token = await self._backend().call_with_token(self, self._outgoing(args, kwargs), self._options)
@@ -510,6 +513,8 @@ class Function(Generic[P, R]):
             arguments = self.arguments.decode(json)
         if transaction.caller is not None and self._unguarded_rows and not is_enqueued:
             self._check_unguarded_rows(transaction.caller, arguments)
+        if self.has_unique_key and not is_enqueued:
+            claim_request_key(transaction)
         codec, is_command = self.results.codec, transaction.id is not None
         for each in nested_rows(arguments) if is_command and self.arguments.has_code else ():
             remember_argument(each, transaction.origins)

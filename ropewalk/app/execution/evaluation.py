@@ -53,6 +53,7 @@ from ropewalk.app.transactions.link_gate import LinkLease
 from ropewalk.app.transactions.queue import due_ns_of
 from ropewalk.app.transactions.seeds import with_time
 from ropewalk.app.transactions.transaction import CURRENT, Deferred, Parked, Transaction
+from ropewalk.app.transactions.unique_keys import KeyClaimed
 from ropewalk.core import json_layouts
 from ropewalk.core.callers import Caller
 from ropewalk.core.chain import Position
@@ -336,9 +337,13 @@ class AppEvaluation:
     ) -> bytes | Waiter | None:
         """Run the next request's command: see `core.proposal.Evaluation`."""
         call, replies = messages.STAMPED_CALLS.decode(command), self.results.replies
-        commands = self.code.commands
-        if call.name in commands and commands[call.name].is_internal and request_id != NO_ID:
-            # Only a schedule or a step sends it, under an id that no other has.
+        commands, name = self.code.commands, call.name
+        if (
+            name in commands
+            and request_id != NO_ID
+            and (commands[name].is_internal or (commands[name].has_unique_key and not call.seed))
+        ):
+            # No other request has this id. Only a schedule or a step sends an internal command.
             call = msgspec.structs.replace(call, seed=request_id)
         if self._may_reroute and not _has_begun(waiter) and self._reroutes(call):
             replies.append(messages.REROUTE)
@@ -356,7 +361,7 @@ class AppEvaluation:
         except AnsweredElsewhere as answered:
             self.reply(self.repeated(command, reply_to_retry(self, command, answered.entry)))
             return None
-        except OutdatedCaller as refusal:
+        except (OutdatedCaller, KeyClaimed) as refusal:
             replies.append(messages.refusal(refusal))
             return None
         except Refuse as refusal:

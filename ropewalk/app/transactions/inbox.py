@@ -8,7 +8,7 @@ time and position, so senders can't collide, and their clocks don't matter.
 
 A cancellation that finds no command leaves a tombstone, for an entry of another app that it may have overtaken. That
 is an enqueued entry which does nothing, so the queue moves it in a split, and removes it after `CANCELLATION_KEPT_S`.
-The idempotency key of a linked command is kept in the same way.
+The idempotency key of a linked command, or of one with `unique_key`, is kept in the same way.
 
 Promise:    each entry is enqueued once; those without a delay keep their order of arrival for each partition key.
 Checked by: tests/app/test_connected.py, tests/app/test_answers.py
@@ -141,13 +141,22 @@ def claim_linked_key(
     return []
 
 
+def claim_key(transaction: Transaction, key: str, *, kept_s: int) -> bool:
+    """Keep a key that all commands share, and return True, unless it is kept already."""
+    key = f"\0\0{key}"
+    if queue.find_by_key(transaction, INBOX, key):
+        return False
+    _keep(transaction, key, _Tombstone("", cancels=True), kept_s)
+    return True
+
+
 def _keep(transaction: Transaction, key: str, tombstone: _Tombstone, kept_s: int) -> None:
     call = Call(INBOX, msgspec.json.encode(tombstone), queue.marker_partition_key(INBOX, key))
     queue.enqueue(transaction, call, key=key, when=timedelta(seconds=kept_s))
 
 
 def is_tombstone(call: Call) -> bool:
-    """Return True for an enqueued call that only keeps cancellations, or a linked command's key."""
+    """Return True for an enqueued call that only keeps cancellations, or an idempotency key."""
     return call.name == INBOX and call.partition_key != INBOX
 
 

@@ -6,8 +6,9 @@
     an event's handler      the event's log, number and time
     an internal step        its run and its name
     a linked call           the id and the time of its row in the outbox
+    a `unique_key` request  its idempotency key
 
-A caller's request has none: its key may be used again after a day, and a log position after a restore.
+Any other request has none: its key may be used again after a day, and a log position after a restore.
 
 An id depends on the function and its arguments, not on the order of the calls. The repeated command may see other
 rows, and must not give one customer's job the key of another's.

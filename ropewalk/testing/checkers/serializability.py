@@ -204,7 +204,9 @@ class SerialRun:
     def _begin(self, state: Readable, run: CommandRun, line: str) -> Transaction:
         store = CommandOverlay(state)
         view = _SingleStoreView(self._placement, store) if run.place.partitions > 1 or run.id is None else None
-        return Transaction(store, self._tables, run.place, run.time_ns, line, run.id, view=view, call=run.call)
+        transaction = Transaction(store, self._tables, run.place, run.time_ns, line, run.id, view=view, call=run.call)
+        transaction.seed = run.call.seed if isinstance(run.call, messages.SeededCall) else b""
+        return transaction
 
     def _are_equal(self, rows: Mapping[RowId, bytes], others: Mapping[RowId, bytes]) -> bool:
         def with_defaults(table: str, json: bytes) -> bytes:

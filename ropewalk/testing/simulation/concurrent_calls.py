@@ -22,6 +22,7 @@ from ropewalk.app.errors import Refuse
 from ropewalk.app.following.messages import LINK_STEP, FillTable, LinkStep
 from ropewalk.app.messages import Call, value_in
 from ropewalk.app.transactions.queue import TRANSFERS
+from ropewalk.core.limits import REQUEST_IDS_KEPT_S
 from ropewalk.core.machine import Step
 from ropewalk.core.partitioning import count_of
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
@@ -74,14 +75,14 @@ class RetryingCallers(AppSimulation):
 
     def __init__(self, app: App, partitions: int, seed: int, *, is_calm: bool = False) -> None:
         super().__init__(app, partitions, seed, is_calm=is_calm)
-        self._sent: dict[bytes, Call] = {}
+        self._sent: dict[bytes, tuple[Call, float]] = {}
         self._refused: dict[bytes, str] = {}
         """The requests of which each attempt so far was told that it had no effect."""
 
     async def call(self, call: Call) -> bytes | None:
         """Return the checked reply of a command or query, or None if its caller has given up."""
         id_ = self.random.randbytes(16)
-        self._refused[id_], self._sent[id_] = call.name, call
+        self._refused[id_], self._sent[id_] = call.name, (call, self.now_s())
         if call.name in self.app.code.commands and self.strikes(_SENT_TWICE):
             self.spawn(self._duplicate(call, id_))
         return await self._call(call, id_)
@@ -89,7 +90,10 @@ class RetryingCallers(AppSimulation):
     async def retry_some(self) -> None:
         """Send committed commands again. They must meet their stored replies."""
         for id_ in list(self.replies)[::_RETRIED_ONE_IN]:
-            await self._call(self._sent[id_], id_)
+            call, sent_s = self._sent[id_]
+            # A leap to a timer may have outlasted the reply.
+            if self.now_s() - sent_s < REQUEST_IDS_KEPT_S - 2 * PATIENCE_S:
+                await self._call(call, id_)
 
     async def _call(self, call: Call, id_: bytes) -> bytes | None:
         ends_s = self.now_s() + PATIENCE_S

@@ -1,0 +1,27 @@
+"""The claim of a request's idempotency key, for `@app.command(unique_key=True)`.
+
+A reply is stored at its command's home, which a call with other arguments may not reach. So the command also writes a
+tombstone in the partition of the key's hash, in its own transaction. The queue moves that in a split, and removes it.
+
+One partition needs no claim: it has all replies, and a split gives them to every new partition.
+
+Promise:    of such commands with one key, at most one takes effect within a day.
+Checked by: tests/app/partitions/test_unique_keys.py
+"""
+
+from ropewalk.app.errors import Refuse
+from ropewalk.app.transactions.inbox import claim_key
+from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.core.limits import REQUEST_IDS_KEPT_S
+
+
+class KeyClaimed(Refuse):
+    """A refusal that is not stored under its request id, where a retry of the first call might meet it."""
+
+
+def claim_request_key(transaction: Transaction) -> None:
+    """Claim the request id that is the transaction's seed. Raises KeyClaimed if another command has it."""
+    if transaction.view is None or not transaction.seed:
+        return
+    if not claim_key(transaction, transaction.seed.hex(), kept_s=REQUEST_IDS_KEPT_S):
+        raise KeyClaimed("key_reused", "A command has already taken effect under this idempotency key.", 422)
