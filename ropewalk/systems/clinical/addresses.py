@@ -9,7 +9,9 @@ Checked by: tests/systems/clinical/test_matching.py
 """
 
 import re
+from itertools import pairwise
 from typing import Final
+from unicodedata import normalize
 
 from ropewalk.systems.clinical.fhir.index_entries import normal
 
@@ -69,6 +71,9 @@ _PHRASES: Final = (
 """Post office boxes, rural routes and numbered highways."""
 
 _WORD: Final = re.compile(r"#|[^\s,#]+")
+_FRACTIONAL: Final = re.compile(r"\s*(\d+)(?:[\s-]+(\d/\d)\b|[\s-]*([¼½¾]))")
+"""A house number with a fraction, such as 12 1/2."""
+
 _ZIP_4: Final = re.compile(r"([0-9]{5})[- ]?[0-9]{4}")
 _CHARS_MAX: Final = 256
 
@@ -77,12 +82,18 @@ def standard_street(lines: str) -> str:
     """Return a delivery address line in the standard form, in lowercase and without punctuation."""
     if len(lines) > _CHARS_MAX:
         return lines
-    text = " ".join(map(normal, _WORD.findall(lines)))
+    number: list[str] = []
+    if house := _FRACTIONAL.match(lines):
+        fraction = normalize("NFKD", house[2] or house[3]).replace("\N{FRACTION SLASH}", "/")
+        number, lines = [f"{house[1]}-{fraction}"], lines[house.end() :]
+    text = " ".join([*number, *map(normal, _WORD.findall(lines))])
     for phrase, standard in _PHRASES:
         text = phrase.sub(standard, text)
     words = [_ORDINALS.get(each, each) for each in text.split()]
     end = next((at for at in range(2, len(words)) if _begins_unit(words[at:])), len(words))
-    unit = [_UNITS.get(each, each) for at, each in enumerate(words[end:]) if each != "#" or not at]
+    # The sign adds nothing in Suite #3, but is a designator of its own in Bldg 2 #4.
+    pairs = pairwise(["", *words[end:]])
+    unit = [_UNITS.get(each, each) for before, each in pairs if each != "#" or before not in _UNITS]
     return " ".join([*words[:1], *_street(words[1:end]), *unit])
 
 

@@ -42,6 +42,7 @@ _JOHN_DOE: Final = re.compile(
     r"|(alpha|alfa|bravo|charlie|delta|echo|foxtrot|golf|hotel|india|juliett?|kilo|lima|mike|november|oscar|papa"
     r"|quebec|romeo|sierra|tango|uniform|victor|whiske?y|xray|yankee|zulu) doe"
 )
+_NUMBER: Final = re.compile(r"\d+")
 _NO_VALUE: Final = re.compile(r"(.)\1{3,}|0?1234567890?|unknown|none|na|homeless|nofixed.*|")
 
 
@@ -158,6 +159,9 @@ def _name_points(one: _Name, other: _Name) -> tuple[int, int]:
 def _address_points(one: _Address, other: _Address) -> int:
     # A typing error is judged as written: abbreviated, Street and Court would differ in one letter.
     street = 2 if "" != one.standard == other.standard else _similarity(one.written, other.written)
+    if street == 2 and _NUMBER.findall(one.standard) != _NUMBER.findall(other.standard):
+        # Without spaces and punctuation, 12 1/2 would equal 1212.
+        street = 1
     return street + ("" != one.postal_code == other.postal_code)
 
 
