@@ -3,6 +3,8 @@
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_message, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Machine, Request
@@ -12,8 +14,19 @@ from ropewalk.storage.files import FileSegmentStore
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.systems.clinical.audit_trail import Audited, Trail, asking_trail, line_of
-from ropewalk.systems.clinical.machine import ASK_HOMES
-from ropewalk.systems.clinical.messages import Asked, Command, Found, Look, LookBack, NoteRefused, Preserve, Write
+from ropewalk.systems.clinical.machine import ASK_HOMES, VERSION
+from ropewalk.systems.clinical.messages import (
+    Asked,
+    Command,
+    Found,
+    Look,
+    LookBack,
+    NoteRefused,
+    Preserve,
+    Refusal,
+    Restricted,
+    Write,
+)
 from ropewalk.systems.clinical.resources import change_of
 from ropewalk.systems.clinical.reviews import NEWEST, Review, asking_reviews
 from ropewalk.systems.clinical.service import clinical
@@ -73,6 +86,33 @@ def test_the_newest_emergencies_are_found_without_the_others() -> None:
     for after, expected in ((0, patients[:2]), (NEWEST, patients[1:])):
         found = decode_value(north.read(asking_reviews(refused=False, after=after, limit=2)), list[Review])
         assert tuple([each.patient for each in found]) == expected
+
+
+def status_of(look: Look, only: str, *resources) -> int:
+    """Return the status of a read by a caller whom Patient/1 denies, and who may be limited to a patient."""
+    writes = [Write(WHO, (change_of(each, "1"),)) for each in (patient(), *resources, consent(denies=WHO.who))]
+    requests = [Request(NO_ID, encode_message(each)) for each in (*writes, Restricted(look, only) if only else look)]
+    reply = machine(MemorySegmentStore()).apply(Batch(Position(1), 10**9, requests, version=VERSION)).replies[-1]
+    return getattr(decode_value(reply, Found | Refusal), "status", 200)
+
+
+@pytest.mark.parametrize(("only", "status"), [("", 403), ("Patient/1", 403), ("Patient/2", 200)])
+def test_a_consent_covers_an_empty_search_but_stays_hidden_from_other_patients(only, status) -> None:
+    assert status_of(Look(Asked(WHO.who, "TREAT", "search-type"), (), patients=("Patient/1",)), only) == status
+
+
+@pytest.mark.parametrize(("only", "status"), [("", 403), ("Patient/1", 403), ("Patient/2", 404)])
+def test_a_consent_covers_a_file_that_only_a_document_ties_to_its_patient(only, status) -> None:
+    file = {"resourceType": "Binary", "contentType": "text/plain", "data": "c2Nhbg=="}
+    document = {
+        "resourceType": "DocumentReference",
+        "status": "current",
+        "subject": {"reference": "Patient/1"},
+        "content": [{"attachment": {"url": "Binary/1"}}],
+    }
+    look = Look(Asked(WHO.who, "TREAT", "read"), ("Binary/1",))
+    assert status_of(look, only, file, document) == status
+    assert status_of(look, only, document) == (404 if only else 403)
 
 
 def test_an_event_has_the_same_text_for_ever() -> None:
