@@ -29,13 +29,15 @@ from ropewalk.systems.payments.processing.messages import (
 )
 from ropewalk.systems.payments.routes.cards import card_operations
 from ropewalk.systems.payments.service import payments_with
-from tests.access.secured import Secured, problem, secured
+from tests.access.secured import Secured, access_folder, problem, secured
+from tests.events.webhooks.receiver import receiving
 from tests.systems.payments.cards.bank import BIN, KEY, number_of
 from tests.systems.payments.cards.served import submit
 from tests.systems.payments.processing.story import Story
 from tests.systems.payments.processing.town import CAPSTAN, HARBOR, MEADOW, batch_of, file_of
 from tests.systems.payments.routes.test_ach_shards import closed_window, of_two
 from tests.systems.payments.routes.test_instant import status
+from tests.waiting import until
 
 BANKS = (HARBOR, MEADOW, CAPSTAN)
 PAYMENT = f"/instant/payments/{samples.UETR}"
@@ -93,9 +95,9 @@ async def network(folder, shards: int) -> AsyncIterator[Network]:
         yield net
 
 
-def payroll(bank: str, *, origin: str = COMPANY, modifier: str = "A", account: str = "2") -> bytes:
+def payroll(bank: str, *, origin: str = COMPANY, modifier: str = "A", account: str = "2", cents: int = 5) -> bytes:
     batch = batch_of("PPD", odfi=bank, company="1")
-    batch.add(transaction_code=22, routing_number=CAPSTAN, account=account, amount_cents=5, individual_name="A")
+    batch.add(transaction_code=22, routing_number=CAPSTAN, account=account, amount_cents=cents, individual_name="A")
     return file_of(batch, origin=origin, modifier=modifier)
 
 
@@ -241,6 +243,51 @@ def test_a_bank_acts_only_on_its_own_side_of_an_instant_payment(tmp_path, shards
             assert await outcome(MEADOW, samples.partial_return(), instructing=meadow) == ("ACSC", [])
             assert await outcome(HARBOR, samples.recall(), assigner=harbor) == ("PDCR", [])
             assert await seen_by_stranger() == while_absent
+
+    asyncio.run(main())
+
+
+@on_shards
+def test_a_bank_gets_only_its_own_rejections_and_pending_payments(tmp_path, shards: int) -> None:
+    kinds = ["ach.rejected", "instant.pending"]
+    access_folder(tmp_path, webhook_networks='["127.0.0.0/8"]')
+
+    async def main() -> None:
+        async with receiving() as harbor, receiving() as meadow, network(tmp_path, shards) as net:
+            receivers, files, uetrs = {HARBOR: harbor, MEADOW: meadow}, {}, {}
+            for bank, receiver in receivers.items():
+                endpoint = {"endpoint": bank, "url": receiver.url, "kinds": kinds, "subject_prefix": bank}
+                assert problem(await net.send(bank, "POST", "/webhooks", json=endpoint)) == (403, "may_not")
+                await net.ok(None, "POST", "/webhooks", json=endpoint)
+                widened = await net.send(bank, "POST", f"/webhooks/{bank}/change", json={"subject_prefix": ""})
+                assert problem(widened) == (403, "may_not")
+            for payer, payee in ((HARBOR, MEADOW), (MEADOW, HARBOR)):
+                policy = f"/institutions/{payee}/accounts/2/instant-policy"
+                await net.ok(payee, "PUT", policy, json={"arrivals": "ask"})
+                debtor, creditor = (Agent(routing=bank, clearing_system="USABA") for bank in (payer, payee))
+                uetrs[payee] = samples.UETR[:-9] + payee
+                payment = {
+                    "debtor_agent": debtor, "instructing": debtor, "debtor": Party("A", "1"),
+                    "creditor_agent": creditor, "creditor": Party("B", "2"), "uetr": uetrs[payee],
+                }  # fmt: skip
+                response = await net.message(payer, samples.credit_transfer(), **payment)
+                assert status(read(response.content)) == ("PDNG", [])
+                unfunded = payroll(payer, cents=1_000_000)
+                files[payer] = (await net.ok(payer, "POST", "/files", content=unfunded))["file"]
+
+            async def is_all_sent() -> bool:
+                endpoints = (await net.ok(None, "GET", "/webhooks"))["items"]
+                return all(each["delivered"] >= 2 and not each["behind"] for each in endpoints)
+
+            await until(is_all_sent)
+            for bank, receiver in receivers.items():
+                events = {each.event_id: each.event for each in receiver.got}.values()
+                rejected, pending = (each["data"] for each in sorted(events, key=lambda each: each["type"]))
+                assert (rejected["routing"], rejected["file"]) == (bank, files[bank])
+                assert pending["original"]["uetr"] == uetrs[bank]
+                assert problem(await net.send(bank, "GET", "/events/0")) == (403, "may_not")
+                assert "rejected" not in (await net.send(bank, "GET", "/health")).text
+            assert "rejected" in (await net.send(None, "GET", "/health")).text
 
     asyncio.run(main())
 
