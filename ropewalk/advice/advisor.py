@@ -358,6 +358,7 @@ def _setup(case: Case) -> str:
         steps = [
             "Spread the machines evenly over three regions, each with a NATS server tagged with its region.",
             "Then set the home region, where most callers are: `ropewalk move --region NAME`.",
+            "Without one, writes take about 3 times as long.",
         ]
     elif size.nodes == 1 and case.has_sites:
         steps = ["Run it at each site. A replaced machine gets the data back from the others."]
