@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ropewalk.core import Finding
 from ropewalk.errors import NotAccepted
 from ropewalk.replication.sites.service import at_site
 from ropewalk.runtime.handles import ServiceHandle
@@ -27,6 +28,7 @@ from tests.console.test_browser import check, show
 from tests.console.test_pages import with_console
 from tests.runtime.served import counters
 from tests.systems.logistics.map.browser import Page, opened
+from tests.waiting import until
 
 
 @pytest.fixture(scope="module")
@@ -67,6 +69,14 @@ def test_commerce_shows_what_is_sold_out(browser: Page) -> None:
         (await console.http.post("/catalogue", content=lamp)).raise_for_status()
         await console.until("/systems/commerce", lambda panel: "sold out" in panel["headline"])
         assert await headline(console, "commerce", browser) == "1 SKU sold out"
+
+
+async def page_with(console: Opened, name: str, text: str) -> str:
+    async def page() -> str:
+        html = (await console.http.get(f"/console/systems/{name}")).text
+        return html if text in html else ""
+
+    return await until(page)
 
 
 def tables_of(panel: Any) -> dict[str, Any]:
@@ -122,6 +132,7 @@ def test_clinical_shows_a_cut_link_with_its_lag_and_then_the_conflict(browser: P
             [row] = (await tables_at("1 open conflict, in sync with 1 other site"))["Open conflicts"]
             assert row[:2] == ["Patient/1", "north, south"]
             assert (await headline(north, "clinical.north", browser)).startswith("1 open conflict")
+            await page_with(north, "clinical.north", "Records with conflicting versions at clinical.north: 1")
 
 
 def test_a_clinical_site_without_peers_mentions_none() -> None:
@@ -155,3 +166,15 @@ def test_a_service_of_your_own_has_a_page_and_one_that_fails_says_so(browser: Pa
         assert "&lt;b&gt;" in page.text
         assert "4111111111111111" not in page.text
         assert (await console.data("/systems/broken"))["told"] == "The panel is busy."
+
+
+def test_a_system_s_page_lists_the_first_attention_entries() -> None:
+    async def show(_: ServiceHandle) -> Panel:
+        return Panel("Counters")
+
+    @with_console(replace(counters(), panel=show))
+    async def _(console: Opened) -> None:
+        findings = [Finding(kind, "counters", f"<{kind}> refuses 4111111111111111.") for kind in "abcdefg"]
+        console.nodes["counters"].cluster.attention.watch(lambda: findings)
+        page = await page_with(console, "counters", "&lt;a&gt; refuses")
+        assert ("See the overview" in page, "&lt;g&gt;" in page, "4111111111111111" in page) == (True, False, False)

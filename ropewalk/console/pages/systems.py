@@ -3,13 +3,16 @@
 Checked by: tests/console/test_systems.py
 """
 
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
+from ropewalk.console.alerts import SHOWN, Need, in_order
+from ropewalk.console.charts import URGENT, WARNING
 from ropewalk.console.formatting import number
 from ropewalk.console.layout import Section, Shown, heading, table
-from ropewalk.console.markup import Markup, el, joined
+from ropewalk.console.markup import Markup, el, joined, link
 from ropewalk.console.masking import without_cards
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.core.callers import Caller
@@ -27,12 +30,18 @@ async def panels_of(desk: Desk, caller: Caller | None = None) -> dict[str, Panel
 
 
 async def show(desk: Desk, asked: Asked) -> Shown:
-    """Return the page of one system."""
+    """Return the page of one system, with the first alerts of its cluster."""
     name = asked.one("system")
     node = desk.sources.services.get(name)
     if node is None or node.service.panel is None:
         raise not_found(f"No system {name!r} runs here.")
     panel = await _panel(desk, node, node.service.panel)
+    needs = in_order((await desk.facts(asked.entered.caller)).needs.values())
+    return Shown(name.capitalize(), panel, panel_sections(panel, needs), f"systems/{name}")
+
+
+def panel_sections(panel: Panel, needs: Sequence[Need] = ()) -> list[Section]:
+    """Render a panel, with any alerts between its figures and its tables."""
     facts = [
         el(
             "div",
@@ -46,12 +55,27 @@ async def show(desk: Desk, asked: Asked) -> Shown:
         )
         for fact in panel.facts
     ]
-    sections = [
-        Section("head", joined([heading(panel.headline, lead=panel.told), el("dl", facts, class_="facts")]), "whole"),
+    head = [heading(panel.headline, lead=panel.told), el("dl", facts, class_="facts"), _alerts(needs)]
+    return [
+        Section("head", joined(head), "whole"),
         # One section, since live updates add none, and a panel has no tables while it fails.
         Section("tables", el("div", map(_table, panel.tables), class_="column"), "whole"),
     ]
-    return Shown(name.capitalize(), panel, sections, f"systems/{name}")
+
+
+def _alerts(needs: Sequence[Need]) -> Markup | None:
+    if len(needs) > SHOWN:
+        needs = [*needs[:SHOWN], Need(f"And {number(len(needs) - SHOWN)} more", "See the overview.", link())]
+    items = [
+        el(
+            "li",
+            URGENT if need.is_urgent else WARNING,
+            el("strong", el("a", need.title, href=need.link)),
+            el("small", need.means),
+        )
+        for need in needs
+    ]
+    return el("ul", items, class_="needs", aria_label="Needs attention") if items else None
 
 
 def _table(rows: Rows) -> Markup:
