@@ -9,6 +9,7 @@ Not given:  a login. The pages listen on 127.0.0.1 only.
 Checked by: tests/console/test_demo_pages.py, tests/systems/test_story.py
 """
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
@@ -23,10 +24,12 @@ from ropewalk.console.charts import LOGO
 from ropewalk.console.layout import POLICY, Section, page_head, section_element
 from ropewalk.console.live_updates import Rendered, Streams
 from ropewalk.console.markup import ROOT, Markup, el, joined, with_prefix
+from ropewalk.console.pages.systems import panel_sections
 from ropewalk.http.application import Application
 from ropewalk.http.requests import is_closing
 from ropewalk.http.server import serving_application
 from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.panels import Panel
 
 _PREFIX: Final = "/demo"
 _FOLDER: Final = Path(__file__).parent / "files"
@@ -34,12 +37,14 @@ _HEADERS: Final = {
     "content-security-policy": f"{POLICY}; frame-src 'self' http://127.0.0.1:*",
     "cache-control": "no-store",
 }
+_LAST_UPDATE_S: Final = 1.0
+"""How long the pages outlast the block, so that an open one gets the result."""
 
 
 @asynccontextmanager
 async def serving_demo(
     title: str,
-    render: Callable[[str], Mapping[str, Sequence[Markup]]],
+    render: Callable[[str], Mapping[str, Sequence[Markup]] | Panel],
     *,
     port: int,
     style: str = "",
@@ -48,15 +53,17 @@ async def serving_demo(
 ) -> AsyncIterator[str]:
     """Serve a demonstration's pages until the block ends, and yield the URL of the first.
 
-    `render(name)` returns a page's sections by id, or raises `not_found(…)`. The first page's name is empty. An open
-    page is rendered twice a second, and must keep its ids. `style` is added to the console's stylesheet, `links`
-    returns the header's URLs by label, and `more` adds routes.
+    `render(name)` returns a page's sections by id or a `Panel`, or raises `not_found(…)`. The first page's name is
+    empty. An open page is rendered twice a second, and must keep its ids. `style` is added to the console's
+    stylesheet, `links` returns the header's URLs by label, and `more` adds routes.
     """
 
     async def rendered(path: str, _: Entered | None = None) -> Rendered:
         name = path.partition("?")[0].strip("/")
         menu = el("nav", [el("a", label, href=url) for label, url in links().items()])
-        return Rendered(title, menu, [Section(id_, joined(parts)) for id_, parts in render(name).items()])
+        if isinstance(content := render(name), Panel):
+            return Rendered(title, menu, panel_sections(content))
+        return Rendered(title, menu, [Section(id_, joined(parts)) for id_, parts in content.items()])
 
     async def page(_: object, request: Request) -> Response:
         html = _framed(await rendered(request.path_params.get("name", "")))
@@ -84,6 +91,8 @@ async def serving_demo(
     ]
     async with serving_application(Application(None, operations, hint="The page is at /."), port=port) as url:
         yield url
+        if streams.open:
+            await asyncio.sleep(_LAST_UPDATE_S)
 
 
 def _framed(page: Rendered) -> str:

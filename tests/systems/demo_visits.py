@@ -1,14 +1,16 @@
-"""A visit to a demonstration's page, in place of the wait for Ctrl-C."""
+"""A visit to a demonstration's page at its end."""
 
 import asyncio
 import re
 from collections.abc import Callable
+from contextlib import asynccontextmanager
 from io import StringIO
 from types import ModuleType
 
 import pytest
 from rich.console import Console
 
+from ropewalk.console import serving_demo
 from tests.systems.logistics.map.browser import Page, opened
 
 
@@ -31,3 +33,21 @@ def visit_at_the_end(demo: ModuleType, browse: Callable[[Page], None], patch: py
 
     patch.setattr(demo, "stop_signal", Visited)
     return Console(file=output, width=200)
+
+
+def last_page(demo: ModuleType, patch: pytest.MonkeyPatch) -> list[str]:
+    """Return a list that gets the lines that a browser shows just before a demonstration exits."""
+    lines: list[str] = []
+
+    def visit(url: str) -> None:
+        with opened(url) as page:
+            lines.extend(page.run("document.querySelector('main').innerText").splitlines())
+
+    @asynccontextmanager
+    async def serving(*arguments, **options):
+        async with serving_demo(*arguments, **options) as url:
+            yield url
+            await asyncio.to_thread(visit, url)
+
+    patch.setattr(demo, "serving_demo", serving)
+    return lines

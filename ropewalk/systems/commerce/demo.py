@@ -9,7 +9,7 @@ Checked by: tests/systems/commerce/test_demo.py
 import asyncio
 import json
 from collections import Counter
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack
 from http import HTTPStatus
 from time import perf_counter
@@ -22,8 +22,10 @@ import msgspec
 from rich.console import Console
 
 from ropewalk.cli import DemoRun, demo_folder, print_figures, print_json, progress, start_process
+from ropewalk.console import serving_demo
 from ropewalk.errors import NotAccepted, invariant
 from ropewalk.http import async_http_client
+from ropewalk.runtime import Fact, Panel, Rows
 from ropewalk.systems.payments.cli.compile_progress import compile_ledger
 
 UNITS: Final = 1_000
@@ -70,11 +72,36 @@ class Sold(msgspec.Struct, frozen=True):
 class _Sale:
     """The simulated buyers, and counts of their requests and outcomes."""
 
-    def __init__(self, edges: Sequence[str]) -> None:
-        self.edges = list(edges)
+    def __init__(self, *, buyers: int, units: int) -> None:
+        self.buyers, self.units = buyers, units
+        self.edges: list[str] = []
         self.requests: Counter[str] = Counter()
         self.sold = 0
         self.refused = 0
+        self.killed = ""
+        self.result: Sold | None = None
+
+    def panel(self, _: str) -> Panel:
+        """Return the live page: the sale so far, the edge nodes, and finally the shop's books."""
+        headline = f"{self.sold:,} of {self.units:,} lamps sold"
+        lead = "An edge node is killed midway. Its buyers retry at another, with the same idempotency key."
+        facts = [
+            Fact("Buyers answered", f"{self.sold + self.refused:,} of {self.buyers:,}"),
+            Fact("Refused", f"{self.refused:,}"),
+        ]
+        if result := self.result:
+            headline += f", {result.oversold or 'none'} oversold"
+            facts += [
+                Fact("Units gone from stock", f"{result.units_gone:,}"),
+                Fact("Orders", f"{result.orders:,}"),
+                Fact("Captured payments", f"{result.captured:,}"),
+            ]
+        rows = [
+            (f"edge node {number}", "killed" if edge == self.killed else "up", self.requests[edge])
+            for number, edge in enumerate(self.edges, 1)
+        ]
+        edges = Rows("Edge nodes", ("Node", "State", "Requests answered"), rows, "Starting.", (2,))
+        return Panel(headline, lead, facts, [edges])
 
     async def run(self, buyers: "asyncio.Queue[int]") -> None:
         """Simulate buyers from the queue one at a time, until it is empty."""
@@ -152,8 +179,10 @@ def run_demo(run: DemoRun) -> None:
 
 async def show_commerce(console: Console, *, buyers: int = BUYERS, units: int = UNITS, port: int = 0) -> Sold:
     """Start a shop with three edge nodes, let demand exceed the stock, and check that the counts agree."""
-    async with demo_folder() as folder:
+    sale, links = _Sale(buyers=buyers, units=units), dict[str, str]()
+    async with demo_folder() as folder, serving_demo("A flash sale", sale.panel, port=0, links=links.copy) as url:
         console.print(f"A shop with {units:,} lamps, three edge nodes, and {buyers:,} buyers.")
+        console.print(f"Watch the sale until it ends: [bold cyan]{url}[/]")
         async with AsyncExitStack() as stack:
             words = ("up", "commerce", "--engine", f"sqlite:{folder}/data")
             shop, _ = await stack.enter_async_context(
@@ -161,15 +190,13 @@ async def show_commerce(console: Console, *, buyers: int = BUYERS, units: int = 
             )
             http = await stack.enter_async_context(async_http_client(timeout=_ANSWER_S))
             await _fill(http, shop, units)
-            if console.is_terminal:
-                console.print(
-                    f"Watch its stock and orders until it ends: [bold cyan]{shop}/console/systems/commerce[/]"
-                )
+            links["Stock and orders"] = f"{shop}/console/systems/commerce"
             edges = [
                 await stack.enter_async_context(start_process(folder, f"edge-{number}", "edge", shop))
                 for number in range(1, _EDGES + 1)
             ]
-            sold = await _sell(console, http, shop, dict(edges), buyers=buyers, units=units)
+            sale.result = sold = await _sell(console, http, shop, dict(edges), sale)
+            links.clear()
     if console.quiet:
         print_json(msgspec.to_builtins(sold))
     _tell(console, sold)
@@ -189,14 +216,13 @@ async def _sell(
     http: httpx.AsyncClient,
     shop: str,
     edges: Mapping[str, "asyncio.subprocess.Process"],
-    *,
-    buyers: int,
-    units: int,
+    sale: _Sale,
 ) -> Sold:
-    sale, waiting = _Sale(list(edges)), asyncio.Queue[int]()
+    sale.edges = list(edges)
+    buyers, units, waiting = sale.buyers, sale.units, asyncio.Queue[int]()
     for number in range(buyers):
         waiting.put_nowait(number)
-    began_s, killed = perf_counter(), ""
+    began_s = perf_counter()
     with progress(console) as bars:
         bar = bars.add_task("buyers", total=buyers, told="")
         async with asyncio.TaskGroup() as tasks:
@@ -206,8 +232,8 @@ async def _sell(
                 each = "  ".join(f"{sale.requests[edge]:,}" for edge in edges)
                 told = f"sold {sale.sold:,}  refused {sale.refused:,}  requests per edge {each}"
                 bars.update(bar, completed=sale.sold + sale.refused, told=told)
-                if not killed and sale.sold >= units // 2:
-                    killed, process = next(iter(edges.items()))
+                if not sale.killed and sale.sold >= units // 2:
+                    sale.killed, process = next(iter(edges.items()))
                     process.kill()
                     bars.print(f"[red]kill -9 {process.pid}[/]: edge node 1")
     seconds = perf_counter() - began_s
@@ -223,8 +249,8 @@ async def _sell(
         captured=len(captured),
         refused=sale.refused,
         oversold=max(0, orders - units),
-        killed=killed,
-        requests=dict(sale.requests),
+        killed=sale.killed,
+        requests={edge: sale.requests[edge] for edge in edges},
     )
 
 
@@ -238,7 +264,7 @@ async def _payments(http: httpx.AsyncClient, shop: str) -> AsyncIterator[Any]:
 
 
 def _tell(console: Console, sold: Sold) -> None:
-    edges = enumerate(sorted(sold.requests.items()), 1)
+    edges = enumerate(sold.requests.items(), 1)
     figures: list[tuple[str, int | str]] = [
         ("buyers", f"{sold.buyers:,} in {sold.seconds:.0f} s"),
         ("units gone", sold.units_gone),

@@ -19,8 +19,12 @@ from rich.progress import BarColumn, Progress, TextColumn
 from rich.table import Table
 
 from ropewalk.cli import DemoRun, LocalCluster, demo_folder, local_cluster_of, print_json
+from ropewalk.console import serving_demo
 from ropewalk.errors import NotAccepted, invariant
 from ropewalk.http import async_http_client
+from ropewalk.runtime import Fact, Panel
+from ropewalk.runtime import Rows as PanelRows
+from ropewalk.systems.payments.ach.entries import dollars
 from ropewalk.systems.payments.banks.accounts import USD
 from ropewalk.systems.payments.cli.compile_progress import compile_ledger, suggest_numba
 from ropewalk.systems.payments.ledger.layout import ACCOUNT, ID, RESULT, TRANSFER, Rows
@@ -146,6 +150,42 @@ class Burst:
         raise NotAccepted(f"No node of the cluster has answered for {_GIVE_UP_S:.0f} s.")
 
 
+class _ClusterPage:
+    """The live page: the transfers so far, the ledger's leaders, and finally the books."""
+
+    def __init__(self) -> None:
+        self.burst: Burst | None = None
+        self.result: Survived | None = None
+        self._events: list[tuple[str, str, int]] = []
+        self._began_s = 0.0
+
+    def record(self, event: str) -> None:
+        """Add an event to the timeline, which begins with the first."""
+        self._began_s = self._began_s or perf_counter()
+        transfers = self.burst.transfers if self.burst else 0
+        self._events.append((event, f"{perf_counter() - self._began_s:.1f} s", transfers))
+
+    def panel(self, _: str) -> Panel:
+        """Return the page's present content."""
+        lead = "The ledger's leader is killed midway. Clients retry at other nodes, and keep their own books."
+        if self.burst is None:
+            return Panel("Starting a ledger on three nodes", lead)
+        headline = f"{self.burst.transfers:,} transfers"
+        facts = [
+            Fact("Longest pause", f"{self.burst.pause_s:.2f} s"),
+            Fact("Acknowledged to clients", dollars(int(self.burst.debits.sum()))),
+        ]
+        if result := self.result:
+            headline += f", {'some' if result.wrong_accounts else 'none'} lost or doubled"
+            facts += [
+                Fact("Debits in the ledger", dollars(result.debits)),
+                Fact("Credits in the ledger", dollars(result.credits)),
+                Fact("Wrong balances", f"{result.wrong_accounts:,} of {_ACCOUNTS:,}"),
+            ]
+        timeline = PanelRows("Timeline", ("Event", "Time", "Transfers so far"), self._events, numbers=(1, 2))
+        return Panel(headline, lead, facts, [timeline])
+
+
 def run_demo(run: DemoRun, *, seconds: float) -> None:
     """Run `ropewalk demo cluster`."""
     compile_ledger(run.console)
@@ -155,7 +195,9 @@ def run_demo(run: DemoRun, *, seconds: float) -> None:
 
 async def show_cluster(console: Console, *, seconds: float, port: int = 0) -> None:
     """Start three nodes, kill the leader during a burst of transfers, and check the balances."""
-    async with demo_folder() as folder:
+    page = _ClusterPage()
+    async with demo_folder() as folder, serving_demo("A ledger on three nodes", page.panel, port=0) as url:
+        console.print(f"Watch the transfers until it ends: [bold cyan]{url}[/]")
         console.print("Starting three NATS servers and three nodes on this machine.")
         async with (
             local_cluster_of(["up", "payments"], folder, port=port) as cluster,
@@ -163,7 +205,11 @@ async def show_cluster(console: Console, *, seconds: float, port: int = 0) -> No
         ):
             for name in cluster.names:
                 console.print(f"  {name}  process {cluster.pids[name]}")
-            survived = await _survive(console, cluster, Burst(http, cluster.urls), seconds=seconds)
+            page.burst = Burst(http, cluster.urls)
+            page.result = survived = await _survive(console, cluster, page.burst, page.record, seconds=seconds)
+            page.record(
+                f"All nodes are up, and their replicas {'are equal' if survived.replicas_equal else 'differ'}"
+            )
     if console.quiet:
         print_json(msgspec.to_builtins(survived))
     _tell(console, survived)
@@ -172,8 +218,11 @@ async def show_cluster(console: Console, *, seconds: float, port: int = 0) -> No
     invariant(survived.replicas_equal, "all replicas are equal")
 
 
-async def _survive(console: Console, cluster: LocalCluster, burst: Burst, *, seconds: float) -> Survived:
+async def _survive(
+    console: Console, cluster: LocalCluster, burst: Burst, record: Callable[[str], None], *, seconds: float
+) -> Survived:
     await burst.open_accounts()
+    record(f"Transfers begin, and {await cluster.leader_of(_LEDGER)} leads the ledger")
     began_s = perf_counter()
     burst.begin()
     with _rate(console) as bars:
@@ -193,9 +242,11 @@ async def _survive(console: Console, cluster: LocalCluster, burst: Burst, *, sec
                     if _LEDGER in logs:
                         killed, led = name, logs
                         process = cluster.kill(name)
+                        record(f"kill -9: {name}")
                         bars.print(f"[red]kill -9 {process}[/]: {name}, which led {', '.join(led)}")
         took_s = perf_counter() - began_s
     accounts = await burst.balances()
+    record(f"Transfers end, and {await cluster.leader_of(_LEDGER)} leads the ledger")
     console.print(f"{killed} starts again, and reads what it missed.")
     return Survived(
         transfers=burst.transfers,

@@ -1,18 +1,22 @@
 """The demonstration of a cluster: it kills a node, and here it is checked that this changed nothing in the books."""
 
 import json
-import subprocess
-import sys
-from pathlib import Path
+
+from ropewalk.cli.demo import demo
+from ropewalk.systems.payments.ach.entries import dollars
+from ropewalk.systems.payments.demo import cluster
+from tests.systems.demo_visits import last_page
 
 
-def test_a_node_is_killed_in_a_burst_and_no_transfer_is_lost_or_doubled(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "ropewalk", "demo", "cluster", "--json", "--seconds", "2"]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
-    assert ran.returncode == 0, ran.stdout + ran.stderr
-    survived = json.loads(ran.stdout)
+def test_a_node_is_killed_in_a_burst_and_no_transfer_is_lost_or_doubled(monkeypatch, capsys) -> None:
+    lines = last_page(cluster, monkeypatch)
+    demo.main(["cluster", "--json", "--seconds", "2"], standalone_mode=False)
+    survived = json.loads(capsys.readouterr().out)
     assert "payments/0" in survived["killed_led"]
     assert survived["transfers"] > 0
     assert survived["wrong_accounts"] == 0
     assert survived["debits"] == survived["credits"] > 0
     assert survived["replicas_equal"] is True
+    assert lines[0] == f"{survived['transfers']:,} transfers, none lost or doubled"
+    assert lines.count(dollars(survived["debits"])) == 3
+    assert any(line.startswith(f"kill -9: {survived['killed']}") for line in lines)
