@@ -9,7 +9,7 @@ import pytest
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.coordination.workflows import client, machine
 from ropewalk.coordination.workflows.state import State, What
-from ropewalk.errors import Rejected
+from ropewalk.errors import Failed, Rejected
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.effects.journals import operate, settle, view, virtual_node
 
@@ -104,6 +104,30 @@ def test_one_retry_continues_parallel_steps_with_the_same_bug(as_job, on_failure
         s.bugs.clear()
         operate(test, id_, What.RETRIED)
         assert (view(test, id_).summary.state, s.effects) == (State.COMPLETED, ["label"] * 3)
+
+
+@pytest.mark.parametrize("internal", [False, True])
+def test_a_command_with_a_bug_is_retried_too(internal):
+    app, carriers = App("shop"), {}
+
+    @app.command(internal=internal)
+    def label() -> str:
+        return carriers["NO"]
+
+    @app.workflow(on_failure="stuck")
+    async def order(flow: Flow) -> str:
+        return await flow.do(label)
+
+    async def story():
+        async with virtual_node(app) as node:
+            run = await order.start()
+            with pytest.raises(Failed, match="stuck"):
+                await run.result()
+            carriers["NO"] = "post"
+            await client.retry(node, run.id, who="ada")
+            return await run.result()
+
+    assert run_virtual(story()) == "post"
 
 
 async def goes_on(flow, s):

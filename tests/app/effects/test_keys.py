@@ -1,5 +1,6 @@
 """The idempotency keys of the runs that have one key in turn, and what an undo knows of its step."""
 
+import asyncio
 from dataclasses import dataclass
 from decimal import Decimal
 from types import SimpleNamespace
@@ -9,8 +10,11 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import AppUsageError
+from ropewalk.coordination.jobs.client import submit
+from ropewalk.coordination.jobs.messages import SplitQueue
 from ropewalk.coordination.workflows.state import KeyHistory, What
-from tests.app.effects.journals import operate, settle, state_of
+from ropewalk.testing.virtual_time import run_virtual
+from tests.app.effects.journals import operate, settle, state_of, virtual_node
 
 
 def shop(*, as_job=False, **options):
@@ -133,6 +137,19 @@ def test_with_reuse_never_a_key_is_refused_once_its_result_is_gone(is_job):
         with pytest.raises(Refuse) as refusal:
             start()
     assert (refusal.value.code, s.incarnations) == ("key_reused", [1])
+
+
+def test_a_queue_that_is_split_off_takes_the_counts_of_its_keys():
+    async def story():
+        async with virtual_node(s.app) as node:
+            await s.step.using(key="a").call()
+            assert (await submit(node, SplitQueue("charge"))).count == 1
+            await asyncio.sleep(10)
+            await s.step.using(key="a").call()
+
+    s = shop(as_job=True, reuse="new")
+    run_virtual(story())
+    assert s.keys == ["charge:a#1", "charge:a#2"]
 
 
 def test_with_reuse_never_a_cancelled_run_is_not_replaced():

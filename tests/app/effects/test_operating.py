@@ -1,10 +1,11 @@
-"""Many runs are retried or cancelled at once, from the command line and the console."""
+"""Runs over HTTP: many are retried or cancelled at once, and a key is reused."""
 
 import json
 
 from ropewalk import App, Flow
 from ropewalk.coordination.workflows import selections
 from ropewalk.coordination.workflows.client import start, wait_workflow
+from tests.app.effects.test_keys import shop
 from tests.console.test_actions import act
 from tests.console.test_pages import with_console
 from tests.coordination.jobs.test_operating import command
@@ -55,3 +56,18 @@ def test_runs_are_selected_by_workflow_step_and_state(monkeypatch):
                 page = await act(ada, f"/console/act/{action}?service=shop&workflow={name}&step=pack")
                 assert f"ed 1 run of {name}." in page
         assert (await having("compensated"), await having("stuck")) == (["op", "gl"], [])
+
+
+def test_a_connected_app_tells_its_retries_from_new_starts():
+    server, caller = shop(reuse="new"), shop(reuse="new")
+
+    @with_console(server.app.service())
+    async def _(console):
+        order = caller.order.using(key="a")
+        async with caller.app.connect(console.url):
+            for options in [order._keyed()] * 2 + [order._keyed()]:
+                await order._started(
+                    await order._backend().call(order, order._outgoing(("done",), {}), options)
+                ).result()
+
+    assert server.incarnations == [1, 2]

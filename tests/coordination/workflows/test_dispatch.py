@@ -13,9 +13,19 @@ import pytest
 from ropewalk.coordination.jobs import messages as jobs
 from ropewalk.coordination.jobs.messages import Enqueue, Issued, JobEnded, JobState
 from ropewalk.coordination.workflows import messages as m
+from ropewalk.coordination.workflows.key_history import key_prefix
 from ropewalk.coordination.workflows.limits import UNENDED_MAX
 from ropewalk.coordination.workflows.service import _id, journal_service
-from ropewalk.coordination.workflows.state import HAS_UNDO, INCIDENT_KEYS, Overdue, State, What, home_of
+from ropewalk.coordination.workflows.state import (
+    HAS_UNDO,
+    INCIDENT_KEYS,
+    Overdue,
+    RunTerms,
+    State,
+    What,
+    home_of,
+    terms_in,
+)
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.core.machine import NO_ID, Batch, Event, Message, Outcome, Received, Request
@@ -284,6 +294,61 @@ def sample_with_failed_steps() -> bytes:
     return encode_value((log, middle, parts, runs.machine.digest()))
 
 
+def started_again() -> Runs:
+    """Return a partition in which a run of version 8 was undone and forgotten, and its key has started another."""
+    runs = Runs(defers_timeouts=True)
+    runs.version = 8
+    runs.say(start := m.Start("r", "order", terms=RunTerms(2, is_keyed=True)))
+    for what, step in (What.DONE, "charge"), (What.COMPENSATING, ""), (What.UNDONE, "charge"), (What.COMPENSATED, ""):
+        runs.note(runs.jobs[0], what, step)
+    runs.version, runs.now_ns = 9, 2 * 86_400 * S
+    runs.say(start)
+    return runs
+
+
+def test_a_run_of_an_earlier_release_leaves_a_history_which_its_workers_fail_on() -> None:
+    runs = started_again()
+    [started] = decode_value(runs.machine.read(encode_value(m.GetJournal("r"))), m.JournalPage).entries
+    assert [key_prefix("r", terms_in(started), step) for step in ("charge", "ship")] == ["r/1", "r"]
+    first, second = (each.arguments.strip(b"[]") for each in runs.jobs)
+    msgspec.json.decode(first, type=m.Activation)
+    with pytest.raises(msgspec.DecodeError):
+        msgspec.json.decode(second, type=m.Activation)
+
+
+def test_a_step_that_fails_as_its_run_is_cancelled_does_not_make_it_stuck() -> None:
+    runs = started_again()
+    runs.say(m.Operate("r", What.CANCELLED, "ada"))
+    assert runs.note(runs.jobs[-1], What.STUCK, why="OSError", sticks=True).reason == "superseded"
+
+
+def sample_with_key_histories() -> bytes:
+    runs, mail = started_again(), Enqueue("-", "mail", b"{}")
+    job = runs.jobs.pop()
+    runs.note(job, What.ENQUEUED, "mail", job=mail, has_shared_number=True)
+    runs.end(runs.jobs.pop(), JobState.FAILED)
+    runs.note(job, What.COMPENSATING)
+    runs.note(job, What.COMPENSATED, failed_step="mail")
+    middle, parts = len(runs.log), runs.machine.save().parts
+    runs.say(m.Operate("r", What.RETRIED, "ada", accepts=True))
+    runs.note(job := runs.jobs.pop(), What.ENQUEUED, "mail", job=mail, serial=2, sticks=True)
+    runs.end(runs.jobs.pop(), JobState.FAILED)
+    runs.note(job, What.CHILD_STARTED, "ship", value=b"\xc0", child="ship", terms=RunTerms(3))
+    runs.note(job, What.STEP_CANCELLED, "ship")
+    runs.note(runs.jobs.pop(), What.COMPLETED)
+    runs.note(job, What.UNDO_ENQUEUED, "mail", job=mail.with_options(context=b"step"), serial=4, is_changed=True)
+    runs.note(job, What.COMPLETED)
+    assert [each.kind for each in runs.view("r").incidents] == ["failed_step", "cancelled_step", "changed_undo"]
+    for id_, reuse in ("r", "new"), ("s", "same"):
+        runs.say(m.Start(id_, "order", terms=RunTerms(1, reuse, is_keyed=True, start_id=7)))
+        runs.note(runs.jobs.pop(), What.COMPLETED)
+    runs.now_ns += 100 * 86_400 * S
+    assert runs.say(m.Start("r", "order", terms=RunTerms(1, "never", is_keyed=True))).reason == "id_used"
+    runs.apply([], [])
+    log = [(batch, outcome.replies, outcome.sent, outcome.events) for batch, outcome in runs.log]
+    return encode_value((log, middle, parts, runs.machine.digest()))
+
+
 def sample() -> bytes:
     runs = upgraded()
     runs.say(m.Adopt())
@@ -320,7 +385,7 @@ def sample() -> bytes:
 
 
 @pytest.mark.parametrize("is_restored", [False, True])
-@pytest.mark.parametrize("version", [2, 3, 5, 6, 7])
+@pytest.mark.parametrize("version", [2, 3, 5, 6, 7, 9])
 def test_the_stored_sample_gives_the_same_outcomes_and_state(version: int, is_restored: bool) -> None:
     kind = tuple[list[tuple[Batch, list[bytes], list[Message], list[Event]]], int, dict[str, bytes], bytes]
     log, middle, parts, digest = decode_value((STORED / f"version-{version}.msgpack").read_bytes(), kind)
