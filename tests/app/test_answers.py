@@ -175,7 +175,7 @@ def test_a_cancellation_spares_later_starts_and_runs_whose_key_is_its_id(test, c
     begin.call_sync("dun", "a")
     begin.call_sync("chase", "a")
     order.call_sync("b")
-    test.advance(days=3)
+    test.advance(days=93)
     assert (len(seen), test._due_times_ns()) == (5, [])
 
 

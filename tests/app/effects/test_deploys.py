@@ -14,6 +14,7 @@ from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.effects.journals import operate, settle, view, virtual_node
+from tests.waiting import until
 
 
 def release(**options):
@@ -126,7 +127,7 @@ def test_a_stopping_worker_notes_the_step_that_it_interrupts_and_uses_no_try(cha
         engine = MemoryEngine()
         async with virtual_node(charging("hangs", keys)[0], engine) as node:
             await client.start(node, "order", {}, id_="a")
-            await asyncio.sleep(1)
+            await until(lambda: keys)
         async with virtual_node(charging(change, keys)[0], engine) as node:
             return (await client.wait_workflow(node, "a", deadline_s=30)).state
 

@@ -12,6 +12,7 @@ from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import Failed, Rejected
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.effects.journals import operate, settle, view, virtual_node
+from tests.waiting import Wait
 
 both_forms = pytest.mark.parametrize("as_job", [False, True])
 
@@ -164,12 +165,17 @@ def test_the_end_of_a_child_is_final():
         assert [operate(test, each, What.RETRIED).reason for each in (child, id_)] == ["ended"] * 2
 
 
+async def with_deadline(flow, step, seconds):
+    async with asyncio.TaskGroup() as tasks:
+        task = tasks.create_task(flow.do(step))
+        await flow.sleep(seconds)
+        task.cancel()
+
+
 @both_forms
 def test_a_cancelled_step_starts_no_attempt_and_an_earlier_one_is_an_incident(as_job):
     async def impatient(flow, s):
-        task = asyncio.create_task(flow.do(s.step))
-        await flow.sleep(0.5)
-        task.cancel()
+        await with_deadline(flow, s.step, 0.5)
         await flow.sleep(60, key="more")
 
     with failed(impatient, as_job=as_job) as (s, test, id_):
@@ -180,10 +186,10 @@ def test_a_cancelled_step_starts_no_attempt_and_an_earlier_one_is_an_incident(as
 
 @pytest.mark.parametrize("as_child", [False, True])
 def test_an_attempt_that_finishes_after_its_cancellation_is_an_incident(as_child):
-    app = App("shop")
+    app, may_end = App("shop"), asyncio.Event()
 
     async def charge() -> None:
-        await asyncio.sleep(30)
+        await may_end.wait()
 
     @app.workflow
     async def child(flow: Flow) -> None:
@@ -191,14 +197,18 @@ def test_an_attempt_that_finishes_after_its_cancellation_is_an_incident(as_child
 
     @app.workflow
     async def order(flow: Flow) -> None:
-        task = asyncio.create_task(flow.do(child if as_child else charge))
-        await flow.sleep(5)
-        task.cancel()
+        await with_deadline(flow, child if as_child else charge, 0.5)
 
     async def story():
         async with virtual_node(app) as node:
             await client.start(node, "order", {}, id_="a")
-            await asyncio.sleep(40)
-            return [(each.id, each.kind) for each in await client.list_incidents(node)]
+            wait = Wait()
+            while What.STEP_CANCELLED not in [each.what for each in (await client.workflow(node, "a")).journal]:
+                await wait.pause()
+            assert not await client.list_incidents(node)
+            may_end.set()
+            while not (incidents := await client.list_incidents(node)):
+                await wait.pause()
+            return [(each.id, each.kind) for each in incidents]
 
     assert run_virtual(story()) == [("a", "cancelled_step")]

@@ -1,6 +1,5 @@
 """The idempotency keys of the runs that have one key in turn, and what an undo knows of its step."""
 
-import asyncio
 from dataclasses import dataclass
 from decimal import Decimal
 from types import SimpleNamespace
@@ -10,11 +9,12 @@ import pytest
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import AppUsageError
-from ropewalk.coordination.jobs.client import submit
-from ropewalk.coordination.jobs.messages import SplitQueue
+from ropewalk.coordination.jobs.client import read, submit
+from ropewalk.coordination.jobs.messages import ListQueues, QueueView, SplitQueue
 from ropewalk.coordination.workflows.state import KeyHistory, What
 from ropewalk.testing.virtual_time import run_virtual
 from tests.app.effects.journals import operate, settle, state_of, virtual_node
+from tests.waiting import Wait
 
 
 def shop(*, as_job=False, **options):
@@ -144,7 +144,9 @@ def test_a_queue_that_is_split_off_takes_the_counts_of_its_keys():
         async with virtual_node(s.app) as node:
             await s.step.using(key="a").call()
             assert (await submit(node, SplitQueue("charge"))).count == 1
-            await asyncio.sleep(10)
+            wait = Wait()
+            while not any(each.partition for each in await read(node, ListQueues(), list[QueueView])):
+                await wait.pause()
             await s.step.using(key="a").call()
 
     s = shop(as_job=True, reuse="new")
