@@ -25,8 +25,8 @@ from ropewalk.errors import Rejected
 from ropewalk.runtime.extensions import ExtensionKey
 
 if TYPE_CHECKING:
-    from ropewalk.app.background.stand_ins import StandIns
     from ropewalk.app.calls.event_handlers import EventSource
+    from ropewalk.app.calls.stand_ins import StandIns
     from ropewalk.app.workflows import Workflow
     from ropewalk.coordination.jobs.schedules import Schedule
     from ropewalk.runtime.node import Node

@@ -145,7 +145,7 @@ async def same_key(flow):
 
 async def two_tasks(flow):
     await flow.do(step_key)
-    await asyncio.create_task(flow.do(step_key))
+    await asyncio.gather(flow.do(step_key))
 
 
 async def same_wait(flow):

@@ -23,6 +23,7 @@ access list
 access revoke key:harbor
 access rotate harbor
 access whoami
+dead-letters discard 1
 dead-letters list
 dead-letters retry
 payments ach deliveries

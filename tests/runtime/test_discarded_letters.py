@@ -3,7 +3,8 @@
 import asyncio
 import tarfile
 from pathlib import Path
-from unittest.mock import patch
+
+import pytest
 
 from ropewalk import open_engine, open_node
 from ropewalk.http.application import Edge
@@ -41,7 +42,8 @@ async def test_any_node_discards_the_named_letters_or_none_and_records_that():
         assert "a service waits" in (await discard(nodes[2], 1, before[-1], partition=0)).text
         assert (await discard(nodes[2], 1, 99, partition=0)).status_code == 404
         assert (await discard(nodes[2], partition=0)).is_client_error
-        with patch("ropewalk.runtime.cluster.handle.Member", lambda *given, **_: Member(*given)):
+        with pytest.MonkeyPatch.context() as older:
+            older.setattr("ropewalk.runtime.cluster.handle.Member", lambda *given, **_: Member(*given))
             assert "Update Ropewalk" in (await discard(nodes[2], 1, partition=0)).text
         assert (numbers(), actions) == (before, [])
         for number in 1, 2, 3:

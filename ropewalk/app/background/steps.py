@@ -27,9 +27,9 @@ import msgspec
 
 from ropewalk.app.background.escaped_refusals import checking_refusals
 from ropewalk.app.background.mocks import MOCK_RESULTS, mock_in, mocked_name, recorded
-from ropewalk.app.background.stand_ins import StandIns
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.results import ResultCodec
+from ropewalk.app.calls.stand_ins import StandIns
 from ropewalk.app.commits.attempt import StepAttempt
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.evolution import old_stamps

@@ -17,8 +17,8 @@ from random import Random
 from types import NoneType
 from typing import Any, Final, NamedTuple, TypeVar, cast
 
-from ropewalk.app.background.stand_ins import SimulatedFailure
 from ropewalk.app.calls.results import ResultCodec
+from ropewalk.app.calls.stand_ins import SimulatedFailure
 from ropewalk.app.errors import Refuse
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codecs import INVALID, Codec
