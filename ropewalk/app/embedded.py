@@ -18,6 +18,7 @@ from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.live.feed import subscribe
 from ropewalk.app.messages import Call
 from ropewalk.core.callers import Caller
+from ropewalk.core.limits import DEADLINE_DEFAULT_S
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.net.resilience.deadlines import Deadline
@@ -153,6 +154,12 @@ async def _on(loop: asyncio.AbstractEventLoop, work: Awaitable[T]) -> T:
     return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(run(), loop))
 
 
+def _is_in_job() -> bool:
+    from ropewalk.coordination.workflows.flow import STEP
+
+    return STEP.get(None) is not None
+
+
 def no_node(why: str) -> Rejected:
     """Return the error for an HTTP request that only a node in this process could answer."""
     from ropewalk.http.problems import not_found
@@ -179,6 +186,9 @@ async def retrying(attempt: Callable[[float], Awaitable[tuple[bytes, T]]], *, de
     while True:
         try:
             answered = await attempt(max(ends_s - now_s(), _ATTEMPT_MIN_S))
+            if answered[0] == messages.NOT_DEPLOYED and _is_in_job() and deadline_s == DEADLINE_DEFAULT_S:
+                # A job waits for the end of the deploy, and so uses no try.
+                ends_s = now_s() + deadline_s
             messages.check_accepted(answered[0])
         except (NotAccepted, OutcomeUnknown) as error:
             unknown = error if isinstance(error, OutcomeUnknown) else unknown

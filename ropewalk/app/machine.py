@@ -142,11 +142,14 @@ class AppMachine(AppState, ReportingMachine):
     def vet(self, command: bytes) -> None:
         """Raise Rejected unless this is a call of a command that callers may send."""
         try:
-            call = messages.CALLS.decode(command)
+            call = messages.STAMPED_CALLS.decode(command)
         except (msgspec.DecodeError, UnicodeError) as error:
             raise Rejected(f"{self.name} can't read this command: {error}") from error
         function = self.code.commands.get(call.name)
         if function is None and built_in(call.name, self.code) and call.name not in (INBOX, LINK_LETTER):
+            return
+        if function is None and call.stamp and call.name.isidentifier():
+            # A node of another release has sent it, and gets `NOT_DEPLOYED`.
             return
         if function is None or (function.is_internal and not function.is_run_by_jobs):
             raise Rejected(f"{self.name} has no command {call.name[:64]!r} that callers may send.")

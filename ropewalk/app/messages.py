@@ -25,6 +25,9 @@ _LATER_S: Final = 0.1
 REROUTE: Final = _LATER + b'"The app is being split into more partitions. Nothing was changed."'
 """The reply of a partition that has paused for a split, or has lost the call's key in one."""
 
+NOT_DEPLOYED: Final = _LATER + b'"The code of the leading node lacks this function. Finish the deploy."'
+"""The reply to a node of another release."""
+
 MID_TRANSACTION: Final = "The link is applying a transaction to a table that it reads."
 """The reason of a call that waits for `store.open_transaction`. It gets `REROUTE` too, so its node sends it again."""
 
@@ -155,7 +158,7 @@ def check_accepted(reply: bytes) -> None:
 def value_in(reply: bytes) -> bytes:
     """Return the JSON result in a reply. Raises Refuse or NotAccepted for the other kinds."""
     if reply.startswith(RESULT):
-        return reply[1:].rstrip(BLANKS)
+        return reply[1:].rstrip(BLANKS).lstrip()
     check_accepted(reply)
     raise Refuse(*msgspec.json.decode(reply[1:], type=tuple[str, str, int]))
 

@@ -67,6 +67,8 @@ class QueryRunner:
         state, self.uncertain_ns = self._state, 0
         try:
             call = messages.QUERY_CALLS.decode(query)
+            if call.stamp and call.name not in self._deployment.code.queries:
+                return messages.NOT_DEPLOYED
             function = self._deployment.code.queries[call.name]
         except (msgspec.DecodeError, UnicodeError, KeyError) as error:
             raise Rejected(f"{state.name} has no such query: {str(error)[:100]}") from error

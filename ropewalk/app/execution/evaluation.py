@@ -338,6 +338,9 @@ class AppEvaluation:
         """Run the next request's command: see `core.proposal.Evaluation`."""
         call, replies = messages.STAMPED_CALLS.decode(command), self.results.replies
         commands, name = self.code.commands, call.name
+        if call.stamp and name not in commands:
+            replies.append(messages.NOT_DEPLOYED)
+            return None
         if (
             name in commands
             and request_id != NO_ID

@@ -63,6 +63,9 @@ GRACE_S: Final = 20.0
 """How long a stopping worker lets its jobs finish. Kubernetes kills a process after 30 seconds."""
 
 _AGAIN_S: Final = 0.2
+_EMPTY_POLLS_MAX: Final = 8
+"""After so many in a row, a worker pauses between polls: the queue may keep its jobs for another release."""
+
 _LEAVE_S: Final = 2.0
 _HEARTBEATS: Final = 5
 """Polls in the time of one lease."""
@@ -216,14 +219,17 @@ class Worker:
     async def await_jobs_for_ever(self) -> None:
         """Cause a poll whenever this worker has room and one of its queues has jobs, until cancelled."""
         asked = AwaitJobs([*self._kinds], WAIT_S)
+        started, empty_polls = 0, 0
         while True:
             await self._has_room.wait()
+            started, empty_polls = self.started, empty_polls + 1 if started == self.started else 0
             again_s = self._loop.time() + _AGAIN_S
             with suppress(NotAccepted, OutcomeUnknown):
                 if await self._context.client.ask(AWAIT_JOBS, asked):
                     self._has_room.clear()
                     self._has_news.set()
-                    continue
+                    if empty_polls < _EMPTY_POLLS_MAX:
+                        continue
             # A node whose queue has stopped answers at once.
             await asyncio.sleep(again_s - self._loop.time())
 

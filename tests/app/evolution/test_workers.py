@@ -1,12 +1,18 @@
 """Older code leaves the work that it would misread to newer code, and uses no try."""
 
+import asyncio
+
 import pytest
 
 from ropewalk.app import Migration
 from ropewalk.app.background.job_service import kinds_of
+from ropewalk.app.calls.functions import Options
+from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import Poll, SplitQueue
 from ropewalk.coordination.jobs.worker import running_jobs
+from ropewalk.coordination.workflows.flow import STEP, Step
+from ropewalk.errors import NotAccepted
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.evolution.test_matrix import CENTS, STATE, IntEnum, data, model, release
@@ -95,3 +101,43 @@ def test_an_old_worker_that_always_asks_first_does_not_keep_a_job_from_a_new_one
         for counts in [0, 0], [0, 1]:
             assert [len(test._worker.submit(each).jobs) for each in polls] == counts
             test.advance(seconds=2)
+
+
+def test_an_old_worker_pauses_while_its_queue_is_kept_for_a_busy_new_one(monkeypatch):
+    old, new = release("job", OLD, is_first=True), release("job", OLD, CENTS, is_first=False)
+
+    async def main():
+        monkeypatch.setattr("time.time_ns", virtual_loop().now_ns)
+        async with new.app.open(MemoryEngine(), work=False) as node:
+            await seconds_pass(1)
+            await new.function.start(OLD)
+            async with running_jobs(node, kinds_of(old.app.code)) as worker:
+                await seconds_pass(2)
+                await submit(node, Poll("busy", ["take"], 0, 9_000, release=new.app.code.release))
+                await seconds_pass(10)
+                assert 20 < worker._polls < 100
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("kind", ["command", "query"])
+def test_a_job_waits_for_a_leader_that_has_the_function_that_it_calls(kind):
+    old, new = (release("timer", OLD, is_first=True) for _ in range(2))
+
+    @getattr(new.app, kind)
+    def added() -> int:
+        return 7
+
+    async def main():
+        new.app.code.has_peers = True
+        async with old.app.open(MemoryEngine()) as node, asyncio.TaskGroup() as tasks:
+            backend, call = EmbeddedBackend(node), added.call_from(b"{}")
+            with pytest.raises(NotAccepted, match="Finish the deploy"):
+                await backend.call(added, call, Options())
+            STEP.set(Step("job:1", node, "job:1"))
+            in_job = tasks.create_task(backend.call(added, call, Options()))
+            await seconds_pass(120)
+            async with new.app.open(MemoryEngine()) as backend.node:
+                assert await in_job == b"=7"
+
+    run_virtual(main())
