@@ -173,16 +173,18 @@ class AppTest:
 
     def _offer(self, source: str, event: PublishedEvent, stamp: bytes) -> bool:
         """Queue an event for its subscribers. Return False if it has none."""
-        subscribers = [each for each in self._group.tests if (source, event.kind) in each._code.handlers]
-        for test in subscribers:
+        before = self._group.events
+        for test in [each for each in self._group.tests if source in each._code.sources]:
             from ropewalk.app.calls.event_handlers import message_for
             from ropewalk.events.messages import ReceivedEvent
 
-            self._group.events += 1
-            received = ReceivedEvent(source, self._group.events, self._now_ns, event.kind, event.subject, event.data)
-            handler = test._code.handlers[source, event.kind]
-            test._received.append(Envelope(message_for(handler, received, {}, stamp)))
-        return bool(subscribers)
+            received = ReceivedEvent(
+                source, self._group.events + 1, self._now_ns, event.kind, event.subject, event.data
+            )
+            if message := message_for(test._code, source, received, {}, stamp):
+                self._group.events += 1
+                test._received.append(Envelope(message))
+        return self._group.events > before
 
     @property
     def _now_ns(self) -> int:

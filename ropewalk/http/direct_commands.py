@@ -304,7 +304,7 @@ class _Batch(msgspec.Struct):
                     continue
                 handler, reply = each.route.handler, outcome.replies[0]
                 if reply and reply[:1] == handler.json_prefix:
-                    result = reply[1:].rstrip()
+                    result = reply[1:].strip()
                 else:
                     result = handler.result(reply, self.requests[number].id)
                 if outcome.position != position:

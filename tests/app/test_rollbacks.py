@@ -8,7 +8,7 @@ from enum import Enum
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Annotated, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID, uuid4
 
 import msgspec
@@ -475,3 +475,59 @@ def test_an_unknown_field_stays_private_and_encoded_and_outlasts_repairs():
         await assert_all_is_found(engine, 5)
 
     run_virtual(main())
+
+
+@pytest.mark.parametrize("where", ["subclass", "any", "extras"])
+def test_a_rollback_is_refused_while_a_row_has_a_field_that_no_schema_lists(where, monkeypatch):
+    def release(*fields):
+        base = model("allow" if fields and where == "extras" else "ignore")("Place", [])
+        cls = pydantic.create_model("Flat", __base__=base, **dict.fromkeys(fields, (int, 0)))
+        code = shop(("place", Any if where == "any" else base | None, None), kind=model("ignore"))
+        code.cls = base if where == "extras" else cls
+
+        @code.app.command(name="move" + "d" * len(fields) * (where == "any"))
+        def move() -> None:
+            code.orders.put(code.row(id=1, place=code.cls(floor=3)))
+
+        return code, move
+
+    def deploy(code):
+        monkeypatch.setitem(globals(), "Flat", code.cls)
+        test.restart(code.app)
+
+    (old, _), (new, move) = release(), release("floor")
+    with old.app.test() as test:
+        deploy(new)
+        move.call_sync()
+        with pytest.raises(Rejected, match=r"The row 1 of Order has the field `place\.floor`"):
+            deploy(old)
+        deploy(new)
+        new.recreate.call_sync(1)
+        deploy(old)
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+def test_the_events_of_a_later_handler_wait_for_it(partitions):
+    def release(*kinds):
+        app = App("shop")
+
+        def handle(subject: int, *, kind: str) -> None:
+            seen.append((kind, subject))
+
+        for each in kinds:
+            app.subscribe("sales", each, at="http://127.0.0.1:21400", name=each)(handle)
+        return app
+
+    seen, old, new = [], release("sold"), release("sold", "returned")
+    with old.test(partitions=partitions) as test:
+        test.restart(new)
+        test.restart(old)
+        for kind in "returned", "sold":
+            test.receive("sales", kind, "7")
+        assert seen == [("sold", 7)]
+        test.restart(new)
+        test.advance(minutes=1)
+        assert seen == [("sold", 7), ("returned", 7)]
+        test.restart(release("sold", "lost"))
+        with pytest.raises(AppUsageError, match="subscribes to 'returned'"):
+            test.receive("sales", "returned", "7")

@@ -48,8 +48,7 @@ class _AppSubscription(Subscription):
         return 1
 
     def route(self, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> tuple[int, bytes] | None:
-        handler = self.code.handlers.get((self.name, event.kind))
-        return None if handler is None else (0, message_for(handler, event, trace, stamp))
+        return (0, message) if (message := message_for(self.code, self.name, event, trace, stamp)) else None
 
     async def processed(self) -> None:
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]

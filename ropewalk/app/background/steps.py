@@ -34,7 +34,7 @@ from ropewalk.app.commits.attempt import StepAttempt
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Unconvertible
-from ropewalk.app.evolution.conversion import JOB, Loader, convert
+from ropewalk.app.evolution.conversion import JOB, Loader, convert, has_changed_classes
 from ropewalk.app.evolution.renames import Renames
 from ropewalk.app.evolution.shapes import actual_type, names_in
 from ropewalk.app.evolution.stamps import NEWER_RELEASES, AppCode, Declared, decoded, undeclared
@@ -169,8 +169,7 @@ class _AppFlow(Flow):
                     answer if type_ is Any and converted.json is json else codec.load(renames.applied(converted.json))
                 )
             except INVALID as error:
-                written = decoded(entry.stamp).shapes if entry.stamp and decoded(entry.stamp).actual else {}
-                if any(declared.shapes.get(key, each) != each for key, each in written.items()):
+                if entry.stamp and has_changed_classes(decoded(entry.stamp), declared):
                     # Its sender is not at fault, so the run must not be undone.
                     raise run.misread(f"The answer to {name} can't be read any more. {reason_of(error)}.") from None
                 raise Refuse(

@@ -127,7 +127,7 @@ class Arguments:
                 {name: catalog.of_codec(each) for name, each in self._codecs.items()},
                 defaults={name: each.decode() for name, each in optional.items() if each},
                 optional=[name for name, each in optional.items() if not each],
-            )
+            ).without_secrets()
             return ARGUMENTS
 
         return Declared(self._code, describe, self._function_name)
@@ -149,6 +149,14 @@ class Arguments:
         """The parameters with rows whose validators or serializers may give them another stored form."""
         rows = {each.row_type for each in self._code.tables.values()}
         return [name for name, each in self._codecs.items() if each.has_code and not rows.isdisjoint(each.classes)]
+
+    @cached_property
+    def _reshaping(self) -> list[str]:
+        """The parameters with classes whose validators may accept other JSON than their fields have."""
+        # The stored form lacks private attributes.
+        return [
+            name for name, each in self._codecs.items() if each.classes and each.may_reshape and not self.has_private
+        ]
 
     @cached_property
     def may_be_misspelt(self) -> bool:
@@ -295,13 +303,18 @@ class Arguments:
         return self._object(given, values, validated, is_stored=is_stored), values
 
     def with_stored_rows(self, json: bytes, bytes_max: float = math.inf) -> bytes:
-        """Return an object for a later run. An upgrade needs its rows as they are stored, if there is room."""
-        if not self._with_rows or self._code.derived[old_stamps.may_have_oldest_workers, self._code]:
+        """Return an object for a later run. An upgrade needs rows and reshaped input as stored, if there is room."""
+        if (
+            not (names := self._with_rows + self._reshaping)
+            or self._code.derived[old_stamps.may_have_oldest_workers, self._code]
+        ):
             return json
         given, values = self._members(json), self.decode(json)
         validated = self._members(bytes(given.pop(VALIDATED, b"{}")))
-        for name in given.keys() & {*self._with_rows} - validated.keys():
-            if (stored := self._codecs[name].exact.dump_stored(values[name])).rstrip() != bytes(given[name]):
+        for name in given.keys() & {*names} - validated.keys():
+            codec, sent = self._codecs[name], bytes(given[name])
+            is_needed = name in self._with_rows or _is_reshaped(codec, sent, values[name])
+            if is_needed and (stored := codec.exact.dump_stored(values[name])).rstrip() != sent:
                 validated[name] = Raw(stored)
         return whole if len(whole := self._object(given, {}, validated, is_stored=False)) <= bytes_max else json
 
@@ -472,6 +485,18 @@ def _encoded(codec: Codec, value: Any, code: AppCode, *, may_have_aged: bool) ->
             check_limits(value)
             return b"", codec.exact.dump(value)
     return b"", codec.exact.dump(codec.exact.validated_copy(value, tables=tables))
+
+
+def _is_reshaped(codec: Codec, json: bytes, value: Any) -> bool:
+    """Return True if only validators lead from a caller's JSON to its value, and the stored form can hold that."""
+    # The app's validators may raise anything.
+    with suppress(Exception):
+        # A ciphertext differs each time.
+        if msgspec.json.decode(json) != msgspec.json.decode(own := _sent(codec, value)) and own == _sent(
+            codec, value
+        ):
+            return same(codec.exact.load_exact(codec.exact.dump_stored(value)), value)
+    return False
 
 
 def _arrives(loaded: Any, value: Any) -> bool:

@@ -36,13 +36,17 @@ from ropewalk.app.evolution.stamps import (
     Declared,
     Stamp,
     encoded,
+    is_same_class,
+    modules_of,
     packed,
     undeclared,
     unpacked,
     without_types,
 )
+from ropewalk.app.evolution.untyped_replies import check_prefix, prefix_in
 from ropewalk.app.messages import BLANKS, RESULT, RESULT_OUTDATED
 from ropewalk.app.rows.codecs import to_json
+from ropewalk.app.sharding.routing import RoutingRule
 from ropewalk.app.store.schema import Schema, SchemaVersion
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.codec import checksum
@@ -71,6 +75,16 @@ class NewerCaller(NotAccepted):
     """A call that the app can run once it is deployed too."""
 
 
+class HandlerContract(msgspec.Struct, frozen=True):
+    """A handler's events by source and kind, and its parameters, so that an earlier release can enqueue it."""
+
+    events: list[tuple[str, str]]
+    positional: list[str]
+    attributes: list[str]
+    rule: RoutingRule
+    release: bytes = b""
+
+
 class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     """A function's stamps. A caller without a replica adds its `version`. A step records its result: `is_exact`."""
 
@@ -80,6 +94,9 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     is_exact: bool = False
     has_tables: bool = True
     """False for a client that defines only functions. It is no newer release of an app that has tables."""
+    modules: dict[str, str] = {}
+    """The modules of a remote caller's classes."""
+    handler: HandlerContract | None = None
 
 
 class OtherCode(NamedTuple):
@@ -125,16 +142,16 @@ class Contracts:
         return self._text_of(Contract(declared.stamp(actual), Stamp()))
 
     def _text_of(self, contract: Contract) -> str:
-        release, contract = bytes(RELEASE_BYTES), replace(contract, has_tables=bool(self._code.tables))
+        release, modules = bytes(RELEASE_BYTES), modules_of(self._arguments.declared.classes)
+        contract = replace(contract, has_tables=bool(self._code.tables), modules=modules)
         # They parse source files, which a deploy may have replaced. The version is then unknown.
         with suppress(Exception):
             if contract.arguments.app.rows or contract.result.app.rows:
                 contract = replace(contract, version=replace(self._code.schema_version, structure=""))
             release = self._code.release
         if len(data := packed(contract)) * 3 // 2 > HEADER_CHARS_MAX:
-            data = packed(
-                replace(contract, arguments=without_types(contract.arguments), result=without_types(contract.result))
-            )
+            arguments, result = without_types(contract.arguments), without_types(contract.result)
+            data = packed(replace(contract, arguments=arguments, result=result, modules={}))
         return as_text(release + data)
 
     # The app's side.
@@ -155,7 +172,7 @@ class Contracts:
         known = {types_digest(each.arguments.root, each.arguments.shapes) for each in (*listed, self.own())}
         is_foreign = types_digest(contract.arguments.root, contract.arguments.shapes) not in known
         is_ahead = is_foreign and bool(listed) and contract.arguments.app.number >= code.chain.number
-        is_ahead = is_ahead and (contract.has_tables or not code.tables)
+        is_ahead = is_ahead and (contract.has_tables or not code.tables) and not self._has_namesakes(contract)
         return OtherCode(contract, is_ahead or code.is_newer(stamp[:RELEASE_BYTES], code.accepted_schema), is_foreign)
 
     def caller_of(self, stamp: bytes | str) -> OtherCode | None:
@@ -224,7 +241,7 @@ class Contracts:
             result = convert_back(
                 json, self._results.declared, stamp, is_foreign=types_digest(stamp.root, stamp.shapes) not in known
             )
-        return json if result is json else result + self._mark_for(stamp)
+        return json if result is json else prefix_in(json) + result + self._mark_for(stamp)
 
     def reply_mark(self) -> bytes:
         """Return the end of this code's replies. It is whitespace, which nodes of every release pass on."""
@@ -247,7 +264,9 @@ class Contracts:
             json, written = self._written(json, mark, stored)
             if caller and _mark(written) == _mark(caller.contract.result):
                 return RESULT + json
-            json = self._results.current(json, written)
+            if prefix := prefix_in(json):
+                check_prefix(prefix, self._code.chain.after(written.app.number))
+            json = self._results.current(json.lstrip(), written)
             if caller is None:
                 return RESULT + json
             self.check_result(caller)
@@ -255,6 +274,12 @@ class Contracts:
         except Exception as error:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
             LOG.warning("A stored reply of %s can't be converted: %s", self._name, described(error))
             return RESULT_OUTDATED
+
+    def _has_namesakes(self, caller: Contract) -> bool:
+        """Return True if a caller's classes only share the names of the app's."""
+        stamp, classes = replace(caller.arguments, modules=caller.modules), self._arguments.declared.classes
+        shared = classes.keys() & stamp.modules.keys()
+        return bool(shared) and not any(is_same_class(stamp, key, classes[key], self._code) for key in shared)
 
     def _recent_callers(self) -> Callable[..., OtherCode | None]:
         return lru_cache(8)(self.other_code)
@@ -319,6 +344,8 @@ def listed_with(contracts: bytes, own: Mapping[str, Contract], kept: Collection[
         if not (listed := before.get(name, [])) or _reference(listed[-1]) != _reference(contract):
             others = [each for each in listed[1:] if _reference(each) != _reference(contract)]
             after[name] = [*listed[:1], *others[2 - _KEPT :], contract]
+        elif getattr(listed[-1].handler, "events", None) != getattr(contract.handler, "events", None):
+            after[name] = [*listed[:-1], replace(listed[-1], handler=contract.handler)]
     return contracts if to_json(after) == to_json(before) else packed(after)
 
 

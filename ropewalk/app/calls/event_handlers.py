@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
 
+from ropewalk.app.calls.contracts import HandlerContract, listed_in
 from ropewalk.app.calls.functions import Command
 from ropewalk.app.errors import AppUsageError, line_of
 from ropewalk.app.evolution import old_stamps
@@ -78,20 +79,46 @@ def check_handler(function: Callable[..., Any]) -> None:
         raise AppUsageError(f"{mistake} `kind`, `time` and `trace`.", where=line_of(function))
 
 
-def message_for(handler: Command[Any, Any], event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> bytes:
-    """Return the inbox message that runs a handler. Arguments that don't fit make a dead letter only then."""
-    parameters = handler.signature.parameters
-    positional = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
+def handler_contracts(code: Subscriber) -> dict[str, HandlerContract]:
+    """Describe an app's handlers, by name."""
+    contracts: dict[str, HandlerContract] = {}
+    for event, handler in code.handlers.items():
+        parameters = handler.signature.parameters
+        positional = [name for name, each in parameters.items() if each.kind is not each.KEYWORD_ONLY]
+        attributes = [name for name in _ATTRIBUTES if name in parameters]
+        rule = hinted_rule(positional[0], handler.codecs[positional[0]], None)
+        contracts.setdefault(
+            handler.name, HandlerContract([], positional, attributes, rule, code.release)
+        ).events.append(event)
+    return contracts
+
+
+def handlers_by_event(code: Subscriber) -> dict[tuple[str, str], tuple[str, HandlerContract]]:
+    """Return the handlers by source and kind, and those that later releases have added, whose events then wait."""
+    later = {
+        name: handler
+        for schema in code.stored_schemas.values()
+        for name, listed in listed_in(schema.contracts).items()
+        if (handler := listed[-1].handler) and not code.has_function(name) and code.is_newer(handler.release, schema)
+    }
+    return {event: (name, each) for name, each in (later | handler_contracts(code)).items() for event in each.events}
+
+
+def message_for(code: Subscriber, source: str, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> bytes:
+    """Return the inbox message that runs an event's handler, if it has one. Its arguments are validated only then."""
+    if (found := code.derived[handlers_by_event, code].get((source, event.kind))) is None:
+        return b""
+    command, handler = found
+    positional, rule = handler.positional, handler.rule
     attributes = zip(_ATTRIBUTES, (event.kind, moment_of(event.time_ns), trace), strict=True)
-    values: dict[str, object] = {name: value for name, value in attributes if name in parameters}
+    values: dict[str, object] = {name: value for name, value in attributes if name in handler.attributes}
     values |= zip(positional, (event.subject, event.data), strict=False)
-    rule = hinted_rule(positional[0], handler.codecs[positional[0]], None)
     if rule.kind == "int":
         with suppress(ValueError):
             values[positional[0]] = int(event.subject)
     arguments = to_json(values)
     seed = with_time(checksum(to_json((event.log, event.number, event.time_ns))), event.time_ns)
-    return InboxEntry(handler.name, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed, stamp=stamp).encoded()
+    return InboxEntry(command, msgspec.Raw(arguments), rule.key_of(arguments), seed=seed, stamp=stamp).encoded()
 
 
 @lru_cache(1_024)

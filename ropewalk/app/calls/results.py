@@ -24,6 +24,7 @@ from ropewalk.app.evolution.missed_changes import Deploy
 from ropewalk.app.evolution.renames import Renames
 from ropewalk.app.evolution.resolver import Reading
 from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp, decoded
+from ropewalk.app.evolution.untyped_replies import ReplyPrefixes
 from ropewalk.app.rows.codec import MARK, TAG_BYTES, RowCodec
 from ropewalk.app.rows.codecs import INVALID, Codec
 from ropewalk.app.rows.forms import NATIVE, TAG, VALUE, differences, same
@@ -130,7 +131,8 @@ class ResultCodec:
             with suppress(AttributeError, *INVALID):
                 stored = self.codec.exact.dump_stored(self.decode_whole(json))
                 json = stored if len(stored) < DATA_BYTES_MAX else json
-        if declared.shapes and (declared.has_open_union or declared.has_any):
+        is_open = declared.shapes and (declared.has_open_union or declared.has_any)
+        if is_open and not (declared.has_any and result is not None and self.codec.fits_exactly(result)):
             # A function may return other classes than it declares.
             result = None
             with suppress(*INVALID):
@@ -209,6 +211,11 @@ class ResultCodec:
     def declared(self) -> Declared:
         """The return type."""
         return Declared.of_codec(self._code, self.codec, self._function)
+
+    @cached_property
+    def prefixes(self) -> ReplyPrefixes | None:
+        """The prefixes of a command's replies, if their type has `Any`."""
+        return ReplyPrefixes(self.codec) if self.declared.has_any else None
 
     @cached_property
     def _loader(self) -> Loader:

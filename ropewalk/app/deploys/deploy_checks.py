@@ -27,12 +27,18 @@ from ropewalk.app.deploys.migrations import (
     why_unreadable,
 )
 from ropewalk.app.deploys.rollbacks import order_problems, table_obstacle
-from ropewalk.app.deploys.schema_history import earlier_version, has_run
+from ropewalk.app.deploys.schema_history import earlier_version, has_run, way_back
 from ropewalk.app.deploys.waiting_values import call_problem, event_problem, is_affected
 from ropewalk.app.evolution.chain import name_after
 from ropewalk.app.evolution.losses import NUMBERS, loss_between, times_from_numbers
 from ropewalk.app.evolution.missed_changes import Deploy
-from ropewalk.app.evolution.rows import RowMigration, number_in, row_migration, row_type
+from ropewalk.app.evolution.rows import (
+    RowMigration,
+    number_in,
+    row_migration,
+    row_type,
+    subclass_additions,
+)
 from ropewalk.app.evolution.shapes import names_in
 from ropewalk.app.following.messages import LINK_LETTER, stored_link
 from ropewalk.app.following.rows import is_incomplete
@@ -40,6 +46,7 @@ from ropewalk.app.locking.lock_messages import Mode
 from ropewalk.app.locking.lock_table import stored_locks
 from ropewalk.app.messages import Call
 from ropewalk.app.registry import Registry
+from ropewalk.app.rows.codec import MARK, TAG_BYTES
 from ropewalk.app.rows.definitions import StoredTable, TableDefinition
 from ropewalk.app.rows.encodings import ENCODED, ENCODED_TAGS, EncodingError
 from ropewalk.app.rows.fingerprints import moved_fields, positions_of
@@ -95,6 +102,8 @@ def problems(
             reason = reason or (
                 _undecodable(after, store) or _unnormalized(table, after, store) if reads_rows else ""
             )
+            if reads_rows and not reason and has_run(stored, code):
+                reason = _undeclared_field(stored, code, after, store)
             found += [f"{definition.line}: {reason}"] if reason else []
         elif is_rollback and name not in code.dropped:
             if change := table_obstacle(name, stored, code.tables):
@@ -224,6 +233,27 @@ def _undecodable(table: StoredTable, store: Readable) -> str:
                 else:
                     return ""
     return reason
+
+
+def _undeclared_field(stored: Schema, code: Registry, table: StoredTable, store: Readable) -> str:
+    """Return why a rollback would lose a field that no schema lists: an extra, or one of a subclass or in `Any`."""
+    name, codec = table.definition.name, table.codec
+    before, is_earlier = stored.tables[name], stored.deployed[-1:] not in ([], [code.source_checksum])
+    had_extras = bool({*(before.extras or ())} - {*(table.schema.extras or ())})
+    has_other_classes = any(subclass_additions(table.schema.stamp, before.newest.stamp))
+    if not (had_extras or has_other_classes or (is_earlier and row_type(code, name).has_any)):
+        return ""
+    for _, row in _without_obstacles(table, store):
+        # A row that can't be read can't be overwritten by mistake either.
+        with suppress(Exception):
+            if row.endswith(MARK) and (had_extras or TAG_BYTES in row):
+                old = codec.clear_data(msgspec.json.decode(json := table.json_of(row)))
+                for path in lost_paths(old, msgspec.json.decode(codec.dump(codec.load(json))), ""):
+                    return (
+                        f"The row {table.key_in(row)} of {name} has the field `{path}`, which this code would lose. "
+                        f"Deploy code that has it. To give it up, use {way_back(stored)}."
+                    )
+    return ""
 
 
 def _moves_and_migrates(before: TableSchema, after: TableSchema) -> bool:
@@ -482,7 +512,10 @@ def queue_problems(code: Registry, store: Readable, deploy: Deploy) -> list[str]
         if call.name not in code.commands and is_known:
             continue
         if call.name not in code.commands:
-            found[call.name] = f"Enqueued runs of {call.name} wait, but the app has no such command. {discard}"
+            found[call.name] = (
+                f"Enqueued runs of {call.name} wait, but the app has no such command. {discard} "
+                f"If it is renamed, use @app.command(name={call.name!r})."
+            )
             continue
         command = code.commands[call.name]
         if key.endswith(ORDERED) and is_event(code, call):

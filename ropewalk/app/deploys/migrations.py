@@ -21,6 +21,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from ropewalk.app.calls.contracts import listed_with
+from ropewalk.app.calls.event_handlers import handler_contracts
 from ropewalk.app.deploys.additions import additions, other_changes
 from ropewalk.app.deploys.earlier_rows import undecided_fields
 from ropewalk.app.deploys.index_build import IndexBatch, note_if_refused
@@ -154,6 +155,7 @@ def _contracts(code: Registry, before: bytes, upgrades: Sequence[Sequence[str]],
     """Return `Schema.contracts`, given each table's name and upgrades, and the `kept` keys of `Schema.commands`."""
     schema = Schema({name: TableSchema(0, [], {}, upgrades=applied) for name, *applied in upgrades})
     own = {name: each.contracts.own(schema) for name, each in code.functions.items()}
+    own |= {name: replace(own[name], handler=each) for name, each in handler_contracts(code).items()}
     return listed_with(before, own, {each.rpartition(":")[2] for each in kept})
 
 

@@ -20,6 +20,7 @@ from collections.abc import Collection, Iterator
 from ropewalk.app.deploys.additions import additions, other_changes
 from ropewalk.app.deploys.migrations import reconciled
 from ropewalk.app.deploys.schema_history import earlier_version, has_run, way_back
+from ropewalk.app.evolution.rows import subclass_additions
 from ropewalk.app.registry import Registry
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.store.schema import Schema, TableSchema
@@ -86,6 +87,8 @@ def rollback_obstacles(stored: Schema, needed: Schema, code: Registry, *, partit
         else:
             change = _field_change(name, before, after, code.tables[name].codec)
             change = change or _constraint_change(name, before, after)
+            if not change and (field := next(subclass_additions(before.stamp, after.stamp), "")):
+                change = f"added `{field}`, which the rows of {name} may come to hold in a subclass"
         if change:
             yield f"The code has {change}."
 

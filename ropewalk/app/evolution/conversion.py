@@ -19,8 +19,8 @@ from ropewalk.app.evolution.labels import Labeller
 from ropewalk.app.evolution.missed_changes import Deploy, MissedChanges, apply_migration, rename_fields
 from ropewalk.app.evolution.parts import Record, inside_out
 from ropewalk.app.evolution.resolver import LostField, Reading, Resolver, check_constant
-from ropewalk.app.evolution.shapes import ARGUMENTS, Catalog, name_of, parts_of
-from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp, classes_in_tables, decoded
+from ropewalk.app.evolution.shapes import ARGUMENTS, Catalog, has_open_union, name_of, parts_of
+from ropewalk.app.evolution.stamps import AppCode, Declared, Stamp, classes_in_tables, decoded, is_same_class
 from ropewalk.app.rows.codec import MARK, RowCodec
 from ropewalk.app.rows.codecs import INVALID, reason_of, to_json
 from ropewalk.app.rows.forms import TAG, contents, differences
@@ -94,6 +94,15 @@ def is_current(stamp: Stamp, reader: Declared, writer: AppCode | None = None) ->
     return False
 
 
+def has_changed_classes(stamp: Stamp, reader: Declared) -> bool:
+    """Return True if a deploy has changed one of the classes in an answer."""
+    return any(
+        stamp.shapes[key] != reader.shapes[key] and is_same_class(stamp, key, cls, reader.code)
+        for key, cls in reader.classes.items()
+        if stamp.actual and key in stamp.shapes
+    )
+
+
 def convert_back(json: bytes, own: Declared, caller: Stamp, *, is_foreign: bool) -> bytes:
     """Return a result with the names and numbers that older code has for it. Raises Unconvertible."""
     with _explained(is_newer=False):
@@ -128,9 +137,8 @@ def _is_current(changes: MissedChanges) -> bool:
     stamp, reader = changes.stamp, changes.reader
     if stamp.root is None:
         shared = [key for key in stamp.shapes if key in reader.shapes]
-        is_alike = not (
-            stamp.suspects or any("#" in key for key in stamp.shapes) or (stamp.actual and reader.has_open_union)
-        )
+        is_open = stamp.actual and has_open_union(reader.root, reader.shapes, with_dicts=False)
+        is_alike = not (stamp.suspects or any("#" in key for key in stamp.shapes) or is_open)
     else:
         shared, is_alike = [*reader.shapes], stamp.root == reader.root
     # As JSON, since the order of fields counts.
@@ -211,14 +219,13 @@ class _Conversion:
         """Return True if a reader's class is a later version of a writer's, and not another program's view of it."""
         if name_of(key) != name_of(name) or (cls := self._catalog.classes.get(key)) is None:
             return False
-        if not self._reading.is_foreign:
-            return True
         code, former = self._changes.code, name_after(name, inverse_renames(self._changes.migrations))
+        if former not in self._stamp.modules:
+            return not self._reading.is_foreign
         is_near = (
             code is self._reader.code or code.accepted_schema is not None or self._reader.code.runs_with(code.name)
         )
-        module = self._stamp.modules.get(former)
-        return module is not None and ((is_near and module == cls.__module__) or cls in classes_in_tables(code))
+        return (is_near or cls in classes_in_tables(code)) and is_same_class(self._stamp, former, cls, code)
 
     def _clear(self, data: Any) -> Any:
         for codec in self._loader.codecs() if self._loader else ():

@@ -75,6 +75,11 @@ class Labeller(msgspec.Struct, dict=True):
             return self._tagged(data, declared, hint, stored=stored)
         kind, rivals = _chosen(data, options, shapes, is_exact=True)
         guess, guessed_rivals = _chosen(data, hints, self.reader.shapes, is_exact=False)
+        if type(data) is dict and self.missed and not stored:
+            # A dict may have exactly the keys of a class in its union.
+            if len(options) > 1 and (mapping := collection_among(options, is_dict=True, length=0)):
+                kind, rivals = (mapping, set()) if actual == ANY else (kind, rivals | {ANY})
+            guessed_rivals |= {ANY} if collection_among(hints, is_dict=True, length=0) else set()
         overrides: Mapping[str, Kind] = {}
         if type(kind) is list and kind[0] == "object":
             _, kind, overrides = kind
@@ -90,7 +95,9 @@ class Labeller(msgspec.Struct, dict=True):
             part = self._instance(data, names, untyped, overrides, shape.fields, stored=stored, hidden=hidden)
             kind, rivals = None, {name_after(each, self._inverse) for each in guessed_rivals}
         else:
-            part = self._collection(data, (declared, kind, guess), overrides, stored=stored, hidden=hidden)
+            # The items that an actual type doesn't name are plain data.
+            rest = ANY if actual == ANY or overrides else None
+            part = self._collection(data, (declared, kind, guess), overrides, rest, stored=stored, hidden=hidden)
         part = part or Scalar(data, names_within(declared, shapes) if hidden else None)
         part.kind, part.declared = kind, declared
         if isinstance(part, Record):
@@ -121,11 +128,19 @@ class Labeller(msgspec.Struct, dict=True):
         return Tagged(tag, self.label(untagged(data), declared, actual, hint, stored=stored), other)
 
     def _collection(
-        self, data: Any, kinds: Sequence[Kind], overrides: Mapping[str, Kind], *, stored: bool, hidden: bool
+        self,
+        data: Any,
+        kinds: Sequence[Kind],
+        overrides: Mapping[str, Kind],
+        rest: Kind,
+        *,
+        stored: bool,
+        hidden: bool,
     ) -> Part | None:
         def label(item: Any, at: int, actual: Kind = None, *, is_key: bool = False) -> Part:
             declared, own, hint = (inner_kind(each, at) for each in kinds)
-            return self.label(item, declared or own, actual or own, hint, stored=stored, hidden=hidden and not is_key)
+            actual = actual or (rest if type(item) in (dict, list) else None) or own
+            return self.label(item, declared or own, actual, hint, stored=stored, hidden=hidden and not is_key)
 
         def label_key(key: str) -> Part:
             part = label(key, 0, is_key=True)
@@ -304,7 +319,7 @@ def _distance(data: Any, shape: Shape, *, is_exact: bool) -> int | None:
     choices |= {name: [tag] for name, tag in shape.head.items()}
     if any(given.get(name) not in (None, *each) for name, each in choices.items()):
         return None
-    missing = shape.fields.keys() - {*given, *shape.defaults, *shape.optional}
+    missing = shape.fields.keys() - {*given, *shape.defaults, *shape.optional, *shape.withheld}
     return None if missing and is_exact else len(given.keys() - {*shape.fields, *shape.head}) + len(missing)
 
 

@@ -82,7 +82,7 @@ class TableChanges(NamedTuple):
             is_ahead = is_outdated or (is_ahead and is_newer and self.stamp.declares_upgrade)
         if is_ahead or own in applied[:-1]:
             raise Unconvertible(f"Newer code has upgraded the rows of {table.name}.", is_newer=True)
-        due = known[max((at + 1 for at, each in enumerate(known) if each in applied), default=0) :]
+        due = upgrades_after(applied, known)
         if due and due != [own]:
             raise Unconvertible(
                 f"A row of {table.name} still needs upgrade={due[0]}. Keep it until no such copy is left."
@@ -212,6 +212,11 @@ class MissedChanges:
                 del row.fields[name]
             elif not any(isinstance(inner, Scalar) and inner.hides is not None for inner in inside_out(each)):
                 row.fields[name] = Scalar(plain(each, by_name=False))
+
+
+def upgrades_after(applied: Collection[str], known: list[str]) -> list[str]:
+    """Return a table's upgrades that follow the last applied one."""
+    return known[max((at + 1 for at, each in enumerate(known) if each in applied), default=0) :]
 
 
 def forgotten_names(code: AppCode, own: TableDefinition, stored: TableSchema) -> set[str]:

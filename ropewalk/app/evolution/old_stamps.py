@@ -23,7 +23,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from ropewalk.app.evolution.chain import Unconvertible
-from ropewalk.app.evolution.missed_changes import TableChanges
+from ropewalk.app.evolution.missed_changes import TableChanges, upgrades_after
 from ropewalk.app.evolution.shapes import ARGUMENTS, Kind, Shape, name_of
 from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, TableStamp, upgrades_of
 from ropewalk.app.rows.forms import SCALARS
@@ -209,7 +209,7 @@ def untyped_row_problem(data: object, name: str, code: AppCode, stored: Schema, 
         if not (_may_be_row(row, table) if marks is None else isinstance(marks, dict) and name in marks):
             continue
         applied = marks[name].get("applied", []) if marks else table.upgrades
-        due = known[max((at + 1 for at, each in enumerate(known) if each in applied), default=0) :]
+        due = upgrades_after(applied, known)
         if due and not marks:
             return f", which {own} can't reach. Let such runs end first."
         if due and due != [own]:

@@ -108,6 +108,15 @@ class _Hidden:
     __add__ = __radd__ = __sub__ = __mul__ = __rmul__ = __truediv__ = __floordiv__ = __lt__ = __gt__ = _refuse
 
 
+class _Name(str):
+    """An enum member in an upgrade's input. An equal text that the upgrade has made is no longer that member."""
+
+    __slots__ = ()
+
+    def __deepcopy__(self, _: object) -> "_Name":
+        return self
+
+
 class Origins:
     """The parts behind an upgrade's input, by identity. So a value that it moves keeps its class or member."""
 
@@ -122,7 +131,7 @@ class Origins:
         elif type(data) is str and len(data) > 1:
             # Python shares shorter texts.
             data = data[0] + data[1:]
-        elif type(data) not in (dict, list):
+        elif type(data) not in (dict, list, _Name):
             return data
         self._parts[id(data)] = data, part
         return data
@@ -164,7 +173,9 @@ def _plain(part: Part, origins: Origins | None, *, by_name: bool) -> Any:
         case Scalar():
             return _plain_scalar(part, has_tags=not by_name)
         case Member():
-            return part.data if not by_name else [*part.names] if part.shape.layout == "flag" else part.names[0]
+            return (
+                part.data if not by_name else [*part.names] if part.shape.layout == "flag" else _Name(part.names[0])
+            )
         case Items():
             return [plain(each, origins, by_name=by_name) for each in part.items]
         case Entries():
@@ -199,9 +210,13 @@ def _merged(data: Any, before: Part | None, origins: Origins | None, *, by_name:
         return data.part
     if before is not None and _is_equal(data, plain(before, by_name=by_name)):
         return before
+    if type(data) is _Name:
+        data = str(data)
+    if isinstance(before, Member) and by_name and before.names == [data]:
+        return replace(before, is_new=True)
     if isinstance(before, Tagged) and by_name:
         inner = _merged(data, before.inner, origins, by_name=True)
-        is_alike = type(inner) is type(before.inner) and type(inner) in (Items, Entries, Record)
+        is_alike = type(inner) is type(before.inner) and type(inner) in (Items, Entries, Record, Member)
         has_class = getattr(inner, "names", None) == getattr(before.inner, "names", None)
         return replace(before, inner=inner) if is_alike and has_class else inner
     if isinstance(data, list | tuple) and not hasattr(data, "_fields"):
@@ -261,7 +276,7 @@ def laid_out(fields: dict[str, Any], shape: Shape) -> Any:
 
 def key_text(key: object) -> str:
     """Return the JSON data of a dict's key as the name of a member."""
-    return key if type(key) is str else msgspec.json.encode(key).decode()
+    return key if isinstance(key, str) else msgspec.json.encode(key).decode()
 
 
 def _plain_scalar(part: Scalar, *, has_tags: bool) -> Any:

@@ -5,7 +5,7 @@ To the backfill, the indexes and the history, they look like a table's own `rena
 Checked by: tests/app/evolution/test_migrations.py
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import lru_cache
 from typing import Any, NamedTuple
 
@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from ropewalk.app.evolution import old_stamps
 from ropewalk.app.evolution.chain import Migration, inverse_renames, name_after
 from ropewalk.app.evolution.conversion import ROW, Loader, convert
-from ropewalk.app.evolution.shapes import ANY, Catalog, Kind, class_names, names_in, names_within, parts_of
-from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, TableStamp, encoded, unpacked
+from ropewalk.app.evolution.shapes import ANY, Catalog, Kind, Shape, class_names, names_in, names_within, parts_of
+from ropewalk.app.evolution.stamps import AppCode, AppStamp, Declared, Stamp, TableStamp, decoded, encoded
 from ropewalk.app.rows.codec import MARK
 from ropewalk.app.rows.codecs import to_json
 from ropewalk.app.rows.definitions import TableDefinition
@@ -59,7 +59,7 @@ def row_migration(code: AppCode, name: str, stored: TableSchema, number: int) ->
     if not missed:
         return RowMigration(definition)
     own, inverse = row_type(code, name), inverse_renames(missed)
-    written = _decoded(stored.stamp) if stored.stamp else Stamp()
+    written = decoded(stored.stamp, start=0) if stored.stamp else Stamp()
     former = names_in(written.shapes).union(*stored.classes.values())
     due = [
         each
@@ -112,17 +112,22 @@ def converted_row(code: AppCode, name: str, fields: dict[str, Any], stamp: bytes
     """Return the JSON of a `stored` row, whose fields have a `Backfill.stamp`. Raises ValueError."""
     codec = code.tables[name].codec
     loader = Loader(codec.load, codec.load, lambda: [codec])
-    converted = convert(to_json(fields) + MARK, _decoded(stamp), row_type(code, name), ROW, loader)
+    converted = convert(to_json(fields) + MARK, decoded(stamp, start=0), row_type(code, name), ROW, loader)
     data = msgspec.json.decode(converted.json)
     return codec.adopt(data, stored, {key: each for key, each in data.items() if key not in converted.changed})
 
 
+def subclass_additions(earlier: bytes, later: bytes) -> Iterator[str]:
+    """Yield the fields that subclasses have gained between two `TableSchema.stamp`, as `Class.field`."""
+    if earlier and later and earlier != later:
+        old, new = decoded(earlier, start=0), decoded(later, start=0)
+        declared = names_within(new.root, new.shapes)
+        for key in sorted(old.shapes.keys() & new.shapes.keys() - declared):
+            inherited = [new.shapes.get(each, Shape()).fields for each in new.shapes[key].bases]
+            gained = {*new.shapes[key].fields}.difference(old.shapes[key].fields, *inherited)
+            yield from (f"{key}.{name}" for name in sorted(gained))
+
+
 def number_in(stamp: bytes) -> int:
     """Return the number of the rows that have a `Backfill.stamp`."""
-    return _decoded(stamp).app.number
-
-
-@lru_cache(256)
-def _decoded(stamp: bytes) -> Stamp:
-    result: Stamp = unpacked(stamp, Stamp)
-    return result
+    return decoded(stamp, start=0).app.number

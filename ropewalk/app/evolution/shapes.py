@@ -11,12 +11,14 @@ Promise:    these forms are stored.
 Checked by: tests/app/evolution/test_matrix.py
 """
 
+import os
 import sys
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from enum import Enum, Flag
 from functools import lru_cache
+from json import dumps
 from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
@@ -38,6 +40,9 @@ ANY: Final = "any"
 ARGUMENTS: Final = ""
 """The key of the shape whose fields are a function's parameters."""
 
+_SECRET_CHARS_MIN: Final = 12
+"""Shorter settings, such as a currency, stay with the values that were written under them."""
+
 
 class Shape(msgspec.Struct, omit_defaults=True):
     """A class. Its JSON is an object, unless `layout` says otherwise. `defaults` and `members` have JSON texts.
@@ -55,6 +60,17 @@ class Shape(msgspec.Struct, omit_defaults=True):
     serialized: list[str] = []
     head: dict[str, Any] = {}
     bases: list[str] = []
+    withheld: list[str] = []
+    """The fields whose constant defaults are not recorded."""
+
+    def without_secrets(self) -> "Shape":
+        """Return this shape without the defaults that contain the value of an environment variable."""
+        long = {name: each for name, each in self.defaults.items() if len(each) > _SECRET_CHARS_MIN and '"' in each}
+        texts = [each for each in os.environ.values() if len(each) >= _SECRET_CHARS_MIN] if long else []
+        secrets = [dumps(each, ensure_ascii=False)[1:-1] for each in texts]
+        withheld = [name for name, each in long.items() if any(secret in each for secret in secrets)]
+        defaults = {name: each for name, each in self.defaults.items() if name not in withheld}
+        return msgspec.structs.replace(self, defaults=defaults, withheld=withheld)
 
 
 Shapes: TypeAlias = Mapping[str, Shape]
@@ -141,7 +157,7 @@ class Catalog:
             key = self._keys[identity, cls] = f"{name}#{count + 1}" if count else name
             # A class may refer to itself.
             self.shapes[key] = Shape()
-            self.shapes[key] = describe()
+            self.shapes[key] = describe().without_secrets()
             if not isinstance(cls, str):
                 self.classes[key] = cls
         return self._keys[identity, cls]
@@ -169,7 +185,7 @@ class Catalog:
                     shape.defaults[key] = json.decode()
                 else:
                     shape.optional.append(key)
-            is_changed = name in form.rules.serialized or getattr(form.rules, "has_serializer", False)
+            is_changed = name in form.rules.reformatted or getattr(form.rules, "has_serializer", False)
             if is_changed or is_excluded:
                 shape.serialized.append(key)
         aliases = {path[0]: name for name, each in paths.items() for path in each if len(path) == 1}
@@ -189,7 +205,9 @@ _CONTAINERS: Final = {
 def types_digest(root: Kind, shapes: Shapes) -> bytes:
     """Return a checksum of a type. It leaves out the defaults, which may come from the environment."""
     return checksum(
-        to_json([root, {key: msgspec.structs.replace(each, defaults={}) for key, each in shapes.items()}])
+        to_json(
+            [root, {key: msgspec.structs.replace(each, defaults={}, withheld=[]) for key, each in shapes.items()}]
+        )
     )
 
 
@@ -227,10 +245,13 @@ def names_within(kind: Kind, shapes: Shapes) -> set[str]:
     return names_in({each: shapes[each] for each in parts_of(kind, shapes) if type(each) is str and each in shapes})
 
 
-def has_open_union(kind: Kind, shapes: Shapes) -> bool:
-    """Return True if a type has a union of several classes, between which JSON may not decide."""
-    unions = (each[1:] for each in parts_of(kind, shapes) if type(each) is list and each[0] == "union")
-    return any(sum(bool(names_within(member, shapes)) for member in each) > 1 for each in unions)
+def has_open_union(kind: Kind, shapes: Shapes, *, with_dicts: bool = True) -> bool:
+    """Return True if a type has a union of a class with another or a dict, between which JSON may not decide."""
+    for union in (each[1:] for each in parts_of(kind, shapes) if type(each) is list and each[0] == "union"):
+        plain = [each for each in union if not names_within(each, shapes)]
+        if len(union) - len(plain) + any(with_dicts and each[0] == "dict" for each in plain) > 1:
+            return True
+    return False
 
 
 def actual_type(value: Any, depth: int = 0) -> Any:
@@ -246,8 +267,11 @@ def actual_type(value: Any, depth: int = 0) -> Any:
             return "object", ANY, tuple(each for each in zip(value, items, strict=True) if each[1] != ANY)
         return _collection("dict", [*map(actual_type, value)], items)
     if (fields := _open_fields(cls)) is not None:
-        members = [(key, actual_type(getattr(value, name, None), depth + 1)) for name, key in fields]
-        return ("object", cls, known) if (known := tuple(each for each in members if each[1] != ANY)) else cls
+        members = [
+            (key, actual_type(getattr(value, name, None), depth + 1), is_union) for name, key, is_union in fields
+        ]
+        known = tuple((key, each) for key, each, is_union in members if is_union or each != ANY)
+        return ("object", cls, known) if known else cls
     if not isinstance(value, list | tuple | deque | set | frozenset) or forms.SCALARS.issuperset(map(type, value)):
         return ANY
     items = [actual_type(each, depth + 1) for each in value]
@@ -261,8 +285,8 @@ def _collection(container: str, *parts: list[Any]) -> Any:
 
 
 @lru_cache(4_096)
-def _open_fields(cls: Any) -> list[tuple[str, str]] | None:
-    """Return the names and keys of the fields whose types leave their classes open, or None for no class."""
+def _open_fields(cls: Any) -> list[tuple[str, str, bool]] | None:
+    """Return a class's fields with `Any` or an open union: each name and key, and True for the latter."""
     if issubclass(cls, Enum):
         return []
     if (names := declared_fields(cls) or field_order(cls)) is None:
@@ -270,7 +294,7 @@ def _open_fields(cls: Any) -> list[tuple[str, str]] | None:
     catalog = Catalog()
     shape, shapes = catalog.shapes.get(catalog.of_class(cls), Shape()), catalog.shapes
     return [
-        (name, key)
+        (name, key, has_open_union(kind, shapes))
         for name, (key, kind) in zip(names, shape.fields.items(), strict=False)
         if ANY in parts_of(kind, shapes) or has_open_union(kind, shapes)
     ]

@@ -6,10 +6,12 @@ Promise:    this form is stored. An unchanged type costs one lookup for each val
 Checked by: tests/app/evolution/test_matrix.py, test_stored_stamps.py
 """
 
+import sys
 import zlib
 from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from functools import cached_property, lru_cache, partial
+from pathlib import Path
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -199,10 +201,10 @@ class Declared:
         """The `types_digest`."""
         return types_digest(self.root, self.shapes)
 
-    def stamp(self, actual: Any = ANY, schema: Schema | None = None) -> Stamp:
+    def stamp(self, actual: Any = None, schema: Schema | None = None) -> Stamp:
         """Return the stamp of a value with an `actual_type`."""
-        shapes, classes, kind = self.shapes, self.classes, None
-        if actual != ANY:
+        shapes, classes, kind = self.shapes, self.classes, actual if self.has_open_union else None
+        if actual not in (None, ANY):
             catalog = self.described()[1]
             shapes, classes, kind = catalog.shapes, catalog.classes, catalog.of_actual(actual)
         code, others = self.code, []
@@ -213,19 +215,18 @@ class Declared:
                 names = names_in({key: shapes[key] for key in shared})
                 stamp = self._app_stamp(other, other.accepted_schema, shared, names)
                 others.append(replace(stamp, name=name, classes=sorted(names)))
-        modules = {key: each.__module__ for key, each in classes.items() if self.root is None}
+        modules = modules_of(classes) if self.root is None else {}
         function = "" if self.root == ARGUMENTS else self.function
         return Stamp(self.root, shapes, kind, own, others, modules=modules, source=function)
 
-    def encode(self, actual: Any = ANY) -> bytes:
+    def encode(self, actual: Any = None) -> bytes:
         """Return the encoded stamp of a value with an `actual_type`."""
         return self.code.release + encoded(self.stamp(actual))
 
     def stamp_of(self, value: object) -> bytes:
         """Return the encoded stamp of a value."""
-        stamp: bytes = self.code.derived[
-            self.encode, actual_type(value) if self.has_any or self.has_open_union else ANY
-        ]
+        actual = actual_type(value) if self.has_any or self.has_open_union else ANY
+        stamp: bytes = self.code.derived[self.encode, actual]
         return stamp
 
     def _app_stamp(
@@ -288,6 +289,23 @@ def classes_in_tables(code: AppCode) -> set[type]:
     return {form.cls for table in code.tables.values() for form in table.codec.forms if isinstance(form.cls, type)}
 
 
+def modules_of(classes: Mapping[str, type]) -> dict[str, str]:
+    """Return the module of each class. A script has the name under which other programs would import it."""
+    main = sys.modules["__main__"]
+    script = getattr(main.__spec__, "name", "") or Path(getattr(main, "__file__", "__main__")).stem
+    return {key: script if each.__module__ == "__main__" else each.__module__ for key, each in classes.items()}
+
+
+def is_same_class(stamp: Stamp, key: str, cls: type, code: AppCode) -> bool:
+    """Return True if a class is a version of a stamp's: the row of the same table, or found in the same module."""
+    module, table = stamp.modules.get(key), code.tables.get(stamp.app.rows.get(key, ""))
+    return (
+        (table is not None and table.row_type is cls)
+        or module in (cls.__module__, modules_of({key: cls})[key])
+        or getattr(sys.modules.get(module or ""), "__dict__", {}).get(cls.__name__) is cls
+    )
+
+
 def former_names(code: AppCode, cls: type) -> dict[str, str]:
     """Return the renamed fields that a class accepts in JSON without a stamp."""
     names = code.chain.accepted_names(class_names(cls))
@@ -326,7 +344,7 @@ def without_types(stamp: Stamp) -> Stamp:
 
 
 @lru_cache(256)
-def decoded(stamp: bytes) -> Stamp:
-    """Decode a stamp that begins with its release. Raises Unconvertible."""
-    result: Stamp = unpacked(stamp[RELEASE_BYTES:], Stamp)
+def decoded(stamp: bytes, *, start: int = RELEASE_BYTES) -> Stamp:
+    """Decode a stamp after its release, which that of a table lacks. Raises Unconvertible."""
+    result: Stamp = unpacked(stamp[start:], Stamp)
     return result

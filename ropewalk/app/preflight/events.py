@@ -161,5 +161,5 @@ def _unread(subscription: _Subscription) -> Iterator[Call | None]:
             if code.handlers.get((machine.name, (event := each.event).kind)) is handler:
                 data = msgspec.msgpack.decode(event.data)
                 received = ReceivedEvent(log, each.number, each.time_ns, event.kind, event.subject, data)
-                message = message_for(handler, received, {}, event.stamp)
+                message = message_for(code, machine.name, received, {}, event.stamp)
                 yield ENTRIES.decode(message.removeprefix(INBOX_TAG)).call

@@ -273,7 +273,10 @@ def _problems(
     if function is None:
         if next(arguments, None) is None:
             waiting = f"Runs of the {noun} {name} may wait, among too many to check"
-        return [f"{waiting}, but the app has no such {noun}. Keep it until they have ended. {discard}."]
+        return [
+            f"{waiting}, but the app has no such {noun}. Keep it until they have ended. "
+            f"If it is renamed, use @app.{noun}(name={name!r}). {discard}."
+        ]
     checked, misfit = _first_misfit(function, arguments, deploy)
     if not misfit and checked >= count:
         return []

@@ -121,6 +121,7 @@ class Codec:
             hasattr(each, "__post_init__") or own_constructors(each) for each in self.classes
         )
         self.has_code = self._validates or bool(used & _SERIALIZERS or kinds & {"bytes", "json"})
+        self.may_reshape = bool(kinds & {"function-before", "function-wrap", "function-plain"})
         self.may_encrypt = self._validates and "serialization" in used
         self.may_age = self._validates and bool(
             kinds & {"date", "datetime"} or any(_is_subclass(each, date) for each in parts)

@@ -59,6 +59,8 @@ class Rules:
         self.dependent: set[str] = set()
         self.derived: set[str] = set()
         self.serialized: set[str] = set()
+        self.reformatted: set[str] = set()
+        """The `serialized` fields, except for collections that Pydantic merely writes as arrays or objects."""
         self.zones: dict[str, set[str]] = {}
         """Whether a field's datetimes must be aware or naive, which Pydantic's JSON Schema doesn't say."""
         self.validators: dict[str, list[object]] = {}
@@ -317,6 +319,8 @@ class PydanticRules(Rules):
             check_form(node, self.row_class.cls)
             if has_formats or "serialization" in node or node["type"] == "json":
                 self.serialized.add(name)
+                if has_formats or not _is_plain_collection(node):
+                    self.reformatted.add(name)
             if has_text_rules or node["type"].startswith(("function", "json")) or any(map(node.get, _TRANSFORMS)):
                 self.custom.add(name)
                 own = self.validators.setdefault(name, [])
@@ -360,6 +364,13 @@ class PydanticRules(Rules):
                 yield from self._nodes(self._definitions[reference], seen | {reference})
             inner = [value for key, value in schema.items() if key not in (*_NOT_SCHEMAS, *_NOT_VALIDATION)]
             yield from self._nodes(inner, seen)
+
+
+def _is_plain_collection(node: dict[str, Any]) -> bool:
+    """Return True for the schema of a `Sequence`, a deque or the like, with Pydantic's own serializer."""
+    serializer = node.get("serialization", {})
+    is_own = getattr(serializer.get("function"), "__module__", "").startswith("pydantic._internal.")
+    return is_own and serializer["type"] == "function-wrap" and node["type"] in ("json-or-python", "lax-or-strict")
 
 
 def located(error: Exception, name: str) -> ValueError:

@@ -5,6 +5,7 @@ By default it runs a sample with each change and each place. MATRIX=all runs eve
 
 import os
 import re
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import field, make_dataclass
 from datetime import timedelta
@@ -116,6 +117,7 @@ CHANGES = {
         MONEY_CENTS,
         skipped=f"{CALLS} linked http_answer reply",
     ),
+    "sequence": retyped(model, Sequence[MONEY], [MONEY(5)], Sequence[MONEY], [MONEY(500)], MONEY_CENTS, **UPGRADED),
     "wider union": retyped(data, MONEY, MONEY(5), TIP | MONEY, MONEY(5), skipped="http_answer"),
     "table's upgrade": retyped(
         data, int, 5, int, 500, table={"upgrade": times_100}, skipped=f"{IN_ROWS} client_result"

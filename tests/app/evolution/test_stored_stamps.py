@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk.app import Migration
+from ropewalk.app.evolution.untyped_replies import check_prefix, prefix_in
 from tests.app.evolution.sample import WRITTEN_NS, clock_from, shop
 from tests.waiting import until_sync
 
@@ -28,3 +29,10 @@ def test_a_stored_sample_is_migrated_in_every_place(sample, states, tmp_path, mo
         code.seen["job's result"] = code.echo.using(key="k").call_sync("earlier", code.seen["row"])
         code.seen["run's result"] = code.child.using(key="k").call_sync()
     assert code.seen == dict.fromkeys(code.seen, code.order(1, code.state.PAID, code.money(1_200)))
+
+
+def test_a_stored_reply_names_the_class_inside_its_any():
+    prefix = prefix_in(b'\t\t\t   \t  \t\t\t\t  \t{"x":{"amount":12}}')
+    check_prefix(prefix, [Migration(1, "Order")])
+    with pytest.raises(ValueError, match="can't reach the Money"):
+        check_prefix(prefix, [Migration(1, "Money")])

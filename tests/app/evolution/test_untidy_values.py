@@ -9,9 +9,9 @@ from typing import Any
 
 import msgspec
 import pytest
-from pydantic import AliasChoices, AliasPath, Field, RootModel
+from pydantic import AliasChoices, AliasPath, BaseModel, Field, RootModel, create_model, model_validator
 
-from ropewalk import App, Refuse
+from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.evolution.stamps import decoded, undeclared
@@ -19,6 +19,7 @@ from ropewalk.errors import NotAccepted, Rejected
 from tests.app.evolution.test_matrix import (
     CENTS,
     HOUR,
+    MONEY_CENTS,
     SETTLED,
     STATE,
     data,
@@ -130,6 +131,7 @@ def test_a_client_with_its_own_types_is_read_as_its_json_says():
 
     assert received(model(x=(int, 0), y=(int, 0))(x=5), {}) == {"x": 5}
     assert received(data("Money", x=int, y=int)(5, 6), Money(0), [Money]) == Money(5)
+    assert received(create_model("Money", __module__="client", x=int, y=int)(x=5, y=6), Money(0)) == Money(5)
     assert received(RootModel[dict[str, int]]({"x": 5}), Money(0)) == Money(5)
     assert received(msgspec.defstruct("Fee", [], tag=True)(), model(type=str)(type="")).type == "Fee"
     with pytest.raises(Refuse, match="invalid_argument"):
@@ -170,3 +172,98 @@ def test_an_unchanged_handler_gets_an_event_that_fits_two_members_of_its_union()
     with app.test():
         sell.call_sync()
     assert seen == [5]
+
+
+@pytest.mark.parametrize("place", ["job_result", "run_result", "job_step", "child_step", "plain_step", "event"])
+def test_a_class_inside_any_is_upgraded(place):
+    value = arrived(place, fee := data(x=Any)([Money(5), {"x": 5}]), fee, MONEY_CENTS)
+    assert msgspec.to_builtins(value.x) == [{"x": 500}, {"x": 5}]
+
+
+@pytest.mark.parametrize("holding", [data(x=Any), lambda x: {"x": x}])
+def test_a_reply_is_outdated_only_if_a_migrated_class_is_inside_its_any(holding, caplog):
+    for inner, migration in ({"x": 5}, MONEY_CENTS[0]), (Money(5), Migration(1, "Coin", upgrade=times_100)):
+        assert arrived("reply", holding(inner), holding(inner), [migration]) == holding({"x": 5})
+    for inner in Money(5), [Coin(5)], LINE(n=1, fee=Money(5)):
+        with pytest.raises(Refuse, match="result_outdated"):
+            arrived("reply", holding(inner), holding(inner), MONEY_CENTS)
+    assert "Migration 1 can't reach the Money" in caplog.text
+
+
+@pytest.mark.parametrize("place", ["row", "job", "event", "answer", "job_result", "plain_step"])
+def test_a_dict_with_the_keys_of_a_class_in_its_union_is_not_upgraded(place):
+    either = dict[str, int] | Money
+    fee = model(x=either, y=list[either], z=Money)
+    before, after = (fee(x={"x": 5}, y=[{"x": 5}], z=Money(each)) for each in (5, 500))
+    assert arrived(place, before, after, MONEY_CENTS) == after
+
+
+def test_a_reply_that_may_be_a_dict_or_a_migrated_class_is_outdated():
+    fee = model(x=dict[str, int] | Money)
+    assert arrived("reply", fee(x={"y": 5}), fee(x={}), MONEY_CENTS).x == {"y": 5}
+    with pytest.raises(Refuse, match="result_outdated"):
+        arrived("reply", fee(x={"x": 5}), fee(x={}), MONEY_CENTS)
+
+
+@pytest.mark.parametrize("place", ["row", "job"])
+def test_a_member_becomes_its_name_if_an_upgrade_makes_text_of_it_and_else_its_value(place):
+    def upgrade(fee):
+        return {**fee, "a": str(fee["a"]), "b": [each.upper() for each in fee["b"]], "d": str(fee["d"])}
+
+    before = model(a=Color, b=list[Color], c=Color, d=STATE)(a="red", b=["red"], c="red", d=STATE.PAID)
+    after = model(a=str, b=list[str], c=str, d=SETTLED)(a="RED", b=["RED"], c="red", d=SETTLED.SETTLED)
+    assert arrived(place, before, after, [Migration(1, "Fee", upgrade=upgrade), *LATER]) == after
+
+
+@pytest.mark.parametrize("place", ["job", "run"])
+def test_an_upgrade_gets_input_as_its_validator_has_reshaped_it(place):
+    class Fee(BaseModel):
+        x: int = 0
+
+        @model_validator(mode="before")
+        @classmethod
+        def unwrap(cls, given):
+            return given.get("data", given)
+
+    old, new = release(place, Fee(), is_first=True), release(place, Fee(), CENTS, is_first=False)
+    with old.app.test() as test:
+        for _ in range(2):
+            call = old.function.call_from(b'{"value":{"data":{"x":5}}}')
+            assert test.call_sync(old.function, call, Options("k", after=HOUR)).startswith(b"=")
+        test.restart(new.app)
+        test.advance(hours=2)
+    assert new.seen == [Fee(x=500)]
+
+
+def test_another_class_of_the_same_name_is_read_as_its_json_says():
+    app, own, seen = App("shop"), model(id=int, code=int, note=(str, "")), []
+    other = create_model("Fee", __module__="api", id=int, code=str, comment=str)
+    app.table(own)
+
+    @app.subscribe(app, "sold")
+    def handle(subject: str, event: own) -> None:
+        seen.append(event)
+
+    @app.workflow
+    async def ask(flow: Flow) -> None:
+        seen.append(await flow.wait("fee", timeout_s=60, type=own))
+
+    with app.test() as test:
+        test.receive(app, "sold", "ada", sent := other(id=1, code="042", comment="hi"))
+        ask.start_sync().answer_sync("fee", sent)
+        (run := ask.start_sync()).answer_sync("fee", other(id=1, code="none", comment=""))
+        with pytest.raises(Refuse, match="invalid_answer"):
+            run.result_sync()
+    assert seen == [own(id=1, code=42)] * 2
+
+
+def test_a_stamp_lacks_the_defaults_that_come_from_the_environment(monkeypatch):
+    monkeypatch.setenv("API_KEY", secret := "sk_test_0123456789")
+    fee = model(x=(int, 5), header=(str, f"Bearer {secret}"))
+
+    @App("shop").job
+    def charge(value: fee, key: str = secret) -> None: ...
+
+    assert secret not in repr([charge.contracts.own(), decoded(undeclared(charge.code).stamp_of(fee()))])
+    rotated = model(x=(int, 5), header=(str, "Bearer new"))
+    assert arrived("job", fee(), rotated(), CENTS) == rotated(x=500)
