@@ -27,7 +27,9 @@ class _Partition(TypedDict):
     copies: NotRequired[Sequence[Sequence[str]]]
     write_failure: NotRequired[str | None]
     snapshot_failure: NotRequired[str | None]
+    only_shows: NotRequired[bool]
     has_ended: NotRequired[bool]
+    stopped_because: NotRequired[str | None]
     log_leader: NotRequired[str]
 
 
@@ -104,19 +106,25 @@ _COPIES: Final = {"copies": "copies in"}
 
 @click.command()
 @click.option("--all", "has_rows", is_flag=True, help="Show a row for each partition, however many there are.")
+@click.option("--check", is_flag=True, help="Exit with 1 if anything needs attention.")
 @client_options
-def status(*, has_rows: bool, url: str, as_json: bool) -> None:
+def status(*, has_rows: bool, check: bool, url: str, as_json: bool) -> None:
     """Show the nodes of a cluster, who leads each partition, and how far replicas are behind.
 
     If nodes have different partitions, it also shows where the replicas are, and which are moving. It says
     whether the nodes run compiled or as plain Python.
 
-    Nodes that have stopped answering are listed for an hour. Warnings follow, for example that storage is nearly
-    full.
+    Nodes that have stopped answering are listed for an hour. Warnings follow, for example why a partition is down,
+    or that a function keeps raising. With --check, a warning, a silent node or a partition without a leader makes
+    the exit code 1.
     """
     with open_command_client(url) as client:
         found = client.get("/cluster", _Cluster)
     _print(found, as_json=as_json, has_rows=has_rows)
+    if check and (
+        found.get("silent") or _warnings(found["members"]) or _unled(found) or any(_replica_warnings(found))
+    ):
+        raise click.exceptions.Exit(1)
 
 
 @click.command()
@@ -295,6 +303,7 @@ def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
             "state": ", ".join(
                 [
                     _node_state(member),
+                    *_stopped_count(member),
                     *(["older program: update it"] if _is_older(member, members) else []),
                     *(f"unverified: {each}" for each in member["unverified"]),
                 ]
@@ -337,10 +346,35 @@ def _print(found: _Cluster, *, as_json: bool, has_rows: bool = False) -> None:
         say(line)
     for line in _replica_warnings(found) if is_spread else ():
         say(line)
+    for reason, logs in _unled(found).items():
+        if not any(reason in each for each in _warnings(members)):
+            more = f" and {len(logs) - 1} more" if len(logs) > 1 else ""
+            say(f"Warning: No node leads {logs[0]}{more}. {reason}")
     entries = [each for member in members for each in member.get("attention", ())]
     for warning, senders in _warnings(members).items():
         times = [each["since"] for each in entries if warning.startswith(each["problem"])]
         say(f"Warning from {', '.join(senders)}: {warning}" + (f" Since {min(times)}." if times else ""))
+
+
+def _unled(found: _Cluster) -> Mapping[str, Sequence[str]]:
+    """Return the partitions without a leader, by the reason."""
+    replicas: dict[str, list[_Partition]] = {log: [] for log in sorted(_marks(found), key=in_order)}
+    for member in found["members"]:
+        for each in member["partitions"]:
+            replicas[each["log"]].append(each)
+    logs: dict[str, list[str]] = {}
+    for log, own in replicas.items():
+        if not any(each["leads"] for each in own):
+            # A follower that waits for an election still says that another process leads.
+            reasons = [each.get("stopped_because") for each in own if each.get("has_ended") or each.get("only_shows")]
+            default = "Its replicas have not elected one yet." if own else "Start the nodes that are down."
+            logs.setdefault(next(filter(None, reasons), default), []).append(log)
+    return logs
+
+
+def _stopped_count(member: _Member) -> Iterator[str]:
+    if count := sum(each.get("has_ended", False) for each in member["partitions"]):
+        yield f"{count} of {len(member['partitions'])} replicas STOPPED"
 
 
 def _builds(members: Sequence[_Member]) -> Iterator[str]:

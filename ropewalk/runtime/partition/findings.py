@@ -1,4 +1,4 @@
-"""What needs attention in a node's replicas: failed writes, outboxes, timers, dead letters, and their machines.
+"""What needs attention in a node's replicas and their machines: stops, writes, outboxes, timers and dead letters.
 
 Checked by: tests/app/test_attention.py
 """
@@ -17,6 +17,8 @@ _DEAD_LETTERS_LISTED_NS: Final = 86_400 * 10**9
 
 def replica_findings(replicas: Collection[LocalPartition]) -> Iterator[Finding]:
     """Yield the findings of these replicas and their machines."""
+    # First, since the machine of a damaged replica may raise.
+    yield from (_stop_finding(each) for each in replicas if each.has_failed)
     for what, failures in (
         ("the log", [(each.log_name, each.write_failure) for each in replicas if each.write_failure]),
         ("snapshots", [(each.log_name, each.snapshot_failure) for each in replicas if each.snapshot_failure]),
@@ -35,6 +37,18 @@ def replica_findings(replicas: Collection[LocalPartition]) -> Iterator[Finding]:
         if replica.leads:
             yield from replica.outbox_findings()
             yield from _stalled_timers(replica, now_ns)
+
+
+def _stop_finding(replica: LocalPartition) -> Finding:
+    log, may_come_back = replica.log_name, replica.may_come_back
+    return Finding(
+        "partition",
+        log,
+        f"The replica of {log} has stopped.",
+        sentence(replica.stopped_because) if replica.stopped_because else "",
+        "The node keeps trying to start it." if may_come_back else "See the node's log.",
+        patience_s=STALLED_S if may_come_back else 0,
+    )
 
 
 def _misrouted(log: str, kinds: Iterable[str]) -> Iterator[Finding]:

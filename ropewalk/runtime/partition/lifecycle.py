@@ -201,6 +201,11 @@ class PartitionLifecycle:
         return self._election.has_ended
 
     @property
+    def has_failed(self) -> bool:
+        """True if it has ended because of a fault, which is `stopped_because`."""
+        return self._election.role is Role.FAILED
+
+    @property
     def may_come_back(self) -> bool:
         """True if the partition may restart: its failure is transient, or another process can lead it."""
         is_led = self._elsewhere is not None and isinstance(self.stopped_because, IncompatibleCode)
