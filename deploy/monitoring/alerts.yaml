@@ -25,6 +25,15 @@ groups:
         annotations:
           summary: "Something needs attention ({{ $labels.kind }}): see ropewalk status"
 
+      - alert: RopewalkFunctionFailing
+        expr: >-
+          sum by (service, kind, function) (increase(ropewalk_function_outcomes_total{outcome="raised"}[5m])) >= 5
+          > 0.05 * sum by (service, kind, function) (increase(ropewalk_function_outcomes_total[5m]))
+        for: 2m
+        labels: { severity: page }
+        annotations:
+          summary: "The {{ $labels.kind }} {{ $labels.function }} of {{ $labels.service }} keeps raising exceptions"
+
       - alert: RopewalkOverloaded
         expr: sum by (service) (rate(ropewalk_requests_not_accepted_total[5m])) > 1
         for: 5m

@@ -27,6 +27,7 @@ from ropewalk.app.cross_partition.queries import QueryCoordinator
 from ropewalk.app.databases import DatabaseOptions, by_app, with_databases
 from ropewalk.app.deploys.field_names import stored_renames
 from ropewalk.app.deploys.old_nodes import check_nodes
+from ropewalk.app.deploys.release_name import name_release
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import AppUsageError, Refuse, line_of, user_line
 from ropewalk.app.evolution.chain import Migration
@@ -67,6 +68,7 @@ from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected, RopewalkError
 from ropewalk.host.system import now_ns
 from ropewalk.host.watchdog import stop_watchdog
+from ropewalk.observability.metrics import APP_CONTENTION, APP_METERS
 from ropewalk.runtime.extensions import (
     BEFORE_PURGE,
     BEFORE_SERVING,
@@ -239,6 +241,7 @@ class App:
         )
         definition.history_ns = None if history is None else queue.nanoseconds(history)
         definition.is_replicated = replicated
+        definition.report_error = partial(self.code.report_migration, name)
         definition.convert = partial(converted_row, self.code, name)
         definition.is_partition_local = self.partitions > 1 and partition_by is not None
         if not isinstance(accept_stale, bool) or (accept_stale and follows is not None):
@@ -702,7 +705,6 @@ class App:
         from ropewalk.app.serving.call_batch_routes import call_batch_operations
         from ropewalk.app.serving.routes import operations_of
         from ropewalk.app.split_control.splitter import AppSplitter
-        from ropewalk.observability.metrics import APP_CONTENTION
 
         self._check_types()
         APP_CONTENTION[self.name] = self.code.contention
@@ -968,11 +970,16 @@ class App:
 
     @contextmanager
     def _running_on(self, node: "Node", *, has_link_option: bool = False) -> Iterator[None]:
+        if not self._nodes:
+            name_release(self.code)
+            self.code.meters.reset(node.cluster.attention.now_ns)
+            APP_METERS[self.name] = self.code.meters
         self._nodes.append(backend := EmbeddedBackend(node))
         try:
             with (
                 nullcontext() if has_link_option else reporting_missing_link(node),
                 node.cluster.attention.watching(partial(self.code.refused_jobs.findings, self.name)),
+                node.cluster.attention.watching(partial(self.code.meters.findings, self.name)),
                 node.cluster.attention.watching(lambda: unknown_job_findings(self.code, node)),
             ):
                 yield

@@ -109,6 +109,9 @@ class Deployment:
             self.check_again()
         elif is_starting or self._accepted is None:
             if found := deploy_checks.problems(state.schema, self.code, state.store, state.place):
+                for table in self.code.tables.values():
+                    if table.misfit_errors:
+                        table.report_error(table.misfit_errors.pop())
                 raise deploy_checks.refused_start(state.name, found)
             for warning in deploy_checks.upgrade_warnings(state.schema, self.code):
                 LOG.warning("%s: %s", state.place.log_name, warning)

@@ -14,13 +14,8 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from ropewalk.errors import InvalidResult, Rejected
-from ropewalk.extensions import OWN_FILES
+from ropewalk.observability.tracebacks import is_installed, is_library
 
-_PACKAGE: Final = f"{Path(__file__).parents[1]}/"
-_STORY: Final = f"{_PACKAGE}systems/story_example/"
-"""The wheel's copy of an example, which is an app like any user's."""
-
-_STANDARD_LIBRARY: Final = f"{Path(inspect.__file__).parent}/"
 REFUSAL_CODE: Final = re.compile(r"[A-Za-z0-9._-]{1,64}")
 
 
@@ -53,7 +48,7 @@ class AppUsageError(InvalidResult):
 def user_line() -> str:
     """Return the file and line of the innermost caller outside Ropewalk."""
     frame: FrameType | None = sys._getframe(1)
-    while frame is not None and _is_library(frame.f_code.co_filename):
+    while frame is not None and is_library(frame.f_code.co_filename):
         frame = frame.f_back
     return "the app" if frame is None else _line(frame.f_code.co_filename, frame.f_lineno)
 
@@ -71,24 +66,14 @@ def line_that_raised(error: BaseException, default: str = "") -> str:
         (frame.f_code, number or frame.f_code.co_firstlineno)
         for frame, number in traceback.walk_tb(error.__traceback__)
     ]
-    return default if default and all(_is_library(code.co_filename) for code, _ in frames) else line_of_frames(frames)
+    return default if default and all(is_library(code.co_filename) for code, _ in frames) else line_of_frames(frames)
 
 
 def line_of_frames(frames: Sequence[tuple[CodeType, int]]) -> str:
     """Return the last of these lines that is outside Ropewalk, other packages and the standard library."""
-    own = [each for each in frames if not _is_library(each[0].co_filename)]
-    code, number = ([each for each in own if not _is_installed(each[0].co_filename)] or own or frames)[-1]
+    own = [each for each in frames if not is_library(each[0].co_filename)]
+    code, number = ([each for each in own if not is_installed(each[0].co_filename)] or own or frames)[-1]
     return f"{_line(code.co_filename, number)}, in {code.co_name}"
-
-
-def _is_library(file: str) -> bool:
-    if file.startswith(_STORY):
-        return False
-    return file.startswith((*OWN_FILES, "<frozen")) or file.endswith(("/contextlib.py", "/functools.py"))
-
-
-def _is_installed(file: str) -> bool:
-    return "site-packages" in file or file.startswith((_STANDARD_LIBRARY, "<string>"))
 
 
 def _line(file: str, number: int) -> str:

@@ -218,6 +218,7 @@ class AppMachine(AppState, ReportingMachine):
             self.meter,
             self._default_timeout_s,
             self._reroutes,
+            self.code.command_meters(),
             self.link_lease,
         )
 
@@ -318,8 +319,9 @@ class AppMachine(AppState, ReportingMachine):
         return self.deployment.warnings
 
     def forget_before(self, time_ns: int) -> None:
-        """Forget the busiest keys in a purge."""
+        """Forget the busiest keys and the messages of errors in a purge."""
         del time_ns
+        self.code.meters.forget_data()
         self.meter.clear()
 
     def check(self) -> None:

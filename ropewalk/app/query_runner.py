@@ -3,9 +3,9 @@
 Checked by: tests/app/test_calls.py, tests/app/partitions/test_queries.py
 """
 
-import logging
 from collections.abc import Callable
 from math import inf
+from time import monotonic
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -15,7 +15,7 @@ from ropewalk.app.calls.functions import Query
 from ropewalk.app.calls.load import LoadMeter
 from ropewalk.app.deployment import Deployment
 from ropewalk.app.errors import AppUsageError, Refuse
-from ropewalk.app.execution.evaluation import STOPPING, run_in
+from ropewalk.app.execution.evaluation import STOPPING, count_refusal, run_in
 from ropewalk.app.limits import ANSWER_BYTES_MAX
 from ropewalk.app.partitions.query_view import (
     Moment,
@@ -29,8 +29,6 @@ from ropewalk.app.transactions.link_gate import stored_gate
 from ropewalk.app.transactions.transaction import Deferred, Transaction, current
 from ropewalk.core.callers import Caller
 from ropewalk.errors import Failed, Rejected, described
-
-LOG = logging.getLogger("ropewalk")
 
 T = TypeVar("T")
 
@@ -58,9 +56,11 @@ class QueryRunner:
         """The last query's time, if it has hidden an expired row that a command may yet renew. Otherwise 0."""
 
     def log_failure(self, query: bytes, error: Failed) -> None:
-        """Log the exception of a query."""
+        """Count and log the exception of a query."""
         name = messages.QUERY_CALLS.decode(query).name
-        LOG.error("%s: the query %s raised an exception", self._state.place.log_name, name, exc_info=error.__cause__)
+        self._deployment.code.meters.of("query", name).report(
+            error.__cause__ or error, "%s: the query %s raised an exception", self._state.place.log_name, name
+        )
 
     def read_at(self, moment: Moment | None, query: bytes, *, timeout_s: float = inf) -> bytes:
         """Run a query on the partitions of a moment. Raises MissingPartitions if it needs others."""
@@ -117,6 +117,7 @@ class QueryRunner:
                 if self._meter.countdown <= 0:
                     self._meter.sample(function, call, transaction)
 
+        meter, began_s = self._deployment.code.meters.of("query", call.name), monotonic()
         try:
             result = self.reading(
                 call.name,
@@ -135,6 +136,7 @@ class QueryRunner:
                     "too_large", f"The answer of {call.name} ({function.line}) has {size}. Return pages.", 413
                 )
         except Refuse as refusal:
+            count_refusal(meter, refusal)
             return messages.refusal(refusal)
         except Deferred as error:
             return messages.later(str(error))
@@ -143,6 +145,9 @@ class QueryRunner:
         except BaseException as error:
             mistake = error.mistake if isinstance(error, AppUsageError) else "The app's code raised it."
             raise Failed(f"Internal error ({described(error).partition(':')[0]}). {mistake}") from error
+        finally:
+            meter.time(monotonic() - began_s)
+        meter.returned += 1
         return messages.RESULT + result
 
     def _may_be_renewed(self, expired_ns: dict[int, int], moment: Moment | None) -> bool:

@@ -22,6 +22,8 @@ from ropewalk.app.store.schema import ParameterTypes, Schema, SchemaVersion
 from ropewalk.coordination.jobs.messages import RELEASE_BYTES
 from ropewalk.core.codec import checksum
 from ropewalk.errors import Rejected
+from ropewalk.observability.function_meters import FunctionMeter, FunctionMeters
+from ropewalk.observability.tracebacks import origin_of
 from ropewalk.runtime.extensions import ExtensionKey
 
 if TYPE_CHECKING:
@@ -71,6 +73,7 @@ class Registry:
         self.job_hooks = JobHooks()
         self.stand_ins: StandIns | None = None
         self.refused_jobs = RefusedJobs()
+        self.meters = FunctionMeters()
         self.sources: dict[str, EventSource] = {}
         self.handlers: dict[tuple[str, str], Command[Any, Any]] = {}
         """The commands that handle events, by source and kind."""
@@ -112,6 +115,17 @@ class Registry:
     def app_named(self, name: str) -> "Registry | None":
         """Return the code of an app that runs with this one, or that this process has imported."""
         return self if name == self.name else self._colocated.get(name) or _DEFINED.get(name)
+
+    def command_meters(self) -> dict[str, FunctionMeter]:
+        """Return the meter of each command and event handler."""
+        handlers = {each.name for each in self.handlers.values()}
+        return {name: self.meters.of("handler" if name in handlers else "command", name) for name in self.commands}
+
+    def report_migration(self, table: str, error: BaseException) -> None:
+        """Count and log why a row can't be migrated, if the app's own code has raised that."""
+        if origin_of(error, self.meters.roots)[1] is not None:
+            message = "%s: the migration of %s raised an exception"
+            self.meters.of("migration", table).report(error, message, self.name, table)
 
     def has_function(self, name: str) -> bool:
         """Return True if the app has a command, query, job or workflow of this name."""

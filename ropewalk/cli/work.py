@@ -9,6 +9,7 @@ from collections.abc import Sequence
 import click
 
 from ropewalk.app.background.job_service import kinds_of
+from ropewalk.app.background.worker_reports import reporting_to
 from ropewalk.cli.foreground import run_in_foreground
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.serve import app_named, found_service
@@ -67,7 +68,11 @@ def work(*, name: str, only: tuple[str, ...], concurrency: int, urls: Sequence[s
 
     async def run() -> None:
         stopped = stop_signal()
-        async with app.connect(*urls), running_jobs(urls, kinds, concurrency=concurrency) as worker:
+        async with (
+            app.connect(*urls),
+            reporting_to(urls, app.code),
+            running_jobs(urls, kinds, concurrency=concurrency) as worker,
+        ):
             words = f"The worker {worker.name} runs {', '.join(names)} for {', '.join(urls)}. Stop it with Ctrl-C."
             print_result({"worker": worker.name, "jobs": names}, words, as_json=as_json)
             await stopped.wait()

@@ -68,6 +68,7 @@ from ropewalk.http.swagger_ui import documentation, folder, overview
 from ropewalk.http.typed_routes import typed_operations
 from ropewalk.http.worker_reports import node_health, node_metrics, whole_node_health
 from ropewalk.net.disconnects import CALLER
+from ropewalk.observability.exception_log import is_reported
 from ropewalk.observability.metrics import access_refused
 from ropewalk.observability.span_recorder import Sampler, note_request, samples_of_callers
 from ropewalk.observability.trace_buffer import SLOW_NS
@@ -260,7 +261,7 @@ class Application:
             # The supervisor: what a handler raises by mistake is its caller's answer, and stops nobody else.
             LOG.error("%s %s", request.scope["method"], request.scope["path"], exc_info=error)
             return told(_internal(error, changes=operation.changes and operation.method != "GET"))
-        if isinstance(error, Failed) and error.__cause__ is not None:
+        if isinstance(error, Failed) and error.__cause__ is not None and not is_reported(error.__cause__):
             self._log_cause(request, error.__cause__)
         if isinstance(error, Problem) and error.more.get("documentation") == "/docs":
             error.more = {**error.more, "documentation": service_link(request.scope, "/docs")}

@@ -18,6 +18,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 from prometheus_client.registry import Collector
 from prometheus_client.samples import Sample
 
+from ropewalk.observability.function_meters import FunctionMeters
+
 _UNCOUNTED_MAX: Final = 64
 
 
@@ -245,6 +247,24 @@ class _LoadCollector(Collector):
 
 
 REGISTRY.register(_LoadCollector())
+
+APP_METERS: Final = WeakValueDictionary[str, FunctionMeters]()
+"""The meters of each app that this process has opened."""
+
+
+class _OutcomeCollector(Collector):
+    def collect(self) -> list[CounterMetricFamily]:
+        text = "Calls of an app's `function` of a `kind`, by `outcome`: returned, refused or raised."
+        labels = "service", "kind", "function", "outcome"
+        family = CounterMetricFamily("ropewalk_function_outcomes", text, labels=labels)
+        for app, meters in APP_METERS.copy().items():
+            for key, meter in meters.by_key.copy().items():
+                for outcome in "returned", "refused", "raised":
+                    family.add_metric([app, *key, outcome], getattr(meter, outcome))
+        return [family]
+
+
+REGISTRY.register(_OutcomeCollector())
 
 APPEND_SECONDS: Final[Sequence[float]] = (*_SECONDS, float("inf"))
 """The upper bounds of the histogram buckets for append durations."""

@@ -127,6 +127,9 @@ def keeping(kept: TraceBuffer = KEPT) -> "SpanProcessor":
                 return
             attributes = span.attributes or {}
             error = span.status.description or str(attributes.get("error.type", "failed"))
+            if "ropewalk.job" in attributes or "ropewalk.run" in attributes:
+                # Viewers see traces, and the message of a job's error is for operators.
+                error = error.partition(":")[0]
             kept.add(
                 KeptSpan(
                     f"{own.trace_id:032x}",

@@ -15,7 +15,7 @@ Checked by: tests/runtime/test_traces.py, test_traces_onward.py
 
 import re
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from contextvars import ContextVar
 from itertools import groupby, islice
 from typing import Final, TypeVar
@@ -30,7 +30,7 @@ from ropewalk.core.mailbox import EVENTS, Delivery, Envelope
 from ropewalk.core.trace_context import UNTRACED, Fired, contexts_in, runs_of
 from ropewalk.observability.containment import CONTAINED
 from ropewalk.observability.exporters import exporters_of, resource_of
-from ropewalk.observability.span_recorder import Recorder, keep_traces, keeping, of_a_caller
+from ropewalk.observability.span_recorder import Recorder, Sampler, keep_traces, keeping, of_a_caller
 from ropewalk.observability.trace_buffer import SPANS_OF_TRACE
 
 T = TypeVar("T")
@@ -39,6 +39,11 @@ TRACER: Final = trace.get_tracer("ropewalk")
 
 CONTEXTS_ONLY: Final = ContextVar("ropewalk_contexts_only", default=False)
 """True in a simulation: records carry trace contexts without a provider, and get no span's random id."""
+
+LOCAL_ONLY: Final = "ropewalk-local"
+"""The header that marks `local_headers`, which must be neither stored nor sent on."""
+
+_LOCAL_SAMPLES: Final = Sampler()
 
 _SERVER: Final = re.compile(r"\w+://(?:[^/?#]*@)?(\[[^]]*\]|[^/?#:]*)(?::(\d+))?")
 """Matches a URL's host and port. The rest is not recorded, since a third party's URL may be secret."""
@@ -214,6 +219,22 @@ def told_headers(context: bytes) -> dict[str, str]:
     trace state: see `of_a_caller`.
     """
     return headers_of(context) if len(context) > _IDS_BYTES or (context and traces_all()) else {}
+
+
+def local_headers(context: bytes) -> dict[str, str]:
+    """Return the headers with which a node's own worker continues a trace that was sampled for the console.
+
+    They are sampled again, since one request may enqueue thousands of jobs.
+    """
+    is_taken = is_tracing() and not CONTEXTS_ONLY.get() and _LOCAL_SAMPLES.takes()
+    return headers_of(context) | {LOCAL_ONLY: "1"} if is_taken else {}
+
+
+def child_span(name: str, run: str) -> AbstractContextManager[object]:
+    """Return a span for a part of a workflow run, if the current span is being recorded."""
+    if not trace.get_current_span().is_recording():
+        return nullcontext()
+    return TRACER.start_as_current_span(name, attributes={"ropewalk.run": run})
 
 
 def trace_of(context: bytes) -> str:

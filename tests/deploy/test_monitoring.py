@@ -17,7 +17,8 @@ from grafana_foundation_sdk.models.dashboard import Dashboard
 
 from ropewalk import open_engine, open_node
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
-from ropewalk.observability.metrics import REGISTRY, SubscriberMetrics, WebhookMetrics, certificate_expiry
+from ropewalk.observability.function_meters import FunctionMeters
+from ropewalk.observability.metrics import APP_METERS, REGISTRY, SubscriberMetrics, WebhookMetrics, certificate_expiry
 from tests.deploy.test_files import DEPLOY, said
 from tests.runtime.served import Add, counters
 
@@ -40,6 +41,10 @@ FAULTS: Final = {
     "RopewalkNeedsAttention": (
         {r'ropewalk_attention_entries.*"node"': "1+0x60"}, {"kind": "node"},
         "Something needs attention (node): see ropewalk status",
+    ),
+    "RopewalkFunctionFailing": (
+        {r'ropewalk_function_outcomes_total.*"raised"': "0+10x60"}, SERVICE | {"kind": "job", "function": "send"},
+        "The job send of watched keeps raising exceptions",
     ),
     "RopewalkOverloaded": (
         {r"ropewalk_requests_not_accepted_total": "0+300x60"}, SERVICE,
@@ -85,6 +90,8 @@ def measured() -> Mapping[str, str]:
         async with open_node(service, open_engine("memory:")) as node:
             await node.call(Add("visits", 1))
             SubscriberMetrics(service.name, LOG["log"]).heard(behind=0)
+            meters = APP_METERS[service.name] = FunctionMeters()
+            meters.of("job", "send")
             certificate_expiry.labels("server")
             webhooks = WebhookMetrics(service.name, "books")
             samples = [each for metric in REGISTRY.collect() for each in metric.samples]
@@ -97,6 +104,7 @@ def measured() -> Mapping[str, str]:
 
     series = {named(name, labels): "0+0x60" for name, labels in asyncio.run(measure())}
     well = {r"ropewalk_leads\b": "1+0x60", r"ropewalk_subscriber_heard_timestamp": EVERY_SECOND}
+    well |= {'ropewalk_function_outcomes.*"returned"': "0+100x60", 'ropewalk_function_outcomes.*"raised"': "0+2x60"}
     well["ropewalk_certificate_expiry"] = f"{30 * 86_400}+0x60"
     return changed({**series, named("up", {}): "1+0x60"}, well)
 

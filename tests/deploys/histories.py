@@ -141,7 +141,9 @@ class DeployHistory:
         await seconds_pass(1)
         self.require(not (runs := self.unended_runs()), f"Runs have not ended: {runs}")
         self.require(not self.model.waiting, f"The work {sorted(self.model.waiting)} has not run.")
-        self.require(not (entries := health_of(self.node).attention), f"{[each.text for each in entries]}")
+        # Failed attempts stay listed for a while after their work has run.
+        entries = [each.text for each in health_of(self.node).attention if each.kind != "errors"]
+        self.require(not entries, f"{entries}")
         rows = [each[-1] for each in self.model.versions.values() if each[-1]]
         self.compare_all("the index", sorted(await self.server.listed.call(), key=lambda each: each.id), rows)
         for name, values in self.model.tables.items():

@@ -8,7 +8,7 @@ from tests.soak import model, untidy
 
 
 def check_work_finishes(wait, deployment, done, partitions):
-    """The app's own bugs leave stuck runs, which an operator ends, and failed jobs and dead letters, which stay."""
+    """The app's own bugs leave stuck runs, which an operator ends, and errors, failed jobs and dead letters."""
 
     def get(path, node=deployment.nodes[0]):
         if (response := deployment.get(node, path)) is None:
@@ -43,7 +43,7 @@ def check_work_finishes(wait, deployment, done, partitions):
                 letters[entry["subject"]] = int(re.search(r"has ([\d,]+)", entry["problem"])[1].replace(",", ""))
             elif entry["kind"] == "failed_jobs":
                 failed.add(entry["subject"].partition("/")[2])
-            else:
+            elif entry["kind"] != "errors":
                 yield entry
         yield from failed ^ {
             each["name"]

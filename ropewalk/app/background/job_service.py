@@ -25,6 +25,7 @@ from starlette.responses import Response
 
 from ropewalk.app.background.delivery_barrier import wait_for_answers, wait_for_cancellations
 from ropewalk.app.background.escaped_refusals import checking_refusals
+from ropewalk.app.background.worker_reports import REPORT
 from ropewalk.app.calls.contracts import OutdatedCaller
 from ropewalk.app.calls.functions import Command, Options
 from ropewalk.app.commits.attempt import StepAttempt
@@ -70,6 +71,7 @@ from ropewalk.core.callers import ROLES_WITH
 from ropewalk.core.codec import checksum
 from ropewalk.core.partition import Partition
 from ropewalk.http.authorization import count_batch, verified_caller
+from ropewalk.http.endpoints import operations_of
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import bad_request
 from ropewalk.http.requests import body_of, deadline_s_of, key_of, query_of
@@ -156,7 +158,7 @@ def with_app_jobs(service: Service, code: Registry, *, work: bool) -> Service:
         JOB_KINDS.to(_of_release(code, JOB_KINDS.of(service) or ())),
         DROPPED_QUEUES.to(code.dropped),
         NEW_COMPANIONS.to(partial(_new_companions, code)),
-        operations=operations,
+        operations=[*operations, *operations_of([REPORT])],
     )
 
 
@@ -239,6 +241,7 @@ def _job_kind(code: Registry, job: Job[Any, Any]) -> JobKind:
         _with_backend(code, partial(_handle_job, job, threads)),
         job.timeout_s,
         encode_refusal=encode_refusal,
+        meter=code.meters.of("job", job.name),
         runs_to_end=lambda id_: id_ in threads and not is_job_id(id_),
     )
 

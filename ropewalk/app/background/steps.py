@@ -90,6 +90,7 @@ def definitions_of(code: Registry) -> dict[str, replay.Workflow]:
             _decode_refusal,
             undo_keys=True,
             differences=differences,
+            meters=code.meters,
             terms=workflow.terms(is_keyed=True),
             oldest=workflow.oldest,
             declares_version=workflow.declares_version,

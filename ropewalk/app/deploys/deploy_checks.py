@@ -447,6 +447,7 @@ def first_misfit(
         except STOPPING:
             raise
         except BaseException as error:  # noqa: BLE001 - whatever the app's `upgrade` and validators raise
+            definition.misfit_errors[:] = [error]
             return (
                 f"A stored row of {definition.name} doesn't fit the new code: {why_unreadable(error).rstrip('.')}. "
                 f"Its key is {table.key_in(stored)}. Give new fields a default, or convert rows with "

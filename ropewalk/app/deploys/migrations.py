@@ -585,7 +585,8 @@ def _migrate_versions(
             raise
         except UnknownMember:
             json = table.only_renamed(version.row).removeprefix(table.generation)
-        except BaseException:  # noqa: BLE001 - whatever the app's functions and validators raise
+        except BaseException as error:  # noqa: BLE001 - whatever the app's functions and validators raise
+            table.definition.report_error(error)
             json = None
         row = table.only_renamed(version.row) if json is None else table.rewritten(version.row, json)
         replaced = replaced_values(table, version, json)
@@ -645,6 +646,7 @@ def _fill(
 
 
 def _unreadable(table: StoredTable, key: bytes, stored: bytes, error: BaseException) -> Obstacle:
+    table.definition.report_error(error)
     return Obstacle(
         key, f"the row {table.key_in(stored)} can't be migrated or indexed ({why_unreadable(error)[:300]})"
     )

@@ -8,6 +8,7 @@ Checked by: tests/app/test_calls.py, tests/app/test_queue.py
 """
 
 import logging
+from bisect import bisect
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -63,6 +64,7 @@ from ropewalk.core.proposal import Waiter, WaitingEvaluation, reply_to_retry
 from ropewalk.core.sstable import DamagedFile
 from ropewalk.errors import Bug, described
 from ropewalk.host.watchdog import Interrupted, Watch, WatchSeries
+from ropewalk.observability.function_meters import BOUNDS_S, FunctionMeter
 
 LOG = logging.getLogger("ropewalk")
 
@@ -120,6 +122,14 @@ def run_in(transaction: Transaction, name: str, timeout_s: float, work: Callable
                 transaction.line,
                 watch.took_s,
             )
+
+
+def count_refusal(meter: FunctionMeter | None, refusal: Refuse) -> None:
+    """Count a function's refusal. A timeout, which `run_in` has logged, counts as an error."""
+    if meter is not None and isinstance(refusal.__context__, Interrupted):
+        meter.report(TimeoutError(refusal.detail).with_traceback(refusal.__traceback__), "")
+    elif meter is not None:
+        meter.refused += 1
 
 
 class MustWait(Exception):
@@ -185,6 +195,7 @@ class LeaderState(msgspec.Struct, frozen=True):
     meter: LoadMeter
     default_timeout_s: Callable[[], float]
     reroutes: Callable[[Call, int], bool]
+    function_meters: Mapping[str, FunctionMeter]
     link_lease: LinkLease | None = None
 
 
@@ -213,6 +224,7 @@ class AppEvaluation:
         self._runs = self.size = self.history_bytes = 0
         self.with_history: dict[bytes, StoredTable] = {}
         self._reply_marks, self._own_stamps = self.code.derived[_marks_and_stamps, self.code]
+        self.function_meters = leader.function_meters
         for table in tables.values():
             if table.history is not None:
                 self.with_history[table.prefix] = table
@@ -296,7 +308,8 @@ class AppEvaluation:
         if self.code.handlers:
             self._arrived_ns = due_ns_of(task.key) if task.key.endswith(ORDERED) else 0
         try:
-            self._runner.run_enqueued(task)
+            if self._runner.run_enqueued(task) and task.call.name in self.function_meters:
+                self.function_meters[task.call.name].returned += 1
         except MustWait as waiting:
             scheduler.wait_for_locks(task, waiting.waiter)
         except Deferred as reason:
@@ -359,6 +372,8 @@ class AppEvaluation:
             # A result that was converted for its caller has its own mark.
             if call.name in self._reply_marks and not reply.endswith(b"\n"):
                 reply += self._reply_marks[call.name]
+            if call.name in self.function_meters:
+                self.function_meters[call.name].returned += 1
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:
@@ -368,6 +383,7 @@ class AppEvaluation:
             replies.append(messages.refusal(refusal))
             return None
         except Refuse as refusal:
+            count_refusal(self.function_meters.get(call.name), refusal)
             reply = messages.refusal(refusal)
         except Deferred as error:
             replies.append(messages.later(str(error)))
@@ -504,7 +520,9 @@ class AppEvaluation:
                 raise Parked("It reads a row with a value that only a later release knows.") from error
             raise
         finally:
-            self._ran_s += monotonic() - began_s
+            self._ran_s += (took_s := monotonic() - began_s)
+            if call.name in self.function_meters:
+                self.function_meters[call.name].buckets[bisect(BOUNDS_S, took_s)] += 1
             if self._ran_s >= RECORD_RUN_S:
                 self.is_full = True
             self._meter.countdown -= 1
@@ -560,7 +578,11 @@ class AppEvaluation:
         self.size += len(failure.error) + len(letter)
         self.is_full |= self.size >= RECORD_RESULT_BYTES
         self.errors[failure] = error
-        LOG.error("%s: the command %s raised an exception", self.place.log_name, name, exc_info=error)
+        meter, log = self.function_meters.get(name) or self.code.meters.of("command", name), self.place.log_name
+        if isinstance(error, Refuse):
+            count_refusal(meter, error)
+        else:
+            meter.report(error, "%s: the command %s raised an exception", log, name)
 
 
 def _marks_and_stamps(code: Registry) -> tuple[dict[str, bytes], dict[str, tuple[bytes, bytes]]]:

@@ -61,6 +61,8 @@ def _run_commands(execute: Execute, record: AppEvaluation, writes: dict[bytes, b
             return False
         _commit(execute, record, call)
         record.store.writes[key] = b""
+        if call.name in record.function_meters:
+            record.function_meters[call.name].returned += 1
     return bool(keys)
 
 

@@ -239,7 +239,8 @@ class LockParticipant:
             raise
         except UnknownMember:
             json = table.only_renamed(stored).removeprefix(table.generation)
-        except BaseException:  # noqa: BLE001 - whatever the app's functions and validators raise
+        except BaseException as error:  # noqa: BLE001 - whatever the app's functions and validators raise
+            table.definition.report_error(error)
             return _unreadable(table, stored)
         current = self.store.writes[key] = table.rewritten(stored, json)
         self._room -= keep_replaced(table, self.store, key[PREFIX_BYTES:], stored, json, self.time_ns)

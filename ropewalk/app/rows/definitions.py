@@ -153,6 +153,10 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     """If rows expire: a function of a transaction, this table and a key, which deletes that row if it has expired."""
     convert: Callable[[dict[str, Any], bytes, bytes], bytes] | None = None
     """`evolution.rows.converted_row` for this table."""
+    report_error: Callable[[BaseException], None] = lambda _: None
+    """`Registry.report_migration` for this table."""
+    misfit_errors: list[BaseException] = []
+    """The exception of the row that the last deploy check could not read. Only a refused start logs it."""
 
     @property
     def referrer_names(self) -> list[str]:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.messages import JobView, Poll, Polled
+from ropewalk.coordination.jobs.owners import TASK_QUEUES
 from ropewalk.coordination.jobs.routing import QueueRouter
 from ropewalk.coordination.jobs.schedules import SCHEDULES, Schedule
 from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S
@@ -28,7 +29,7 @@ from ropewalk.http.companions import companion_of
 from ropewalk.http.endpoints import CallOptions
 from ropewalk.http.router import Router
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
-from ropewalk.observability.traces import told_headers, traces_all
+from ropewalk.observability.traces import local_headers, told_headers, traces_all
 from ropewalk.runtime.handles import PartitionHandle, ServiceHandle
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.node import Node
@@ -135,10 +136,10 @@ async def _poll(node: ServiceHandle, poll: Poll, terms: CallOptions) -> Polled:
     # Under overload, finishing jobs and keeping leases comes before taking new work.
     reply = await submit(node, poll, deadline_s=terms.left_s, priority=Priority.CRITICAL)
     polled = cast(Polled, reply)
-    return await _with_traces(node, polled) if polled.jobs else polled
+    return await _with_traces(node, polled, poll.worker) if polled.jobs else polled
 
 
-async def _with_traces(node: ServiceHandle, polled: Polled) -> Polled:
+async def _with_traces(node: ServiceHandle, polled: Polled, worker: str) -> Polled:
     """Add to each leased job the trace of its cause, which the partition keeps under the job's number."""
     router, contexts = router_of(node, _CATCH_UP_S), dict[int, bytes]()
     numbers = defaultdict[str, list[int]](list)
@@ -150,10 +151,12 @@ async def _with_traces(node: ServiceHandle, polled: Polled) -> Polled:
         with suppress(NotAccepted):
             traces = await _TRACES.of(await router.partition(partition), own, deadline_s=_CATCH_UP_S)
             contexts.update(zip(own, traces, strict=True))
-    jobs = [
-        replace(job, trace=told_headers(context)) if (context := contexts.get(job.number)) else job
-        for job in polled.jobs
-    ]
+    jobs, is_own_worker = [*polled.jobs], isinstance(node, Node) and worker.rpartition(":")[0] == node.cluster.name
+    for at, job in enumerate(jobs):
+        if context := contexts.get(job.number):
+            # A saga's task passes its trace on to other programs.
+            is_local = is_own_worker and not job.queue.startswith(TASK_QUEUES)
+            jobs[at] = replace(job, trace=told_headers(context) or (local_headers(context) if is_local else {}))
     return replace(polled, jobs=jobs)
 
 

@@ -18,6 +18,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from secrets import token_hex
+from time import perf_counter
 from typing import Final, NamedTuple
 
 import msgspec
@@ -52,6 +53,7 @@ from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.http.client import WAIT_S, Reachable, ServiceClient, connect
+from ropewalk.observability.function_meters import FunctionMeter, FunctionMeters
 from ropewalk.observability.traces import continued
 
 LOG = logging.getLogger("ropewalk")
@@ -107,6 +109,8 @@ class JobKind(msgspec.Struct, frozen=True):
     release: Callable[[], bytes] = bytes
     types: Callable[[], bytes] = bytes
     """For an app's jobs: see `releases.Releases`."""
+    meter: FunctionMeter | None = None
+    """Counts the attempts of an app's job for the console."""
 
 
 def definition_of(
@@ -167,6 +171,8 @@ class Worker:
         self.name = f"{(name or f'{socket.gethostname()}:{os.getpid()}')[:128]}:{token_hex(4)}"
         self._context, self._lock = context, lock
         self._kinds = {kind.settings.name: kind for kind in kinds}
+        own = FunctionMeters()
+        self._meters = {name: kind.meter or own.of("job", name) for name, kind in self._kinds.items()}
         self._release = max([kind.release() for kind in kinds], default=b"")
         self._concurrency, self._lease_s = concurrency, lease_s
         self._loop = asyncio.get_running_loop()
@@ -327,6 +333,7 @@ class Worker:
 
     async def _run(self, job: LeasedJob) -> None:
         kind, held = self._kinds[job.queue], (job.id, job.attempt)
+        meter, began_s = self._meters[job.queue], perf_counter()
         timeout = None if kind.timeout_s is None else asyncio.timeout(kind.timeout_s)
         try:
             if timeout is None and not job.trace:
@@ -336,11 +343,13 @@ class Worker:
                     with continued(f"job {job.queue}", job.trace, job=job.id):
                         result = await kind.handler(self._context, job)
             report = report_of(job, result)
+            meter.returned += 1
         except BaseException as error:
             # The supervisor: whatever a job raises, even SystemExit, costs only its own attempt.
             if isinstance(error, KeyboardInterrupt | GeneratorExit):
                 raise
             report = self._failure(job, error, timeout_s=kind.timeout_s if timeout and timeout.expired() else None)
+        meter.time(perf_counter() - began_s)
         del self._running[held]
         self._results.append(AttemptResult(*held, AttemptOutcome.RELEASED) if held in self._cancelled else report)
 
@@ -349,16 +358,21 @@ class Worker:
             return self._stopped[job.id, job.attempt]
         if isinstance(error, Declined):
             return report_of(job, error)
+        meter = self._meters[job.queue]
         if timeout_s is not None:
             error = TimeoutError(f"The attempt took more than {timeout_s:g} s.").with_traceback(error.__traceback__)
         elif isinstance(error, Rejected) and not isinstance(error, Failed):
             if isinstance(error, UnstorableResult):
-                LOG.warning("The job %s (%s) is rejected: %s", job.id, job.queue, error)
+                meter.report(error, "The job %s (%s) is rejected: %s", job.id, job.queue, error, affected=job.id)
+            else:
+                meter.refused += 1
             refusal, text = self._kinds[job.queue].encode_refusal(error), error_text(error, has_frames=False)
             if job.attempt > 1 and job.id.startswith(WORKFLOW_QUEUES):
                 text = text[: ERROR_CHARS_MAX - len(AFTER_EARLIER_ATTEMPT)] + AFTER_EARLIER_ATTEMPT
             return AttemptResult(job.id, job.attempt, AttemptOutcome.REJECTED, refusal, text)
-        LOG.warning("The job %s (%s) failed at attempt %d: %s", job.id, job.queue, job.attempt, described(error))
+        line = "The job %s (%s) failed at attempt %d: %s", job.id, job.queue, job.attempt, described(error)
+        if not meter.report(error, *line, affected=job.id):
+            LOG.warning(*line)
         return AttemptResult(job.id, job.attempt, AttemptOutcome.FAILED, error=error_text(error))
 
     def _note_end(self, job: LeasedJob, _: object) -> None:

@@ -22,6 +22,7 @@ from contextvars import copy_context
 from copy import deepcopy
 from functools import partial
 from itertools import count
+from time import perf_counter
 from typing import Any, Final, Protocol, cast
 
 import msgspec
@@ -34,6 +35,7 @@ from ropewalk.coordination.workflows.flow import (
     Child,
     Do,
     Function,
+    GaveUp,
     Step,
     StepIdentity,
     UndoneStep,
@@ -69,7 +71,7 @@ from ropewalk.coordination.workflows.step_executor import StepExecutor, is_cance
 from ropewalk.core.codec import decode_value, encode_value
 from ropewalk.errors import Rejected, described
 from ropewalk.host.tasks import Tasks, is_set_within, open_tasks
-from ropewalk.observability.traces import continued
+from ropewalk.observability.traces import LOCAL_ONLY, child_span, continued
 from ropewalk.runtime.handles import ServiceHandle
 
 LOG = logging.getLogger("ropewalk")
@@ -84,6 +86,11 @@ _LINGER_S_AN_ENTRY: Final = 0.002
 
 So replays take a small share of a run's time, however often it waits.
 """
+
+_SAMPLED_ENTRIES: Final = 20
+"""A trace that was sampled for the console has only a run's first steps, since a span costs as much as a step."""
+
+_NO_SPAN: Final = nullcontext()
 
 _LINGER_ENTRIES_MIN: Final = 32
 _LINGER_MAX_S: Final = 30.0
@@ -165,7 +172,8 @@ async def activate(
             run = _Run(activation, job, workflow, workflows, journal, tasks, node=node, lingers=lingers)
             with journal.watching(activation.run, run.notify):
                 parked = await run.until_parked()
-    return msgspec.json.encode(msgspec.structs.replace(parked, trace=activation.trace or job.trace or None))
+    trace = activation.trace or (None if LOCAL_ONLY in job.trace else job.trace)
+    return msgspec.json.encode(msgspec.structs.replace(parked, trace=trace or None))
 
 
 class _Run:
@@ -197,6 +205,10 @@ class _Run:
         self._entries: dict[int, Entry] = {}
         self._incarnation: int | None = None
         self._next = 1
+        self._spans_until = (
+            _SAMPLED_ENTRIES if LOCAL_ONLY in job.trace else math.inf if job.trace or activation.trace else 0
+        )
+        """The number of the entry from which steps get no span."""
         self._received = 0
         """The number up to which all entries have arrived."""
         self._serial = 0
@@ -546,6 +558,8 @@ class _Run:
         if before.attempts and 0 <= passed_s < (pause_s := _pause_s(what, before.attempts)) and may_begin():
             await self._pause(ask.name, pause_s - passed_s, undoes=undoes)
         may_park = not is_new
+        name = f"{self._workflow.name}.{function.name if isinstance(function, Call) else function.__name__}"
+        meter = self._workflow.meters.of("undo" if undoes else "step", name)
         for tried in count(before.attempts + 1):
             if what.after_archive:
                 await self._until_archived(ask, undoes=undoes)
@@ -562,13 +576,16 @@ class _Run:
                 why = f"{self._replay.cancelled}. {failure}" if failure else self._replay.cancelled
                 return What.GAVE_UP, b"", why[:WORDS_CHARS_MAX]
             self._calling[ask.name] = ask
+            began_s = perf_counter()
             try:
-                value = await self._workers.call(_bound(function, ask, what))
+                with child_span(f"{meter.kind} {name}", self._id) if self._next < self._spans_until else _NO_SPAN:
+                    value = await self._workers.call(_bound(function, ask, what))
             except Declined as error:
                 self._declined = str(error)
                 self._stop()
                 return None
             except Rejected as error:
+                meter.refused += 1
                 # A step that is not new may have been interrupted by a crash.
                 ask.is_doubtful = _may_leave_effect(what) and (tried > 1 or not is_new)
                 return What.REFUSED, self._workflow.stored_refusal(error), text_of(error)[:WORDS_CHARS_MAX]
@@ -576,14 +593,17 @@ class _Run:
                 # The supervisor: whatever a step raises, it may have been done. Some libraries raise no Exception.
                 if is_cancelling() or isinstance(error, KeyboardInterrupt | GeneratorExit):
                     raise
-                why = described(error)
+                why, kind = described(error), "The undo of the step" if undoes else "The step"
+                line = "%s %s of the run %s failed at attempt %d: %s", kind, ask.name, self._id, tried, why
+                if not meter.report(error, *line, affected=self._id):
+                    LOG.warning(*line)
             else:
+                meter.returned += 1
                 return What.DONE, b"" if undoes else _checked(value, function, ask.name), ""
             finally:
                 del self._calling[ask.name]
+                meter.time(perf_counter() - began_s)
             failure = f"Failed {tried} times: {why}"
-            kind = "The undo of the step" if undoes else "The step"
-            LOG.warning("%s %s of the run %s failed at attempt %d: %s", kind, ask.name, self._id, tried, why)
             sticks = self._workflow.sticks and not undoes and (may_begin() or self._replay.misfit)
             if tried >= what.tries and not sticks:
                 ask.is_doubtful = not undoes
@@ -664,6 +684,8 @@ class _Run:
     async def _end(self) -> None:
         """Journal how the function ended, and undo its steps if it raised Rejected."""
         replay = self._replay
+        if not self._is_turned_back:
+            self._count_end()
         if replay.misfit:
             await self._be_stuck(
                 replay.misfit, self._failed_step or replay.dropped_step, sticks=bool(self._failed_step)
@@ -679,6 +701,20 @@ class _Run:
             self._changed.clear()
             await self._changed.wait()
         self._stop()
+
+    def _count_end(self) -> None:
+        """Count how the function has ended. The exceptions of its steps are reported already."""
+        meters, error = self._workflow.meters, self._replay.error
+        meter = meters.of("workflow", self._workflow.name)
+        meter.time((meters.now_ns() - self._activation.began_ns) / 1e9)
+        if error is not None and not isinstance(error, Rejected):
+            meter.report(error, "The workflow run %s raised an exception", self._id, affected=self._id)
+        elif self._replay.misfit or isinstance(error, GaveUp):
+            meter.raised += 1
+        elif self._replay.refusal is not None:
+            meter.refused += 1
+        else:
+            meter.returned += 1
 
     async def _undo(self, why: str) -> None:
         if not self._is_turned_back:

@@ -48,6 +48,7 @@ from ropewalk.coordination.workflows.state import (
 from ropewalk.core.codec import checksum, decode_value, encode_value
 from ropewalk.core.signatures import signature_of
 from ropewalk.errors import Rejected, described, sentence
+from ropewalk.observability.function_meters import FunctionMeters
 
 _UNWRITABLE: Final = (ValueError, TypeError, OverflowError, AttributeError, RecursionError)
 """Errors that msgspec raises when it can't encode a value or decode it as its type."""
@@ -89,6 +90,8 @@ class Workflow(msgspec.Struct, frozen=True):
     oldest: int = 1
     declares_version: bool = False
     sticks: bool = False
+    meters: FunctionMeters = msgspec.field(default_factory=FunctionMeters)
+    """Counts runs and steps, and logs their exceptions."""
 
     @property
     def __name__(self) -> str:
@@ -212,6 +215,8 @@ class Replay:
         self.asked: dict[str, StepRequest] = {}
         self.new: list[StepRequest] = []
         self.result: bytes | None = None
+        self.error: BaseException | None = None
+        """The exception that has ended the function."""
         self.refusal: str | None = None
         self.stored_refusal = b""
         self.failures: dict[tuple[str, bool], Failures] = {}
@@ -635,11 +640,12 @@ class Replay:
         leaves = list(_leaves(error))
         if all(isinstance(each, Rejected) for each in leaves):
             self.refusal = "; ".join(dict.fromkeys(map(text_of, leaves)))[:WORDS_CHARS_MAX]
+            self.error = leaves[0]
             self.stored_refusal = self._workflow.stored_refusal(cast(Rejected, leaves[0]))
             self._cause = leaves[0] if all(isinstance(each, GaveUp) for each in leaves) else None
             self.is_over = True
         else:
-            mistake = next(each for each in leaves if not isinstance(each, Rejected))
+            mistake = self.error = next(each for each in leaves if not isinstance(each, Rejected))
             self._fail(f"The function failed: {described(mistake)}")
 
     def _return(self, value: object) -> None:

@@ -385,4 +385,8 @@ class Replica:
             is_enqueued = failure.step is Step.TIMER and self.partition.evaluating is not None
             what = "an enqueued command" if is_enqueued else f"a {failure.step.name.lower()}"
             where = f"{self.identity.log_name}: {what} at position {position}"
-            LOG.error("%s raised %s (%s). %s", where, failure.error, failure.line, then)
+            level = logging.ERROR
+            if self.partition.evaluating is not None and failure.step in (Step.REQUEST, Step.TIMER):
+                # The leader has logged the exception when it ran the command, within a rate limit.
+                level = logging.WARNING if is_enqueued else logging.DEBUG
+            LOG.log(level, "%s raised %s (%s). %s", where, failure.error, failure.line, then)
