@@ -15,10 +15,14 @@ import msgspec
 from ropewalk.console.cluster import BEHIND_RECORDS, Picture, listed
 from ropewalk.console.discovery import LONG_TIMES, HoldingsOf, RunOf, SagaOf
 from ropewalk.console.formatting import lasting, number, pluralize, since
+from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import link
 from ropewalk.console.masking import masked_text
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
+from ropewalk.coordination.workflows.messages import Listed
 from ropewalk.core.attention import distinct_entries
 from ropewalk.core.limits import OUTBOX_MESSAGES_MAX
+from ropewalk.observability.function_meters import FAILING_ERRORS, FAILING_S
 
 SHOWN: Final = 5
 """The number of alerts listed individually for each rule. The rest are only counted."""
@@ -36,6 +40,15 @@ class Facts(msgspec.Struct, frozen=True, dict=True):
     stuck: Sequence[SagaOf] = ()
     long_locks: Sequence[HoldingsOf] = ()
     stuck_runs: Sequence[RunOf] = ()
+    failing: "Sequence[Need]" = ()
+
+    @property
+    def stuck_by_workflow(self) -> dict[tuple[str, str], list[Listed]]:
+        """The stuck runs by service and workflow, in the order in which they got stuck."""
+        groups: dict[tuple[str, str], list[Listed]] = {}
+        for each in sorted(self.stuck_runs, key=lambda each: each.summary.since_ns):
+            groups.setdefault((each.service, each.summary.workflow), []).append(each.summary)
+        return groups
 
     @cached_property
     def needs(self) -> "dict[Rule, list[Need]]":
@@ -120,13 +133,27 @@ def _stuck(facts: Facts) -> Iterator[Need]:
         yield Need(f"Saga {saga.id} is stuck", means, link("sagas", saga.id, service=each.service), True, acts)
 
 
+def _failing(facts: Facts) -> Iterator[Need]:
+    yield from facts.failing
+
+
 def _stuck_runs(facts: Facts) -> Iterator[Need]:
-    for each in facts.stuck_runs:
-        run = each.summary
-        means = f"{run.stuck}. Stuck for {since(run.since_ns, facts.picture.time_ns)}."
-        acts = [("Retry…", link("act", "retry-workflow", service=each.service, run=run.id))]
-        where = link("jobs", service=each.service, run=run.id)
-        yield Need(f"Workflow {run.id} is stuck", means, where, True, acts)
+    for (service, workflow), runs in facts.stuck_by_workflow.items():
+        run = runs[0]
+        means = f"{run.stuck.rstrip('.')}. Stuck for {since(run.since_ns, facts.picture.time_ns)}."
+        if len(runs) == 1:
+            acts = [("Retry…", link("act", "retry-workflow", service=service, run=run.id))]
+            yield Need(f"Workflow {run.id} is stuck", means, link("jobs", service=service, run=run.id), True, acts)
+        else:
+            title = f"{len(runs)}{' or more' * (len(facts.stuck_runs) == ROWS_PAGE)} runs of {workflow} are stuck"
+            where = link("jobs", service=service, queue=f"{WORKFLOW_QUEUES}{workflow}", state="stuck")
+            acts = [("Retry all…", retry_runs_link(service, workflow))]
+            yield Need(title, f"{run.id}: {means}", where, True, acts)
+
+
+def retry_runs_link(service: str, workflow: str) -> str:
+    """Return the address of the action that retries all stuck runs of a workflow."""
+    return link("act", "retry-runs", service=service, workflow=workflow)
 
 
 def _long_locks(facts: Facts) -> Iterator[Need]:
@@ -201,6 +228,8 @@ def _unsaved(facts: Facts) -> Iterator[Need]:
 
 
 _DETAILED: Final = {
+    "errors": [_failing],
+    "partition": [_refusing],
     "saga": [_stuck],
     "workflow": [_stuck_runs],
     "dead_letters": [_aside],
@@ -211,8 +240,9 @@ _DETAILED: Final = {
 RULES: Final[Sequence[Rule]] = (
     Rule("refusing partition", "nobody leads it, or its log can't be written to", _refusing, "services"),
     Rule("silent node", "no answer for 2 seconds", _silent, "nodes"),
+    Rule("failing function", f"{FAILING_ERRORS} exceptions in {lasting(FAILING_S)} in a process", _failing, "errors"),
     Rule("stuck saga", "at once", _stuck, "sagas"),
-    Rule("stuck workflow", "at once", _stuck_runs),
+    Rule("stuck workflow", "at once", _stuck_runs, "jobs"),
     Rule("full outbox", f"half of {number(OUTBOX_MESSAGES_MAX)} messages", _outbox, "services"),
     Rule("node warning", "an entry in `attention` of /health, such as stopped background work", _warnings, "nodes"),
     Rule("missing replicas", "a partition has fewer working replicas than it should", _short, "nodes"),

@@ -88,6 +88,7 @@ async def _without_app(_: Desk, asked: Asked) -> Shown:
 
 PAGES: Final[Mapping[str, Page]] = {
     "": overview.show,
+    "errors": _without_app,
     "services": services.show,
     "tables": _without_app,
     "timers": _without_app,
@@ -350,11 +351,10 @@ async def console_on(nodes: Mapping[str, Node], engine: Engine) -> AsyncIterator
             node.record_action = None if own is None else partial(_record_action, own)
         watch = Monitor(first.cluster, folder=folder, own=own)
         desk = Desk(Sources(nodes), watch, Traces(first.cluster, access=first.access), own)
-        for extension in extensions_of(desk):
-            extension.start(desk)
+        tasks = [task for extension in extensions_of(desk) for task in extension.start(desk)]
         key = new_token() if worker is None else worker.secret
         access = Access(own, cookie=f"ropewalk-{'-'.join(nodes)}", key=key, guard=guard)
-        async with background_tasks(watch.run()), AsyncExitStack() as stack:
+        async with background_tasks(watch.run(*tasks)), AsyncExitStack() as stack:
             if own is not None:
                 first.cluster.export_console = partial(export_console, own)
                 stack.callback(setattr, first.cluster, "export_console", None)

@@ -18,6 +18,9 @@ from ropewalk.console.markup import Markup, el, joined
 _WIDE: Final = 336
 _TOP: Final = 16
 _BOTTOM: Final = 84
+_MARK_CHARS: Final = 21
+_CHAR_WIDTH: Final = 7
+_SCALE_WIDTH: Final = 80
 _STRAND_GAP: Final = 6
 _STRANDS_MAX: Final = 7
 
@@ -115,6 +118,51 @@ def _chart(
             at = min(max(x, 40), 200)
             drawn.append(el("text", what, x=at, y=99, class_="event"))
     return el("svg", joined(drawn), viewBox=f"0 0 {_WIDE} 104", class_="chart", role="img", aria_label=told)
+
+
+def bar_chart(
+    points: Sequence[int], *, label: str, last_slot: int, marks: Sequence[tuple[int, str]], kind: str
+) -> Markup:
+    """Draw a count for each slot. `marks` are deploys as (time, label), oldest first. A restart has no label."""
+    most, width, began_s = _rounded_up(max(points)), _WIDE / len(points), (last_slot + 1 - len(points)) * SLOT_S
+    drawn = [
+        el("line", x1=0, x2=_WIDE, y1=_TOP, y2=_TOP, class_="grid"),
+        el("text", f"{number(most)} in {SLOT_S} s", x=0, y=_TOP - 4),
+        _bars(points, kind, width=width, bottom=_BOTTOM, scale=(_BOTTOM - _TOP) / most),
+        el("line", x1=0, x2=_WIDE, y1=_BOTTOM, y2=_BOTTOM, class_="axis"),
+        el("text", f"{datetime.fromtimestamp(began_s, UTC):%H:%M}", x=0, y=99),
+        el("text", "now", x=_WIDE, y=99, text_anchor="end"),
+    ]
+    free_until = _WIDE
+    for mark_ns, text in reversed(marks):
+        if (x := min(_WIDE, round((mark_ns / 1e9 - began_s) / SLOT_S * width))) < 0:
+            break
+        title, shown = el("title", text or "restart"), (text or "restart")[:_MARK_CHARS]
+        drawn.append(el("line", title, x1=x, x2=x, y1=_TOP, y2=_BOTTOM, class_="deploy" if text else "restart"))
+        # A label is left out if it would cover a later one, or the scale.
+        left = x if x - len(shown) * _CHAR_WIDTH < _SCALE_WIDTH else x - len(shown) * _CHAR_WIDTH
+        if _SCALE_WIDTH <= left <= free_until - len(shown) * _CHAR_WIDTH:
+            anchor, free_until = "start" if left == x else "end", left
+            drawn.append(el("text", shown, x=x, y=_TOP - 4, text_anchor=anchor, class_="deploy" if text else None))
+    return el("svg", drawn, viewBox=f"0 0 {_WIDE} 104", class_="chart", role="img", aria_label=label)
+
+
+def sparkline(points: Sequence[tuple[int, int]]) -> Markup:
+    """Draw a small bar for each count of calls, with its part that has failed."""
+    calls, failed = zip(*points, strict=True)
+    wide, scale = 4 * len(points), 15 / max(1, *calls)
+    bars = [_bars(each, kind, width=4, bottom=15, scale=scale) for each, kind in ((calls, "ok"), (failed, "bad"))]
+    axis = el("line", x1=0, x2=wide, y1=15.5, y2=15.5)
+    return el("svg", axis, bars, viewBox=f"0 0 {wide} 16", width=wide, height=16, class_="spark", aria_hidden="true")
+
+
+def _bars(points: Sequence[int], kind: str, *, width: float, bottom: int, scale: float) -> Markup:
+    shapes = [
+        f"M{at * width:.1f} {bottom}v{-max(1.5, value * scale):.1f}h{0.8 * width:.1f}V{bottom}z"
+        for at, value in enumerate(points)
+        if value
+    ]
+    return el("path", d="".join(shapes), class_=f"bars {kind}")
 
 
 def _across(slot: int) -> int:

@@ -43,6 +43,13 @@ def lasting(seconds: float) -> str:
     return "a moment"
 
 
+def duration(seconds: float) -> str:
+    """Format a run time: `0.04 ms`, `12 ms`, `1.5 s`, `3 minutes`."""
+    if seconds < 1:
+        return f"{seconds * 1_000:.{2 if 0 < seconds < 0.001 else 0}f} ms"
+    return f"{seconds:.1f} s" if seconds < 120 else lasting(seconds)
+
+
 def since(time_ns: int, now_ns: int) -> str:
     """Format the time elapsed since `time_ns`. Seconds are omitted, so the text doesn't change constantly."""
     seconds = (now_ns - time_ns) / 10**9

@@ -22,6 +22,7 @@ POLICY: Final = (
 
 PLACES: Final[Sequence[tuple[str, str]]] = (
     ("", "Overview"),
+    ("errors", "Errors"),
     ("services", "Services"),
     ("tables", "Tables"),
     ("timers", "Timers"),
@@ -160,7 +161,8 @@ def table(
 
 
 def _header(shown: Shown, around: Around) -> Markup:
-    kinds = [kind for kind in ("job", "saga", "lock") if f"{kind}s" not in around.unused]
+    names = {"tables": "row", "jobs": "job, run", "sagas": "saga", "locks": "lock"}
+    kinds = [name for place, name in names.items() if place not in around.unused] or ["value"]
     find = el(
         "form",
         el(
@@ -169,7 +171,7 @@ def _header(shown: Shown, around: Around) -> Markup:
             name="q",
             id="find",
             aria_label="Find",
-            placeholder=f"Find a {', '.join([*kinds, 'key'])} or trace by its id   /",
+            placeholder=f"Find a {', '.join(kinds)} or trace by key or id   /",
             maxlength=200,
         ),
         action=link("find"),

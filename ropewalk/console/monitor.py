@@ -24,6 +24,7 @@ from ropewalk.console.limits import GONE_S, SILENT_S
 from ropewalk.console.messages import GetSeen, Seen, Tell
 from ropewalk.errors import RopewalkError
 from ropewalk.host.system import now_ns
+from ropewalk.host.tasks import open_tasks
 from ropewalk.http.companions import ask_as
 from ropewalk.observability.metrics import APPEND_SECONDS, Counts, contention_samples, dead_letters
 from ropewalk.runtime.cluster import Cluster
@@ -73,7 +74,7 @@ class Monitor:
         self, cluster: Cluster, *, folder: Path | None, own: Node | None, clock_ns: Callable[[], int] = now_ns
     ) -> None:
         self._cluster = cluster
-        self._folder = folder
+        self.folder = folder
         self._own = own
         self._clock_ns = clock_ns
         self._began_ns = clock_ns()
@@ -89,9 +90,11 @@ class Monitor:
         cluster.note(_ABOUT, lambda _: msgspec.msgpack.encode(self.note()))
         self._cpu = deque([(monotonic(), thread_time())], maxlen=_CPU_SLOTS)
 
-    async def run(self) -> None:
-        """Collect metrics and record cluster changes for as long as the node runs."""
-        await asyncio.gather(_kept_up(self._count), _kept_up(self._attend), _kept_up(self._reach))
+    async def run(self, *tasks: Callable[[], Awaitable[None]]) -> None:
+        """Collect metrics, record cluster changes and run further tasks, for as long as the node runs."""
+        async with open_tasks() as group:
+            for each in (self._count, self._attend, self._reach, *tasks):
+                group.create_task(_kept_up(each))
 
     async def _count(self) -> None:
         while True:
@@ -190,10 +193,10 @@ class Monitor:
 
     def _disk(self) -> tuple[int, int]:
         """Return the total and free bytes of this node's data disk, or zeros if they are unknown."""
-        if self._folder is None:
+        if self.folder is None:
             return 0, 0
         try:
-            disk = shutil.disk_usage(self._folder)
+            disk = shutil.disk_usage(self.folder)
         except OSError:
             return 0, 0
         return disk.total, disk.free

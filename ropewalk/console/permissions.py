@@ -29,6 +29,7 @@ PAGE_NEEDS: Final[Mapping[str, Permission]] = {
     "tables": "operate",
     "timers": "operate",
     "jobs": "operate",
+    "errors": "operate",
     "act": "operate",
     "users": "admin",
     "repair": "admin",

@@ -16,7 +16,9 @@ from ropewalk.observability.trace_buffer import KEPT, KeptSpan
 from ropewalk.systems.commerce.service import commerce
 from tests import patient_httpx as httpx
 from tests.access.secured import Secured, access_folder, bearer, problem, running, trusting
+from tests.app.test_exceptions import faulty_app
 from tests.cli.running import ropewalk
+from tests.waiting import Wait
 
 HTML = {"accept": "text/html"}
 
@@ -111,6 +113,28 @@ def test_each_caller_sees_and_does_what_its_roles_allow(tmp_path) -> None:
                     await stream.aread()
             assert problem(await http.get("/products", headers=operator)) == (401, "bad_credential")
             assert await status("/console/sign-in", operator) == 200
+
+    asyncio.run(main())
+
+
+def test_a_viewer_sees_that_a_function_fails_and_only_an_operator_its_traceback(tmp_path) -> None:
+    async def main() -> None:
+        async with consoled(tmp_path, faulty_app().service()) as (served, _):
+            http, viewer = served.http, await served.key("vic", "viewer")
+            for _ in range(5):
+                await http.post("/commands/place", json={"id": 1, "key": "ada@example"}, headers=served.admin)
+            polling = Wait()
+            while "raising KeyError" not in (data := await http.get("/console", headers=viewer)).text:
+                await polling.pause()
+            shown = data.text + (await http.get("/console", headers=viewer | HTML)).text
+            assert ("ada@example" in shown, "look_up" in shown) == (False, False)
+            KEPT.add(KeptSpan(trace := secrets.token_hex(16), "1", "", "job", 1, 2, "", {"ropewalk.job": "mail:ada"}))
+            pages = [await http.get(f"/console/traces/{trace}", headers=each) for each in (viewer, served.admin)]
+            assert [(each.status_code, "mail:ada" in each.text) for each in pages] == [(200, False), (200, True)]
+            link = data.json()["needs"][0]["link"]
+            assert (await http.get(link, headers=viewer)).status_code == 403
+            assert (await http.post("/job-leases/report", json={}, headers=viewer)).status_code == 403
+            assert "ada@example" in (await http.get(link, headers=await served.key("ops", "operator"))).text
 
     asyncio.run(main())
 

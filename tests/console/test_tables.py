@@ -61,11 +61,11 @@ def test_rows_are_found_by_key_and_by_index_and_private_fields_never_leave():
                     assert page.status_code == 200
                     assert "example.org" not in page.text
                     assert b"example.org".hex() not in page.text
-            assert (await opened.http.get("/console/find?q=7")).headers["location"].endswith("/Guest?v0=7")
+            assert (await opened.http.get("/console/find?q=7")).headers["location"].count("/hotel/Guest/") == 1
             for query, status in [("after=zz", 400), ("after=h00", 400), ("v1=1", 400), ("index=no", 404)]:
                 assert (await opened.http.get(f"/console/tables/hotel/Guest?{query}")).status_code == status
             menu = re.search("<nav.*</nav>", (await opened.http.get("/console")).text)[0]
             places = re.findall('href="/console/([a-z]+)"', menu)
-            assert places == ["services", "tables", "timers", "traces", "nodes", "actions"]
+            assert places == ["errors", "services", "tables", "timers", "traces", "nodes", "actions"]
 
     asyncio.run(main())

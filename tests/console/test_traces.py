@@ -45,6 +45,10 @@ def test_a_trace_is_a_page_with_its_steps_and_links() -> None:
         assert 'href="/console/sagas/a%2Fb?service=flights"' in page
         assert "4111111111111111" not in page
         assert ID in (await console.http.get("/console/traces?only=notable")).text
+        KEPT.add(KeptSpan(ID, "2", "1", "append", 20 * MS, 30 * MS, attributes={"ropewalk.position": "7"}))
+        KEPT.add(KeptSpan(ID, "3", "2", "job send", 30 * MS, 40 * MS))
+        shown, folded = (await console.http.get(f"/console/traces/{ID}")).text.split("<details>")
+        assert (">· job send" in shown, "append" in shown, "append" in folded) == (True, False, True)
 
 
 async def answer_nonsense(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -3,21 +3,28 @@
 Checked by: tests/console/test_tables.py, test_load.py
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
 import msgspec
 
-from ropewalk.app.admin.table_views import row_page
-from ropewalk.app.console import repairs, tables
+from ropewalk.app.admin.table_views import keyed_row_page
+from ropewalk.app.console import error_pages, repairs, tables
+from ropewalk.app.console.activity import recorders_of
 from ropewalk.app.console.contention import contention_of, contention_table
+from ropewalk.app.console.dashboard import app_overviews
+from ropewalk.app.console.keyed_work import work_with_key
 from ropewalk.app.console.load import app_load, keys_section, load_section
 from ropewalk.app.console.load_reports import serve_reports
+from ropewalk.app.console.rows import row_address
 from ropewalk.app.registry import apps_among
 from ropewalk.console.layout import Section, Shown
 from ropewalk.console.markup import link
+from ropewalk.console.masking import masked
 from ropewalk.console.pages.extension import ConsoleExtension
 from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.console.pages.search_results import Found
+from ropewalk.observability.tracebacks import short_text
 
 
 async def _with_load(desk: Desk, asked: Asked, page: Shown) -> Shown:
@@ -31,17 +38,37 @@ async def _with_load(desk: Desk, asked: Asked, page: Shown) -> Shown:
     return msgspec.structs.replace(page, data=data, sections=[*page.sections, *sections])
 
 
-async def _find_rows(desk: Desk, id_: str) -> AsyncIterator[tuple[str, str]]:
-    for name, code in apps_among(desk.sources.services).items():
-        for table in code.tables:
-            if (await row_page(desk.sources.services[name], table, "", [id_], start=b"", limit=1)).rows:
-                yield f"{table} {id_} of {name}", link("tables", name, table, v0=id_)
+async def _search(desk: Desk, text: str) -> AsyncIterator[Found]:
+    """Yield the rows, jobs and runs with a key. A table's name may precede it, as in "order 53"."""
+    first, _, rest = text.partition(" ")
+    for app, code in apps_among(desk.sources.services).items():
+        lookups = [(name, text) for name in code.tables]
+        lookups += [(name, rest.strip()) for name in code.tables if rest and name.lower() == first.lower()]
+        for name, key in lookups:
+            page, keys = await keyed_row_page(desk.sources.services[app], name, "", [key], start=b"", limit=2)
+            title, definition = f"{name} {key} of {app}", code.tables[name]
+            if len(keys) > 1:
+                yield Found(title, link("tables", app, name, v0=key), detail="Several rows have this key.")
+            elif keys:
+                fields = msgspec.json.encode(masked(page.rows[0], definition.private_names)).decode()
+                address = row_address(desk, app, definition, keys[0], page.rows[0])
+                yield Found(title, address, detail=short_text(msgspec.json.format(fields, indent=0)))
+        for key in dict.fromkeys([text, *(key for _, key in lookups)]):
+            for each in await work_with_key(desk, app, key):
+                yield each
+
+
+def _start(desk: Desk) -> list[Callable[[], Awaitable[None]]]:
+    serve_reports(desk)
+    desk.failing_sources.append(error_pages.failing_functions)
+    return [each.run for each in recorders_of(desk).values()]
 
 
 EXTENSION: Final = ConsoleExtension(
-    start=serve_reports,
-    pages={"tables": tables.show, "timers": tables.show_timers, "repair": repairs.show},
+    start=_start,
+    pages={"errors": error_pages.show, "tables": tables.show, "timers": tables.show_timers, "repair": repairs.show},
     forms={"repair": repairs.do},
+    overview=app_overviews,
     service_page=_with_load,
-    search=_find_rows,
+    search=_search,
 )

@@ -4,11 +4,13 @@ Checked by: tests/console/test_rows.py
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 
 from ropewalk.app.admin.table_views import RowHistory, row_history
+from ropewalk.app.console.keyed_work import work_with_key
 from ropewalk.app.execution.repairs import REPAIR
 from ropewalk.app.registry import apps_among
 from ropewalk.app.rows.classes import RowClass
@@ -26,6 +28,8 @@ from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import HIDDEN, masked
 from ropewalk.console.messages import Role
 from ropewalk.console.pages.request import Asked, Desk, ask_link
+from ropewalk.console.pages.search_results import Found, results_table
+from ropewalk.errors import NotAccepted
 from ropewalk.http.problems import not_found
 from ropewalk.runtime.node import Node
 
@@ -113,6 +117,9 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
     if fields:
         cells = [(name, cell(value, None)) for name, value in fields.items()]
         sections.append(Section("fields", table(("Field", "Value"), cells, caption="Fields"), "whole"))
+    if work := await _work_of(desk, view):
+        listed = joined([el("h2", "Jobs and runs with this key"), results_table(work, "Jobs and runs")])
+        sections.append(Section("work", listed, "whole"))
     lead = "This table keeps no history. To start one, use app.table(…, history=timedelta(days=90))."
     if page.keep_ns:
         lead = f"Newest first. A version is kept for at least {lasting(page.keep_ns / 1e9)} after it is replaced."
@@ -144,8 +151,18 @@ async def show_row(desk: Desk, asked: Asked) -> Shown:
         }
         for before, each in pairs
     ]
-    data = {"row": fields or None, "history": versions, "next": after}
+    data = {"row": fields or None, "history": versions, "next": after, "work": work}
     return Shown(view.title, data, sections, "tables", is_live=False)
+
+
+async def _work_of(desk: Desk, view: RowView) -> list[Found]:
+    """Return the work that has a row's key, if that is one field. Its ids would reveal a private key."""
+    name, *others = _key_names(view.definition)
+    version = next((each for each in view.history.versions if each.row), view.latest)
+    if not others and (key := _fields_of(version).get(name)) is not None and key == view.shown(version).get(name):
+        with suppress(NotAccepted):
+            return await work_with_key(desk, view.path[0], str(key))
+    return []
 
 
 def before_upgrade(version: StoredVersion, upgrade: str) -> StoredVersion:

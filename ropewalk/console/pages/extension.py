@@ -5,7 +5,7 @@ The console keeps the menu and the permission of every address, so an extension 
 Checked by: tests/console/test_tables.py, test_load.py
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from ropewalk.runtime.extensions import ExtensionKey
@@ -13,25 +13,38 @@ from ropewalk.runtime.extensions import ExtensionKey
 if TYPE_CHECKING:
     from starlette.responses import Response
 
-    from ropewalk.console.layout import Shown
+    from ropewalk.console.layout import Section, Shown
+    from ropewalk.console.messages import Change
     from ropewalk.console.pages.request import Asked, Desk, Page
+    from ropewalk.console.pages.search_results import Found
+
+
+class OverviewPart(NamedTuple):
+    """A service's own data and sections for the first page, and its entries for the history there."""
+
+    service: str
+    data: object
+    sections: "Sequence[Section]"
+    changes: "Sequence[Change]"
 
 
 class ConsoleExtension(NamedTuple):
     """The pages of one kind of service.
 
-    - `start` is called once, when the console opens.
+    - `start` is called once, when the console opens. It returns background tasks.
     - `pages` and `forms` answer GET and POST, by the first segment of the path. A form returns a URL, a page or
       a response.
+    - `overview` adds to the first page.
     - `service_page` adds to the page of a service that has this extension.
-    - `search` yields the description and the URL of each match for an id. Only operators get them.
+    - `search` yields each match for an id or a key. Only operators get them.
     """
 
-    start: "Callable[[Desk], None]"
+    start: "Callable[[Desk], Sequence[Callable[[], Awaitable[None]]]]"
     pages: "Mapping[str, Page]"
     forms: "Mapping[str, Callable[[Desk, Asked, Mapping[str, str]], Awaitable[str | Shown | Response]]]"
+    overview: "Callable[[Desk, Asked], Awaitable[Sequence[OverviewPart]]]"
     service_page: "Callable[[Desk, Asked, Shown], Awaitable[Shown]]"
-    search: "Callable[[Desk, str], AsyncIterator[tuple[str, str]]]"
+    search: "Callable[[Desk, str], AsyncIterator[Found]]"
 
 
 CONSOLE_EXTENSION: Final = ExtensionKey[Callable[[], ConsoleExtension] | None](

@@ -11,12 +11,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from ropewalk.console.alerts import retry_runs_link
 from ropewalk.console.formatting import DASH, clock, number, since
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_data, masked_text
-from ropewalk.console.pages.request import Asked, Desk, absent, asks, data_of, filters
+from ropewalk.console.pages.request import Asked, Desk, absent, ask_link, asks, data_of, filters
 from ropewalk.console.pages.runs import run_link, run_state, show_run
 from ropewalk.coordination.jobs import messages
 from ropewalk.coordination.jobs.client import with_moved_job
@@ -34,6 +35,7 @@ from ropewalk.coordination.workflows.messages import Listed
 from ropewalk.coordination.workflows.schedules import run_id_of
 from ropewalk.coordination.workflows.timeline import RUN_STATES
 from ropewalk.http.problems import not_found
+from ropewalk.observability.tracebacks import users_frames_first
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 _ROUND_NS: Final = 10 * 10**9
@@ -82,7 +84,7 @@ async def _list(desk: Desk, asked: Asked, service: str, queues: Sequence[QueueVi
     titles = ("Run", "Queue", "State", "Enqueued", "Last error")
     listed = [
         absent(missing),
-        table(titles, [_row(service, each, now_ns) for each in rows], caption="Runs")
+        table(titles, _rows(service, rows, now_ns), caption="Runs")
         if rows
         else el("p", "No run on this page matches." if following else "No run matches.", class_="lead"),
         el("p", pages, class_="pages") if any(pages) else None,
@@ -170,6 +172,9 @@ def _queues(service: str, queues: Sequence[QueueView], stuck: Mapping[str, int],
                     else asks("Pause…", "pause-queue", about),
                     " ",
                     asks("Retry failed…", "retry-queue", about) if failed and can_retry else None,
+                    ask_link("Retry stuck…", retry_runs_link(service, queue.name.removeprefix(WORKFLOW_QUEUES)))
+                    if stuck[queue.name]
+                    else None,
                 ]
             ),
         )
@@ -214,6 +219,28 @@ def _filters(service: str, queues: Sequence[str], states: Sequence[str], queue: 
     )
 
 
+def _rows(service: str, rows: Sequence[JobSummary | Listed], now_ns: int) -> list[Sequence[Child]]:
+    """Render jobs and runs. The job of a step comes below its run, or else links to it."""
+    steps: dict[str, list[JobSummary]] = {each.id: [] for each in rows if isinstance(each, Listed)}
+    outer = []
+    for each in rows:
+        if isinstance(each, JobSummary) and (run := _run_of(each)) in steps:
+            steps[run].append(each)
+        else:
+            outer.append(each)
+    cells = []
+    for each in outer:
+        cells.append(_row(service, each, now_ns))
+        for job in reversed(steps[each.id] if isinstance(each, Listed) else []):
+            name = el("a", f"step {job.queue}", href=link("jobs", service=service, id=job.id), class_="nested")
+            cells.append((name, *_row(service, job, now_ns)[1:]))
+    return cells
+
+
+def _run_of(job: JobSummary) -> str:
+    return job.id.split("/")[1] if job.id.startswith(WORKFLOW_QUEUES) else ""
+
+
 def _row(service: str, row: JobSummary | Listed, now_ns: int) -> Sequence[Child]:
     when = clock(_enqueued_ns(row), now_ns)
     if isinstance(row, Listed):
@@ -222,7 +249,8 @@ def _row(service: str, row: JobSummary | Listed, now_ns: int) -> Sequence[Child]
     name = el("a", masked_text(row.id), href=link("jobs", service=service, id=row.id))
     owner = owner_of(row.id, row.queue)
     saga = el("small", _saga_link(service, owner.id)) if owner and owner.kind == "saga" else None
-    return joined([name, saga]), row.queue, _state(row), when, masked_text(row.error) or DASH
+    run = el("small", "part of the run ", run_link(service, _run_of(row))) if _run_of(row) else None
+    return joined([name, saga, run]), row.queue, _state(row), when, masked_text(row.error) or DASH
 
 
 def _saga_link(service: str, id_: str) -> Markup:
@@ -283,6 +311,6 @@ def _attempt(attempt: Attempt, now_ns: int) -> Markup:
         el("strong", f"Attempt {attempt.number}: {attempt.outcome or 'running'}"),
         " ",
         el("small", attempt.worker),
-        el("pre", masked_text(attempt.error)) if attempt.error else None,
+        el("pre", masked_text(users_frames_first(attempt.error))) if attempt.error else None,
         class_="bad" if attempt.error else None,
     )

@@ -1,4 +1,4 @@
-"""The overview page: current alerts, and what changed in the last 15 minutes.
+"""The overview page: current alerts, each app, the partitions, and what changed in the last 15 minutes.
 
 Checked by: tests/console/test_pages.py, test_browser.py
 """
@@ -17,6 +17,7 @@ from ropewalk.console.limits import ROWS_PAGE
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_text
 from ropewalk.console.messages import Action, Change, ListActions, ListChanges
+from ropewalk.console.pages.extension import extensions_of
 from ropewalk.console.pages.request import Asked, Desk, ask_link
 from ropewalk.console.pages.systems import panels_of
 from ropewalk.runtime.panels import Panel
@@ -37,6 +38,7 @@ class Overview(msgspec.Struct, frozen=True):
     writes_per_s: Sequence[int]
     slow_ms: Sequence[int]
     systems: dict[str, Panel]
+    apps: dict[str, object] = {}
 
 
 async def show(desk: Desk, asked: Asked) -> Shown:
@@ -48,23 +50,27 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     hidden = sum(max(0, len(each) - SHOWN) for each in found.values())
     changes: list[Change] = []
     actions: list[Action] = []
+    since_ns = picture.time_ns - _WINDOW_NS
     if desk.own is not None:
-        since_ns = picture.time_ns - _WINDOW_NS
         changes = await desk.read_own(ListChanges(since_ns, _HAPPENED), list[Change])
         changes += [each for each in _got_stuck(facts) if each.time_ns >= since_ns]
         latest = await desk.read_own(ListActions(limit=_HAPPENED), list[Action])
         actions = [each for each in latest if each.time_ns >= since_ns]
+    parts = [part for each in extensions_of(desk) for part in await each.overview(desk, asked)]
+    changes += [each for part in parts for each in part.changes if each.time_ns >= since_ns]
+    apps = {part.service: part.data for part in parts}
     writes, slow_ms = _together(picture)
     panels = await panels_of(desk, asked.entered.caller)
-    data = Overview(needs, hidden, picture.services, changes, actions, writes, slow_ms, panels)
+    data = Overview(needs, hidden, picture.services, changes, actions, writes, slow_ms, panels, apps)
     total = len(needs) + hidden
     title = f"{first_word(total)} thing{'' if total == 1 else 's'} need{'s' if total == 1 else ''} you"
     title = title if total else "Nothing needs you"
+    side = [Section("rates", _rates(data, picture), "side"), Section("happened", _happened(data, picture), "side")]
     sections = [
         Section("now", _needs(title, data, picture, found)),
-        Section("rates", _rates(data, picture), "side"),
+        *(each for part in parts for each in part.sections),
         Section("services", _services(picture)),
-        Section("happened", _happened(data, picture), "side"),
+        *(side[::-1] if parts else side),
     ]
     if panels:
         sections.append(Section("systems", _systems(panels), "whole"))
@@ -76,8 +82,9 @@ def _got_stuck(facts: Facts) -> Iterator[Change]:
     for saga in facts.stuck:
         id_ = saga.summary.id
         yield Change(saga.summary.since_ns, f"Saga {id_} got stuck", link("sagas", id_, service=saga.service))
-    for run in facts.stuck_runs:
-        yield Change(run.summary.since_ns, f"Workflow {run.summary.id} got stuck")
+    for (_, workflow), runs in facts.stuck_by_workflow.items():
+        subject = f"Workflow {runs[0].id}" if len(runs) == 1 else f"{len(runs)} runs of {workflow}"
+        yield Change(runs[-1].since_ns, f"{subject} got stuck")
 
 
 def _needs(title: str, data: Overview, picture: Picture, found: dict[Rule, list[Need]]) -> Markup:
@@ -151,7 +158,7 @@ def _rates(data: Overview, picture: Picture) -> Markup:
 
     return joined(
         [
-            el("h2", "Last 15 minutes"),
+            el("h2", "Partitions, last 15 minutes" if data.apps else "Last 15 minutes"),
             figure("Writes a second", data.writes_per_s, is_log=False),
             figure("Slowest 1 in 100, ms", data.slow_ms, is_log=True),
         ]

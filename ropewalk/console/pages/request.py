@@ -10,8 +10,8 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.console.access import Entered
-from ropewalk.console.alerts import Facts
-from ropewalk.console.cluster import listed
+from ropewalk.console.alerts import Facts, Need
+from ropewalk.console.cluster import Picture, listed
 from ropewalk.console.discovery import Sources
 from ropewalk.console.layout import Shown
 from ropewalk.console.limits import ROWS_PAGE
@@ -44,6 +44,9 @@ class Desk:
         self.own = own
         self.permissions = Permissions(sources.nodes)
         self._facts: Facts | None = None
+        self.failing_sources: list[Callable[[Desk, Picture], Awaitable[Sequence[Need]]]] = []
+        """The extensions' sources of alerts for functions that keep raising."""
+        self.extension_state: dict[type, object] = {}
         self.cursors: dict[str, bytes] = {}
         """The latest cursors of tables with private fields, by the random names that links have instead."""
         self.cluster = next(iter(sources.nodes.values())).cluster
@@ -92,7 +95,8 @@ class Desk:
         if self._facts is None or self._facts.picture is not picture:
             stuck = await self.sources.list_sagas(state=State.STUCK)
             long_locks = await self.sources.list_long_locks(picture.time_ns)
-            self._facts = Facts(picture, stuck, long_locks, await self.sources.list_stuck_runs())
+            failing = [need for find in self.failing_sources for need in await find(self, picture)]
+            self._facts = Facts(picture, stuck, long_locks, await self.sources.list_stuck_runs(), failing)
         facts = self._facts
         sagas, locks, runs = (self.permissions.may_open(caller, each) for each in ("sagas", "locks", "workflows"))
         if sagas and locks and runs:
@@ -102,6 +106,7 @@ class Desk:
             facts.stuck if sagas else (),
             facts.long_locks if locks else (),
             facts.stuck_runs if runs else (),
+            facts.failing,
         )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Collection, Mapping, Sequence
 from http import HTTPStatus
 from typing import Final
 
-from ropewalk.console.formatting import DASH, clock, lasting, pluralize
+from ropewalk.console.formatting import DASH, clock, duration, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.markup import Child, Markup, el, joined, link
 from ropewalk.console.masking import masked_data, masked_text
@@ -15,12 +15,15 @@ from ropewalk.console.pages.request import Desk, asks, data_of, line_of
 from ropewalk.coordination.jobs.messages import Attempt, GetJob, JobView
 from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.workflows.client import displayed
-from ropewalk.coordination.workflows.messages import Happened, Summary, View
+from ropewalk.coordination.workflows.messages import Happened, Summary, View, function_of
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.coordination.workflows.timeline import FailedAttempt, TimedStep, steps_of
+from ropewalk.observability.tracebacks import users_frames_first
+from ropewalk.runtime.partition_count import is_app
 
 _WIDTH: Final = 1_000
 _BAR_MIN: Final = 8
+_WAITS_MAX: Final = 5
 _JOBS_MAX: Final = 100
 """For how many of a run's newest jobs its page reads the attempts. The others have only their links."""
 
@@ -54,14 +57,41 @@ async def show_run(desk: Desk, service: str, id_: str, now_ns: int, stranded: Co
     data = [el("h2", "Input"), data_of(view.input, private)]
     if run.state is State.COMPLETED:
         data += [el("h2", "Result"), data_of(run.result, private)]
+    waits, has_groups = waits_of(view, steps), is_app(desk.sources.services[service].service)
+    has_raised = run.stuck or any(each.failures and not each.job for each in steps)
+    errors = link("errors", service, function=run.workflow) if has_groups and has_raised else ""
     sections = [
-        Section("head", _head(service, view, unserved, now_ns), "whole"),
+        Section("head", _head(service, view, waits, unserved, errors, now_ns), "whole"),
         Section("steps", _timeline(service, view, steps, jobs, private, now_ns), "whole"),
         Section("line", _history(view.journal, steps, now_ns)),
         Section("input", joined(data), "side"),
     ]
-    shown = {"summary": run, "input": view.input, "parent": view.parent, "steps": steps}
+    shown = {"summary": run, "input": view.input, "parent": view.parent, "steps": steps, "waits": waits}
     return Shown(f"Run {masked_text(run.id)}", masked_data(shown, private), sections, "jobs")
+
+
+def waits_of(view: View, steps: Sequence[TimedStep]) -> list[str]:
+    """Return a sentence for each of the first things that a run waits for."""
+    state = view.summary.state
+    if state in _ENDED:
+        return []
+    if state in (State.STUCK, State.PAUSED):
+        return [f"It waits for an operator to {'retry' if state is State.STUCK else 'resume'} it."]
+    waits = [f"It waits for an answer to {', '.join(view.waits_for)}."] if view.waits_for else []
+    for step in (each for each in steps if each.ended_ns is None):
+        if step.failures:
+            error = step.failures[-1].error.partition("\n")[0].rstrip(".")
+            waits.append(f"It waits for another attempt of {step.name}, which has failed: {error}.")
+        elif step.child:
+            waits.append(f"It waits for its child {step.child}.")
+        elif step.job:
+            waits.append(f"It waits for the job {step.name}, which is {step.state}.")
+        elif step.state != "waiting":
+            waits.append(
+                f"It waits for the end of the {'sleep' if step.state == 'sleeping' else 'step'} {step.name}."
+            )
+    # The journal has a step without an undo only once that has ended or failed.
+    return waits[:_WAITS_MAX] or [f"It runs a step, or waits for a worker{'' if steps else ' or its start time'}."]
 
 
 def run_link(service: str, id_: str) -> Markup:
@@ -74,21 +104,30 @@ def run_state(run: Summary) -> Markup:
     return el("span", run.state.value, class_="state bad" if run.state is State.STUCK else "state")
 
 
-def _head(service: str, view: View, unserved: Sequence[str], now_ns: int) -> Markup:
+def _head(
+    service: str, view: View, waits: Sequence[str], unserved: Sequence[str], errors: str, now_ns: int
+) -> Markup:
     run, about = view.summary, {"service": service, "run": view.summary.id}
     parent = joined([" · child of ", run_link(service, view.parent)]) if view.parent else None
-    acts = [asks("Retry…", "retry-workflow", about, is_first=True)] if run.state is State.STUCK else []
+    can_retry = run.state is State.STUCK or view.failed_step
+    acts = [asks("Retry…", "retry-workflow", about, is_first=True)] if can_retry else []
     if run.state not in _ENDED and not run.why:
         acts.append(asks("Cancel run…", "cancel-workflow", about))
+    if step := function_of(view.failed_step):
+        alike = {"service": service, "workflow": run.workflow, "step": step}
+        acts.append(asks(f"Retry all at {step}…", "retry-ended" if run.state in _ENDED else "retry-step", alike))
+        if not run.why:
+            acts.append(asks(f"Cancel all at {step}…", "cancel-step", alike))
+    workflow = f"{run.workflow}, version {view.version}" if view.version > 1 else run.workflow
+    if errors:
+        acts.append(el("a", "Tracebacks", href=errors, class_="button"))
     return joined(
         [
             heading(masked_text(run.id)),
-            el("p", run_state(run), f" · workflow {run.workflow} · began ", clock(run.began_ns, now_ns), parent),
+            el("p", run_state(run), f" · workflow {workflow} · began ", clock(run.began_ns, now_ns), parent),
             el("p", masked_text(run.stuck), class_="flag") if run.stuck else None,
             el("p", f"Reason to undo it: {masked_text(run.why)}") if run.why else None,
-            el("p", masked_text(f"It waits for an answer to {', '.join(view.waits_for)}."))
-            if view.waits_for
-            else None,
+            el("p", masked_text(" ".join(waits)), class_="waits") if waits else None,
             [el("p", f"Nobody can run {name}: start a worker that has it.", class_="flag") for name in unserved],
             el("p", acts, class_="act") if acts else None,
         ]
@@ -176,7 +215,7 @@ def _history(journal: Sequence[Happened], steps: Sequence[TimedStep], now_ns: in
             clock(time_ns, now_ns),
             " ",
             el("strong", masked_text(title)),
-            el("pre", masked_text(detail)) if detail else None,
+            el("pre", masked_text(users_frames_first(detail))) if detail else None,
             class_=kind or None,
         )
         for time_ns, title, detail, kind in sorted(lines, key=lambda line: line[0])
@@ -185,5 +224,4 @@ def _history(journal: Sequence[Happened], steps: Sequence[TimedStep], now_ns: in
 
 
 def _duration(time_ns: int) -> str:
-    seconds = max(0, time_ns) / 10**9
-    return f"{seconds * 1_000:.0f} ms" if seconds < 1 else f"{seconds:.1f} s" if seconds < 120 else lasting(seconds)
+    return duration(max(0, time_ns) / 10**9)

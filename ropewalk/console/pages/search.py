@@ -1,4 +1,4 @@
-"""The search page, which finds a saga, job, run, lock, key or trace by its id.
+"""The search page, which finds a row, job, run, saga, lock or trace by its id or key.
 
 Checked by: tests/console/test_pages.py
 """
@@ -6,41 +6,31 @@ Checked by: tests/console/test_pages.py
 import asyncio
 from collections.abc import AsyncIterator
 
-import msgspec
-
 from ropewalk.console.cached_reads import WAIT_S
 from ropewalk.console.layout import Section, Shown, heading
 from ropewalk.console.markup import el, joined, link
 from ropewalk.console.pages.events import has_recent_events
 from ropewalk.console.pages.extension import extensions_of
 from ropewalk.console.pages.request import Asked, Desk
+from ropewalk.console.pages.search_results import Found, results_table, work_with_id
 from ropewalk.console.pages.traces import TRACE_ID
-from ropewalk.coordination.jobs.messages import GetJob, JobState, JobView
-from ropewalk.coordination.jobs.owners import START_QUEUE
 from ropewalk.core.callers import Caller
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.node import Node
 from ropewalk.storage.read_levels import ANY_STALENESS
 
 
-class Found(msgspec.Struct, frozen=True):
-    """A search result: its description and the link to its page."""
-
-    what: str
-    link: str
-
-
 async def show(desk: Desk, asked: Asked) -> Shown:
     """Return the search results for an id. If there is exactly one, redirect to it."""
     id_ = asked.get("q").strip()
     found = [each async for each in _found(desk, id_, asked.entered.caller)] if id_ else []
-    items = [el("li", el("a", each.what, href=each.link)) for each in found]
-    if items:
-        result = el("ul", items)
+    found = [*dict.fromkeys(found)]
+    if found:
+        result = results_table(found, "Results")
     elif id_:
-        result = el("p", f"Nothing here has the id {id_!r}. Give all of it, as it is written.", class_="lead")
+        result = el("p", f"Nothing here has the id or key {id_!r}. Give all of it, as it is written.", class_="lead")
     else:
-        result = el("p", "Give the id of a saga, a job, a run, a lock, a key or a trace.", class_="lead")
+        result = el("p", "Give the key or id of a row, job, run, saga, lock or trace.", class_="lead")
     body = joined([heading(f"Find {id_}" if id_ else "Find"), result])
     status = 200 if found or not id_ else 404
     leads_to = found[0].link if len(found) == 1 else ""
@@ -60,11 +50,8 @@ async def _found(desk: Desk, id_: str, caller: Caller | None) -> AsyncIterator[F
     if not permissions.may_open(caller, "tables"):
         return
     for name in desk.sources.jobs:
-        if await desk.sources.find_run(name, id_):
-            yield Found(f"Run {id_} of {name}", link("jobs", service=name, run=id_))
-        job: JobView | None = await desk.sources.ask_jobs(name, GetJob(id_), JobView | None)
-        if job is not None and not (job.queue == START_QUEUE and job.state is JobState.DONE):
-            yield Found(f"Job {id_} of {name}", link("jobs", service=name, id=id_))
+        for each in await work_with_id(desk, name, id_):
+            yield each
     for name, node in desk.sources.services.items():
         if (
             permissions.may_see_data(caller, name)
@@ -73,8 +60,8 @@ async def _found(desk: Desk, id_: str, caller: Caller | None) -> AsyncIterator[F
         ):
             yield Found(f"Key {id_} of {name}", link("events", service=name, key=id_))
     for extension in extensions_of(desk):
-        async for description, address in extension.search(desk, id_):
-            yield Found(description, address)
+        async for each in extension.search(desk, id_):
+            yield each
 
 
 async def _has_key(node: Node, key: str) -> bool:

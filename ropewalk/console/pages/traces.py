@@ -4,27 +4,35 @@ Checked by: tests/console/test_traces.py
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
+
+from msgspec.structs import replace
 
 from ropewalk.console.formatting import DASH, clock, pluralize
 from ropewalk.console.layout import Section, Shown, heading, table
 from ropewalk.console.markup import Child, Markup, el, joined, link
-from ropewalk.console.masking import masked_text
+from ropewalk.console.masking import HIDDEN, masked_text
 from ropewalk.console.pages.request import Asked, Desk
 from ropewalk.console.tracing import HERE, StepOf
+from ropewalk.coordination.jobs.client import SUFFIX as JOBS
+from ropewalk.coordination.jobs.owners import WORKFLOW_QUEUES
 from ropewalk.coordination.sagas.client import SUFFIX
+from ropewalk.coordination.workflows.client import SUFFIX as WORKFLOWS
 from ropewalk.http.problems import not_found
+from ropewalk.observability.trace_buffer import KeptSpan
 
 TRACE_ID: Final = re.compile(r"[0-9a-f]{32}")
 _NS_MS: Final = 10**6
+_DEPTH_MAX: Final = 20
+_IN_NAME: Final = ("http.request.method", "http.route", "url.path", "url.scheme")
 _WIDE: Final = 1000
 
 
 async def show(desk: Desk, asked: Asked) -> Shown:
     """Return the list of recent traces, or one trace with its spans."""
     if asked.path:
-        return await _one(desk, asked.one("trace"), only_here=asked.get("only") == HERE)
+        return await _one(desk, asked)
     notable = asked.get("only") == "notable"
     traces = await desk.traces.newest(notable=notable)
     rows = [
@@ -50,17 +58,28 @@ async def show(desk: Desk, asked: Asked) -> Shown:
     return Shown("Traces", traces, [Section("traces", body, "whole")], "traces")
 
 
-async def _one(desk: Desk, trace: str, *, only_here: bool) -> Shown:
+async def _one(desk: Desk, asked: Asked) -> Shown:
+    trace, only_here = asked.one("trace"), asked.get("only") == HERE
     steps = await desk.traces.find(trace, only_here=only_here) if TRACE_ID.fullmatch(trace) else []
     if not steps:
         raise not_found(f"No trace {trace!r} is kept. Nodes keep the last 1,000, and those that were slow or failed.")
+    if not desk.permissions.may_open(asked.entered.caller, "jobs"):
+        steps = [*map(_without_keys, steps)]
     start_ns = min(each.span.start_ns for each in steps)
     took_ns = max(1, max(each.span.end_ns for each in steps) - start_ns)
-    depths = _depths(steps)
-    rows = [_row(each, start_ns, took_ns, depths[each.span.id]) for each in steps]
+
+    def spans_table(shown: Sequence[StepOf], caption: str) -> Markup:
+        depths = _depths(steps, {each.span.id for each in shown})
+        rows = [_row(each, start_ns, took_ns, depths[each.span.id]) for each in shown]
+        return table(("Step", "Node", "Took, ms", "When"), rows, caption=caption, numbers=(2,))
+
     nodes = pluralize(len({each.node for each in steps}), "node")
     lead = f"{pluralize(len(steps), 'step')} in {took_ns / _NS_MS:,.1f} ms on {nodes}."
-    spans = table(("Step", "Node", "Took, ms", "When"), rows, caption="Steps", numbers=(2,))
+    own = [steps[0], *(each for each in steps[1:] if each.span.failed or not _is_internal(each.span))]
+    spans = [spans_table(own, "Steps")]
+    if folded := len(steps) - len(own):
+        summary = el("summary", f"With {pluralize(folded, 'internal step')} of Ropewalk")
+        spans.append(el("details", summary, spans_table(steps, "All steps")))
     body = joined(
         [heading(steps[0].span.name, lead=lead), el("p", clock(start_ns), " UTC, trace ", el("code", trace))]
     )
@@ -71,13 +90,27 @@ async def _one(desk: Desk, trace: str, *, only_here: bool) -> Shown:
     return Shown(f"Trace {trace[:8]}", steps, sections, "traces", is_live=False)
 
 
-def _depths(steps: Sequence[StepOf]) -> dict[str, int]:
+def _without_keys(step: StepOf) -> StepOf:
+    """Hide the id of a span's job or run, which has the app's key for it."""
+    hidden = {name: HIDDEN for name in ("ropewalk.job", "ropewalk.run") if name in step.span.attributes}
+    return replace(step, span=replace(step.span, attributes={**step.span.attributes, **hidden}))
+
+
+def _is_internal(span: KeptSpan) -> bool:
+    """Return True for a span of a write, or of the messages and activations that drive jobs, runs and sagas."""
+    if log := span.attributes.get("ropewalk.log"):
+        return log.partition("/")[0].endswith((SUFFIX, JOBS, WORKFLOWS))
+    return "ropewalk.position" in span.attributes or span.name.startswith(f"job {WORKFLOW_QUEUES}")
+
+
+def _depths(steps: Sequence[StepOf], shown: Collection[str]) -> dict[str, int]:
+    """Return for each span how many of its nearest ancestors are shown."""
     parents = {each.span.id: each.span.parent for each in steps}
     depths: dict[str, int] = {}
     for each in steps:
         above, depth = each.span.parent, 0
-        while above in parents and depth < 20:
-            above, depth = parents[above], depth + 1
+        for _ in range(_DEPTH_MAX):
+            above, depth = parents.get(above, ""), depth + (above in shown)
         depths[each.span.id] = depth
     return depths
 
@@ -99,6 +132,7 @@ def _row(step: StepOf, start_ns: int, took_ns: int, depth: int) -> Sequence[Chil
     told += [
         el("small", f"{name.removeprefix('ropewalk.')} {masked_text(value)}")
         for name, value in span.attributes.items()
+        if not (name in _IN_NAME and "http.route" in span.attributes)
     ]
     name = joined(["· " * depth, masked_text(span.name), *told])
     return (
