@@ -40,6 +40,7 @@ def commands(records: int) -> list[list[bytes]]:
         job = m.Enqueue(
             str(number), queue, b"{}", random.choice("xy"), random.randint(-1, 1), due_ns, m.QueueSettings(queue),
             random.choice(["", "", "runs/0"]), nonce=number % 3,
+            options=m.JobOptions(random.choice(["same", "new", "never"]), number, b"context", number % 5 == 0),
         )  # fmt: skip
         results = [m.AttemptResult(id_, 1, random.choice(list(m.AttemptOutcome)), b"1", "e") for id_ in ids]
         others = [
@@ -50,11 +51,15 @@ def commands(records: int) -> list[list[bytes]]:
             m.PauseQueue("sms", number % 4 == 0),
             m.PauseSchedule("hourly", number % 4 == 0),
             m.FireNow("hourly", m.Enqueue(f"h{number}", "mail", b"1")),
-            m.Define([msgspec.structs.replace(mail, at_once=number % 2 + 1)], [hourly]),
+            m.Define(
+                [msgspec.structs.replace(mail, at_once=number % 2 + 1, after_archive=number % 3 == 1)], [hourly]
+            ),
             m.Poll("v", ["mail"], 0, 1, is_leaving=True, number=number),
+            m.NoteArchived(number - 2),
+            m.Poll(f"node-{number}", ["mail", "sms"], 2, 30_000, number=1, lock="/0"),
         ]
         poll = m.Poll(random.choice(["w", "w", "v", ""]), ["mail", "sms"], 2, 3_000, (), results, number=number)
-        log.append([job, poll, others[number % len(others)]])
+        log.append([job, others[number % len(others)], poll, msgspec.structs.replace(job, id=ids[0])])
     return [[encode(each) for each in record] for record in log]
 
 
@@ -90,7 +95,7 @@ def test_the_machine_conforms_with_a_store_that_flushes_to_files(tmp_path: Path)
     assert all(shelf.names() for shelf in shelves)
 
 
-@pytest.mark.parametrize("version", [1, 2, 5])
+@pytest.mark.parametrize("version", [1, 2, 5, 6])
 def test_the_stored_sample_gives_the_same_outcomes_and_state_from_its_snapshot_and_from_its_log(version) -> None:
     parts, log, outcomes, digest = msgspec.msgpack.decode(
         (Path(__file__).parent / f"stored/version-{version}.msgpack").read_bytes()
