@@ -18,6 +18,10 @@ async def pause(seconds):
     await over.wait()
 
 
+async def without_thread(_executor, function, *args):
+    return function(*args)
+
+
 class SlowLog(MemoryLog):
     """A log whose writes take time, so that a kill finds messages between partitions in transit."""
 
@@ -49,6 +53,7 @@ class SlowBucket(Bucket):
 class Machine:
     def __init__(self, folder):
         self.disk, self.bucket = Disk(folder, MemoryEngine()), SlowBucket({})
+        virtual_loop().run_in_executor = without_thread
 
     @asynccontextmanager
     async def running(self, app, archive="archive", **options):

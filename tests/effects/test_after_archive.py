@@ -4,16 +4,28 @@ from contextlib import AsyncExitStack
 from types import SimpleNamespace
 
 import pytest
+from msgspec.msgpack import encode
 
 from ropewalk import App, Flow, Refuse, this_step
 from ropewalk.app import AppUsageError
 from ropewalk.coordination.jobs.client import read, submit
-from ropewalk.coordination.jobs.messages import ListQueues, QueueView, SplitQueue
+from ropewalk.coordination.jobs.messages import (
+    CancelJobs,
+    Enqueue,
+    JobOptions,
+    ListQueues,
+    NoteArchived,
+    QueueView,
+    RetryJobs,
+    SplitQueue,
+)
 from ropewalk.coordination.workflows.client import cancel
+from ropewalk.core.machine import NO_ID, Batch, Request
 from ropewalk.errors import Rejected
 from ropewalk.http.health import health_of
 from ropewalk.storage.shared_memory import SharedMemory
 from ropewalk.testing.virtual_time import run_virtual
+from tests.coordination.jobs.test_machine import Queue
 from tests.effects.machines import Machine, pause
 
 STEPS = ["function", "held", "plain", "child"]
@@ -145,6 +157,22 @@ def test_a_node_learns_the_progress_of_another_that_writes_the_archive(tmp_path)
             assert len(worker.keys) == 2
 
     run_virtual(story())
+
+
+def test_a_job_waits_for_its_own_position_and_again_after_a_retry():
+    queue = Queue(after_archive=True)
+    enqueue = Request(NO_ID, encode(Enqueue("a", "mail", b"{}")))
+    queue.machine.apply(Batch(7, queue.now_ns, [enqueue], version=queue.version))
+    assert [queue.do(NoteArchived(each)).count for each in (6, 7, 8)] == [0, 1, 0]
+    queue.do(CancelJobs(["a"]), RetryJobs(["a"]))
+    assert (queue.take(), queue.job("a").note) == ([], "It waits for the archive.")
+
+
+def test_a_follower_ignores_the_option_as_its_older_leader_has():
+    queues = [Queue(5, after_archive=each) for each in (True, False)]
+    queues[0].add("a", options=JobOptions(after_archive=True))
+    queues[1].add("a")
+    assert queues[0].machine.digest() == queues[1].machine.digest()
 
 
 def test_a_test_needs_no_archive():

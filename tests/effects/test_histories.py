@@ -1,0 +1,38 @@
+"""One history of orders, and the omissions and planted bugs that such histories must find. `make prove` runs 200."""
+
+import pytest
+
+from tests.effects.histories import OrderHistory
+from tests.known_seeds import known_first
+
+OMISSIONS = {
+    "after_archive": (", after_archive=True", "", "has had an effect"),
+    "unknown outcome": (' or await post("/charges", step.undoes, order=id, cents=cents)', "", "charges and 0"),
+    "version": ("flow.version >= 2", "True", "stay stuck"),
+}
+BUGS = {
+    "keys without history": ("workflows.activation.key_prefix", lambda id_, *_: id_, "is used again"),
+    "jobs that are not held": ("jobs.transitions.Transitions._needs_archive", lambda *_: False, "had an effect"),
+}
+
+
+def finds(violation, edits=()):
+    seeds = known_first(range(1, 80, 2))
+    return any(violation in each for seed in seeds for each in OrderHistory(seed, edits).run())
+
+
+def test_each_order_is_paid_once_and_shipped_or_refunded_or_stuck():
+    history = OrderHistory(1)
+    assert history.run() == [], "Repeat it with: python -m tests.effects --seed 1"
+    assert {"shipments", "refunds", "repeats", "reused keys", "kills", "lost disks"} <= history.totals.keys()
+
+
+@pytest.mark.parametrize(("old", "new", "violation"), OMISSIONS.values(), ids=OMISSIONS)
+def test_an_omission_from_the_guides_code_is_found(old, new, violation):
+    assert finds(violation, [(old, new)])
+
+
+@pytest.mark.parametrize(("target", "bug", "violation"), BUGS.values(), ids=BUGS)
+def test_a_planted_bug_is_found(target, bug, violation, monkeypatch):
+    monkeypatch.setattr(f"ropewalk.coordination.{target}", bug)
+    assert finds(violation)
