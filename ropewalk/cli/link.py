@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 import click
 
 from ropewalk.app.calls.outbox_writers import link_schema
-from ropewalk.app.commits.table import grants_sql
 from ropewalk.app.following.messages import followed_tables
 from ropewalk.app.link.ddl import installation_sql, removal_sql
 from ropewalk.app.sql.addresses import checked_link
@@ -73,13 +72,18 @@ def link(
 
         if remove:
             with spinner("Dropping the outbox and triggers"):
-                existed = asyncio.run(administration.remove(url, app.name, app.code, force=force))
+                removal = asyncio.run(administration.remove(url, app.name, app.code, force=force))
             removed = (
                 f"Removed the link of {app.name}. Any unfinished jobs, timers and workflow runs stay in the app. "
                 "To run them, serve it with --link off."
             )
-            text = removed if existed else f"This database has no link of {app.name}."
-            print_result({"removed": existed}, text, as_json=as_json)
+            text = removed if removal.removed else f"This database has no link of {app.name}."
+            if removal.kept:
+                text += (
+                    f"\nKept {removal.kept}, so that retries don't repeat the writes of `once_in`. When the app no "
+                    f"longer needs it, run: DROP SCHEMA {link_schema(app.name)} CASCADE;"
+                )
+            print_result(removal, text, as_json=as_json)
             return
         if not status:
             with spinner("Creating the outbox and triggers"):
@@ -87,8 +91,8 @@ def link(
                 asyncio.run(action(url, app.name, app.code, force=force))
         result = asyncio.run(administration.read_status(url, app.name, app.code, expects_node=status))
     text = _described(result, name, lists_parts=status)
-    if app.code.queued and not status:
-        text += "\n  ".join(["\nFor jobs that use `once_in` as another role:", *grants_sql(link_schema(app.name))])
+    if result.grants and not status:
+        text += "\n  ".join(["\nFor jobs that use `once_in` as another role:", *result.grants])
     print_result(result, text, as_json=as_json)
     if result.problems:
         raise SystemExit(1)

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from ropewalk.app.calls.outbox_writers import link_schema
+from ropewalk.app.commits.table import grants_sql
 from ropewalk.app.following.messages import FollowedTable, LinkState, followed_tables
 from ropewalk.app.link.database import LinkedDatabase, TableBusy, open_database
 from ropewalk.app.link.ddl import capture_function, installation_sql, removal_sql
@@ -46,6 +47,15 @@ class LinkStatus(msgspec.Struct, frozen=True):
     """The parts of each followed table that a move would not take to the app."""
     warnings: list[str] = []
     """Advice about a link that works."""
+    grants: list[str] = []
+    """The statements that let another role use `once_in`, if the app has jobs or workflows."""
+
+
+class LinkRemoval(msgspec.Struct, frozen=True):
+    """The outcome of `remove`. `kept` names the table of `once_in`, if it has been used."""
+
+    removed: bool
+    kept: str | None
 
 
 async def install(url: str, app: str, code: Registry, *, force: bool = False) -> None:
@@ -81,16 +91,19 @@ async def resume(url: str, app: str, code: Registry, *, force: bool = False) -> 
         await database.run(f"UPDATE {schema}.state SET resumes = true, outbox = '{schema}.outbox'::regclass")
 
 
-async def remove(url: str, app: str, code: Registry, *, force: bool) -> bool:
-    """Drop all that `install` has created. Return False if there was nothing."""
+async def remove(url: str, app: str, code: Registry, *, force: bool) -> LinkRemoval:
+    """Drop all that `install` has created, except the records of `once_in`."""
     schema = link_schema(app)
     async with open_database(url) as database:
-        [[existed]] = await database.run(f"SELECT to_regnamespace('{schema}') IS NOT NULL")
+        [[existed]] = await database.run(
+            f"SELECT EXISTS (SELECT FROM pg_proc WHERE pronamespace = to_regnamespace('{schema}'))"
+        )
         if not force:
             await _check_unfollowed(LinkOutbox(database, schema), code, with_changes=True)
             await check_taken_tables(database, app)
         await _run_ddl(database, removal_sql(schema, discards_calls=force))
-    return bool(existed)
+        [[kept]] = await database.run(f"SELECT to_regclass('{schema}.commits')::text")
+    return LinkRemoval(existed, kept)
 
 
 async def read_status(url: str, app: str, code: Registry, *, expects_node: bool = True) -> LinkStatus:
@@ -140,6 +153,7 @@ async def read_status(url: str, app: str, code: Registry, *, expects_node: bool 
         others,
         parts,
         warnings,
+        grants_sql(schema) if code.queued else [],
     )
 
 

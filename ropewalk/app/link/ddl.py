@@ -132,13 +132,16 @@ _TRIGGERS: Final = """
 IF (SELECT NOT pg_has_role(proowner, 'USAGE') FROM pg_proc WHERE oid = to_regproc('{function}')) THEN
     DROP FUNCTION {function} CASCADE;
 END IF;
+-- The function names its table, because only such queries keep their plans.
+EXECUTE (SELECT concat($ropewalk$
 CREATE OR REPLACE FUNCTION {function}() RETURNS trigger
 LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 {settings}
-AS $ropewalk$
+AS $ropewalk$, quote_literal(replace(replace($ropewalk$
 DECLARE
     rereads boolean := false;
     call_stack text;
+    callers text;
     last_stack text := coalesce(current_setting('{function}_stack', true), '');
     new_row text;
     old_row text;
@@ -158,14 +161,14 @@ BEGIN
         GET DIAGNOSTICS call_stack = PG_CONTEXT;
     END IF;
     IF call_stack IS NULL OR octet_length(call_stack) > 8000 THEN
-        -- A stack quotes its statements, which may list all their rows. Reading each row again is then cheaper.
+        -- A stack quotes its statements, which may list all their rows. Checking each row is then cheaper.
         rereads := true;
         last_stack := set_config('{function}_stack', statement_timestamp()::text, true);
     ELSIF last_stack <> '' OR strpos(call_stack, chr(10)) > 0 THEN
         call_stack := concat(call_stack, chr(10), statement_timestamp());
-        call_stack := substr(call_stack, strpos(call_stack, chr(10)));
         IF call_stack <> last_stack THEN
-            rereads := right(last_stack, length(call_stack)) = call_stack;
+            callers := substr(call_stack, strpos(call_stack, chr(10)));
+            rereads := right(last_stack, length(callers)) = callers;
             IF NOT rereads THEN
                 last_stack := set_config('{function}_stack', call_stack, true);
             END IF;
@@ -180,6 +183,17 @@ BEGIN
             old_row := {old_row};
             old_key := {old_key};
         END IF;
+        -- The change is current if its old key is still free, and its new row unchanged. Any change sets xmax.
+        IF rereads AND to_regclass($_name) = coalesce(pg_partition_root(TG_RELID), TG_RELID) THEN
+            rereads := false;
+            IF TG_OP = 'DELETE' OR old_key <> {new_key}::text THEN
+                rereads := EXISTS (SELECT FROM $_table t WHERE ({stored_key}) = ({old_values}));
+            END IF;
+            IF TG_OP <> 'DELETE' AND NOT rereads AND NEW.xmax <> 0 THEN
+                rereads := NOT EXISTS (SELECT FROM $_table t
+                    WHERE ({stored_key}) = ({new_values}) AND t.ctid = NEW.ctid);
+            END IF;
+        END IF;
     EXCEPTION WHEN OTHERS THEN
         rereads := true;
     END;
@@ -192,7 +206,8 @@ BEGIN
         INSERT INTO {schema}.outbox (kind, source, data, old_key) VALUES ('upsert', {source}, new_row, old_key);
     END IF;
     RETURN NULL;
-END $ropewalk$;
+END $ropewalk$, '$_table', identity), '$_name', quote_literal(identity))))
+FROM pg_identify_object('pg_class'::regclass, {relation}, 0));
 COMMENT ON FUNCTION {function} IS {comment};
 REVOKE ALL ON FUNCTION {function} FROM PUBLIC;
 
@@ -268,9 +283,19 @@ END $ropewalk$;
 """
 
 _DROP_TABLES: Final = """
-DROP TABLE IF EXISTS {schema}.outbox, {schema}.state, {schema}.commits;
+DROP TABLE IF EXISTS {schema}.outbox, {schema}.state;
 DROP FUNCTION IF EXISTS {schema}.resend, {schema}.keep_calls, {schema}.is_replica;
-DROP SCHEMA IF EXISTS {schema};
+-- The app may go on without its link, and only it knows which records of once_in a retry still needs.
+IF to_regclass('{schema}.commits') IS NOT NULL THEN
+    LOCK {schema}.commits;
+    -- Unlike a query, this sees the rows that are newer than a migration's snapshot.
+    IF pg_relation_size('{schema}.commits') = 0 THEN
+        DROP TABLE {schema}.commits;
+    END IF;
+END IF;
+IF to_regclass('{schema}.commits') IS NULL THEN
+    DROP SCHEMA IF EXISTS {schema};
+END IF;
 """
 
 
@@ -304,7 +329,7 @@ def installation_sql(
 
 
 def removal_sql(schema: str, *, discards_calls: bool) -> str:
-    """Return the script that undoes `installation_sql` and any freeze."""
+    """Return the script that undoes `installation_sql` and any freeze. It keeps the records of `once_in`."""
     script = _DROP_TRIGGERS + ("" if discards_calls else _REFUSE_CALLS) + _DROP_TABLES
     body = script.format(schema=schema, condition="proname ~ '^(capture|frozen)_'")
     altered = f"""SELECT tgrelid FROM {OWN_TRIGGERS.format(schema=schema)}
@@ -342,8 +367,12 @@ def _triggers_sql(schema: str, table: FollowedTable) -> str:
         key=_array(table.key),
         columns=_array(table.columns),
         new_row=_json_of("NEW", table.columns),
+        new_key=_json_of("NEW", table.key),
         old_row=_json_of("OLD", table.columns),
         old_key=_json_of("OLD", table.key),
+        stored_key=column_list(table.key, "t."),
+        old_values=column_list(table.key, "OLD."),
+        new_values=column_list(table.key, "NEW."),
         comment=literal(json.dumps({"name": table.name, "key": table.key, "columns": table.columns})),
     )
 

@@ -1,5 +1,6 @@
 """`once_in` on real nodes: overlapping attempts, kills, operators, grants, restores and pruning."""
 
+import json
 import re
 import subprocess
 import sys
@@ -92,6 +93,41 @@ def test_a_kill_before_or_after_the_commit_and_a_restore_of_the_app_leave_one_wr
         assert results == sql("SELECT * FROM sale ORDER BY id")
 
 
+def test_a_keyed_start_that_is_resent_after_a_restore_of_the_app_does_not_write_again(sql, tmp_path):
+    app = App("shop")
+
+    def write(note: str) -> int:
+        return sell_once(sql.url, note)
+
+    async def plain(note: str) -> int:
+        return write(note)
+
+    step, *jobs = (app.job(name=reuse, reuse=reuse)(write) for reuse in ("same", "new", "never"))
+
+    @app.workflow
+    async def grandchild(flow: Flow, note: str) -> int:
+        return await flow.do(plain, note)
+
+    @app.workflow
+    async def child(flow: Flow, note: str) -> int:
+        return await flow.do(grandchild, note)
+
+    @app.workflow
+    async def order(flow: Flow, note: str) -> list[int]:
+        return [await flow.do(each, note) for each in (plain, step, child)]
+
+    def send():
+        return [each.using(key="k").call_sync("a") for each in (order, jobs[0], *jobs)]
+
+    with operated(sql.link(app), f"sqlite:{tmp_path}/data") as operate:
+        operate("backup", f"{tmp_path}/backup")
+        assert send() == [[1, 2, 3], 4, 5, 6]
+    assert ropewalk("restore", f"{tmp_path}/backup", "--engine", f"sqlite:{tmp_path}/restored").returncode == 0
+    with app.open(f"sqlite:{tmp_path}/restored"):
+        assert order.using(key="other").call_sync("b") == [7, 8, 9]
+        assert (send(), len(sales(sql))) == ([[1, 2, 3], 4, 5, 6], 9)
+
+
 def test_an_operators_retry_repeats_only_a_write_that_a_restore_of_the_database_has_lost(sql):
     app, urls = App("shop"), [sql.url]
 
@@ -145,8 +181,26 @@ def test_the_link_creates_the_table_and_prints_grants_that_suffice(sql):
         assert "Create it with `ropewalk link" in work.call_sync()
         grants = " ".join(re.findall(r"GRANT .* your_role;", ropewalk("link", KILLED, sql.url).stdout))
         assert work.call_sync().endswith(f"needs these rights: {grants}")
+        assert " ".join(json.loads(ropewalk("link", KILLED, sql.url, "--json").stdout)["grants"]) == grants
         sql(grants.replace("your_role", role))
         assert work.call_sync() == "1"
+
+
+def test_a_retry_after_the_link_was_removed_does_not_write_again(sql):
+    app, outputs = App("shop"), []
+
+    @app.job
+    def work() -> int:
+        sale = sell_once(sql.url, "a")
+        if not outputs:
+            outputs.append(ropewalk("link", KILLED, sql.url, "--remove", "--force").stdout)
+            raise ConnectionError
+        return sale
+
+    with sql.link(app).test():
+        assert (work.call_sync(), sales(sql)) == (1, ["a"])
+    sql(outputs[0].partition("run: ")[2])
+    assert sql("SELECT to_regnamespace('ropewalk_link_shop')") == [[None]]
 
 
 def test_rows_go_30_days_after_their_work_can_no_longer_be_retried(sql, monkeypatch):

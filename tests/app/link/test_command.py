@@ -40,7 +40,7 @@ def test_removal_leaves_nothing_but_discards_calls_only_by_force(app, team):
     assert len(team(TRIGGERS)) == 3
     assert "Removed" in link(team.url, "--remove", "--force")
     assert "no link" in link(team.url, "--remove")
-    assert team(TRIGGERS) == []
+    assert team(TRIGGERS) == team("SELECT 1 FROM pg_namespace WHERE nspname ~ 'ropewalk'") == []
 
 
 def test_a_table_that_cannot_be_followed_is_refused(team):

@@ -95,6 +95,9 @@ def test_a_function_inside_a_statement_leaves_the_last_value(app, team):
         for statement in [
             "WITH w AS (INSERT INTO customer VALUES (3, 'eve') RETURNING id) SELECT put(id) FROM w",
             "WITH w AS (DELETE FROM customer RETURNING id) SELECT put(id) FROM w",
+            "UPDATE customer SET name = 'outer' RETURNING put(id)",
+            "UPDATE customer SET id = id + 20 RETURNING put(id - 20)",
+            "INSERT INTO customer VALUES (4, 'gone'), (5, 'stays') RETURNING erase(4)",
             "UPDATE customer SET id = id + 10 RETURNING put(id - 10), erase(id)",
             "DO $$DECLARE n int; BEGIN WITH w AS (DELETE FROM customer RETURNING id) "
             "SELECT count(put(id)) INTO n FROM w; END$$",
@@ -109,6 +112,25 @@ def test_a_function_inside_a_statement_leaves_the_last_value(app, team):
         team("SELECT put(1)")
         team("UPDATE customer SET secret = 'The next statement takes the fast path again.'")
     assert len(team(f"TABLE {OUTBOX}")) == 1
+
+
+def test_a_long_statement_in_a_function_takes_no_slow_path(app, team):
+    team(f"DROP FUNCTION {SCHEMA}.resend")
+    for statement in [
+        "UPDATE customer SET secret = ''",
+        "UPDATE customer SET id = -id",
+        "INSERT INTO customer VALUES (-1), (3) ON CONFLICT (id) DO UPDATE SET name = ''",
+        "DELETE FROM customer",
+    ]:
+        team(f"DO $$BEGIN {statement.replace(' ', ' ' * 9_000, 1)}; END$$")
+    assert team(f"SELECT kind FROM {OUTBOX} ORDER BY id") == [["upsert"]] * 4 + [["delete"]] * 3
+
+
+def test_the_triggers_of_a_renamed_table_do_not_read_its_namesake(app, team):
+    team("""ALTER TABLE customer RENAME TO client; CREATE TABLE customer (LIKE client);
+        CREATE FUNCTION put(int) RETURNS void LANGUAGE sql AS 'INSERT INTO client VALUES ($1)';
+        DELETE FROM client RETURNING put(id)""")
+    assert team(f"SELECT DISTINCT kind FROM {OUTBOX}") == [["upsert"]]
 
 
 @pytest.mark.parametrize("removes", [False, True])
