@@ -41,9 +41,16 @@ class ColumnDecoder:
         self._converters = {name: each for name, hint in self._class.hints.items() if (each := _converter(hint))}
         self._binary = {name for name, hint in self._class.hints.items() if _has_bytes(hint)}
         self._labels = {name: own for name, hint in self._class.hints.items() if (own := _enum_labels(hint))}
+        self.has_enums = bool(self._labels)
 
     def row_of(self, columns: Columns, before: Any = None) -> Any:
         """Return a validated row. A missing column keeps its value from `before`. Raises what validators raise."""
+        if before is None and not self._binary:
+            members = {}
+            for name, stored_name in self.names.items():
+                if (json := columns.get(name)) is not None:
+                    members[stored_name] = self._value(name, json) if name in self._converters else json
+            return self._codec.load(_encode(members))
         values = {name: self._value(name, columns[name]) for name in self.names if name in columns}
         kept = {name: getattr(before, name) for name in self.names if name not in values} if before else {}
         if self._binary and self._codec.is_pydantic:
@@ -80,7 +87,7 @@ class ColumnDecoder:
             name: labels[label]
             for name, labels in self._labels.items()
             if name in columns
-            for label in _scalars(_EXACT.decode(columns[name]))
+            for label in scalars_in(_EXACT.decode(columns[name]))
             if label in labels
         }
 
@@ -142,9 +149,10 @@ def _enum_labels(hint: Any) -> dict[str | int, bool]:
     return {label: label in names for label in names ^ values}
 
 
-def _scalars(value: Any) -> list[Any]:
+def scalars_in(value: Any) -> list[Any]:
+    """Return a scalar, or the scalars of an array of any dimension."""
     if type(value) is list:
-        return [each for element in value for each in _scalars(element)]
+        return [each for element in value for each in scalars_in(element)]
     return [] if type(value) is dict else [value]
 
 

@@ -43,11 +43,12 @@ class OpenQuestions(NamedTuple):
     """The conditions under which new traces need no copy.
 
     The `new_partitions` must have come empty. A column that was altered without a visible effect may have been
-    another in between, so the table `needs_no_changes` in the outbox.
+    another in between, so the table `needs_no_changes` in the outbox. The `new_labels` may have had other names.
     """
 
     new_partitions: list[str]
     needs_no_changes: bool
+    new_labels: set[str]
 
 
 def encode_fingerprint(checksum: str, traces: TableTraces) -> str:
@@ -59,7 +60,7 @@ def compare_fingerprint(stored: str, checksum: str, now: TableTraces) -> OpenQue
     """Return None if a table needs a copy, or else what remains to be checked."""
     earlier_checksum, _, json = stored.partition(" ")
     if not json:
-        return OpenQuestions([], False) if stored and earlier_checksum == checksum else None
+        return OpenQuestions([], False, set()) if stored and earlier_checksum == checksum else None
     before = msgspec.json.decode(json, type=TableTraces)
     is_guarded = now.outbox_guard and now.outbox_guard == before.outbox_guard
     if (
@@ -74,9 +75,8 @@ def compare_fingerprint(stored: str, checksum: str, now: TableTraces) -> OpenQue
     new_partitions = sorted(now.partitions.keys() - before.partitions.keys())
     if altered and now.file != before.file:
         return None
-    return OpenQuestions(
-        new_partitions, any(now.columns[name].settings == before.columns[name].settings for name in altered)
-    )
+    needs_no_changes = any(now.columns[name].settings == before.columns[name].settings for name in altered)
+    return OpenQuestions(new_partitions, needs_no_changes, {*now.labels} - {*before.labels})
 
 
 def _identities(columns: Mapping[str, ColumnTrace]) -> dict[str, str]:

@@ -17,14 +17,12 @@ Checked by: tests/app/link/test_relay.py
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from typing import Final
 
 from ropewalk.app.background.link_progress import begin_progress
 from ropewalk.app.calls.outbox_writers import link_schema
-from ropewalk.app.following.messages import FollowedTable, LinkedCall, LinkEntry, RowUpsert
-from ropewalk.app.following.values import COLUMNS
+from ropewalk.app.following.messages import FollowedTable, LinkedCall
 from ropewalk.app.limits import LINK_WHOLE_CHANGES
 from ropewalk.app.link.catch_up import LISTED_NS, LinkCatchUp
 from ropewalk.app.link.commit_pruning import prune_commits
@@ -37,7 +35,6 @@ from ropewalk.app.link.sources import SourceTable, catalog_versions, inspect_sou
 from ropewalk.app.link.start_checks import local_links
 from ropewalk.app.link.take_back import closed_tables
 from ropewalk.app.link.unfinished_work import report_unfinished_work, work_request_time
-from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.transactions.link_gate import OUTDATED
 from ropewalk.core.attention import STALLED_S, Finding
 from ropewalk.errors import Rejected, RopewalkError, sentence
@@ -343,11 +340,14 @@ class _OutboxRelay:
     async def _deliver(self, outbox: LinkOutbox, *, is_first_try: bool = False) -> bool:
         """Deliver the pending batch. Return False if it must wait for a table."""
         (entries, bounds, requested), receiver, copies = await outbox.entries(), self._receiver, self._copies
-        requested |= self._lacking_columns(entries)
         # The batch's transactions have committed, so the catalog shows any change of theirs that fired no trigger.
         if not await self._check_tables(outbox, requested, only_altered=True):
             return False
         if self._copies != copies:
+            entries, bounds, _ = await outbox.entries()
+        if renamed := [name for name, each in self._sources.items() if each.has_other_names(entries)]:
+            if not await self._check_tables(outbox, renamed):
+                return False
             entries, bounds, _ = await outbox.entries()
         # A large transaction may have calls further on, and must not wait with closed tables.
         may_call = outbox.head.open_transaction or any(isinstance(entry, LinkedCall) for entry in entries)
@@ -361,16 +361,6 @@ class _OutboxRelay:
         await outbox.acknowledge()
         self.catch_up.note_batch(entries)
         return True
-
-    def _lacking_columns(self, entries: Sequence[LinkEntry]) -> set[str]:
-        """Return the tables that were written while a column had another name. Such rows have no old key."""
-        columns, lacking = {name: {*each.columns} for name, each in self._tables.items()}, set()
-        for entry in entries:
-            if type(entry) is RowUpsert and entry.source in columns and bytes(entry.old) == b"null":
-                with suppress(*INVALID):
-                    if not COLUMNS.decode(entry.row).keys() >= columns[entry.source]:
-                        lacking.add(entry.source)
-        return lacking
 
     async def _copy(self, outbox: LinkOutbox, source: SourceTable, *, has_gap: bool) -> None:
         name, self._outage = source.table.source, None

@@ -3,18 +3,21 @@
 Checked by: tests/app/link/test_relay.py, tests/app/link/test_command.py, tests/app/link/test_migrations.py
 """
 
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Collection, Iterable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
 
 from ropewalk.app.exports.export import quoted_name
-from ropewalk.app.following.messages import FollowedTable
+from ropewalk.app.following.messages import FollowedTable, LinkEntry, RowDeletion, RowUpsert
+from ropewalk.app.following.values import COLUMNS, scalars_in
 from ropewalk.app.link.commit_order import FETCH_BYTES, FETCH_ROWS
 from ropewalk.app.link.database import LinkedDatabase
 from ropewalk.app.link.ddl import IS_FROZEN, capture_function, column_list, literal
 from ropewalk.app.link.fingerprints import TableTraces, compare_fingerprint, encode_fingerprint
 from ropewalk.app.link.outbox import FETCH_ENCODING, LinkOutbox
+from ropewalk.app.rows.codecs import INVALID
 
 _INSPECT: Final = f"""
 WITH RECURSIVE triggers AS (
@@ -64,6 +67,9 @@ SELECT to_json(facts) FROM root, LATERAL (SELECT
     (SELECT json_object_agg(attname, ARRAY(
         SELECT enumlabel FROM pg_enum WHERE enumtypid IN (bases.oid, typelem) ORDER BY oid))
      FROM bases WHERE typbasetype = 0) AS enum_labels,
+    ARRAY(SELECT enumlabel FROM pg_enum WHERE enumtypid = ANY (ARRAY(TABLE types)) ORDER BY oid) AS label_names,
+    EXISTS (SELECT FROM pg_type WHERE oid = ANY (ARRAY(TABLE types))
+        AND (typtype = 'c' OR typtype = 'd' AND typarray = ANY (ARRAY(TABLE types)))) AS has_nested_types,
     md5(concat(
         root.oid, ' ', pg_relation_filenode(to_regclass(%(outbox)s)),
         ARRAY(SELECT xmin::text FROM triggers ORDER BY 1),
@@ -122,7 +128,8 @@ as a partition: ATTACH alters all its columns in a later command.
 
 _DOUBTFUL_CHANGE: Final = """
 SELECT id FROM {schema}.outbox WHERE source = %(source)s
-    AND (%(is_any)s OR xmin = ANY (%(creators)s::xid[]) OR transaction::xid = ANY (%(creators)s::xid[]))
+    AND (%(is_any)s OR xmin = ANY (%(creators)s::xid[]) OR transaction::xid = ANY (%(creators)s::xid[])
+        OR EXISTS (SELECT FROM unnest(%(labels)s::text[]) label WHERE strpos(data, to_json(label)::text) > 0))
 ORDER BY id LIMIT 1
 """
 """The transaction that creates a partition can truncate it without a trace."""
@@ -166,6 +173,10 @@ class SourceTable(msgspec.Struct, frozen=True):
     misses_replica_writes: bool = False
     column_types: dict[str, str] | None = None
     enum_labels: dict[str, list[str]] | None = None
+    label_names: list[str] = []
+    """The names of `traces.labels`."""
+    has_nested_types: bool = False
+    """True for a composite type or an array of a domain, whose enums are not in `enum_labels`."""
     checksum: str = ""
     traces: TableTraces = TableTraces()
 
@@ -216,17 +227,42 @@ class SourceTable(msgspec.Struct, frozen=True):
         questions = compare_fingerprint(outbox.head.fingerprints.get(source, ""), self.checksum, self.traces)
         if questions is None:
             return True
+        added = [
+            name
+            for name, each in zip(self.label_names, self.traces.labels, strict=True)
+            if each in questions.new_labels
+        ]
+        # `has_other_names` finds a label's earlier name, unless it is nested, or another new label has taken it.
+        is_any = questions.needs_no_changes or (self.has_nested_types and bool(added))
+        labels = added if len(added) > 1 else []
         if partitions := questions.new_partitions:
             function = capture_function(outbox.schema, self.table)
             rows = await outbox.database.run(_EMPTY_PARTITIONS, partitions=partitions, function=function)
             if len(creators := [each for [each] in rows]) < len(partitions):
                 return True
-        elif not questions.needs_no_changes:
+        elif not is_any and not labels:
             return False
         query = _DOUBTFUL_CHANGE.format(schema=outbox.schema)
-        return bool(
-            await outbox.database.run(query, source=source, is_any=questions.needs_no_changes, creators=creators)
-        )
+        return bool(await outbox.database.run(query, source=source, is_any=is_any, creators=creators, labels=labels))
+
+    def has_other_names(self, entries: Iterable[LinkEntry]) -> bool:
+        """Return True if the table was written while one of its columns or enum labels had another name."""
+        enums = {name: {None, *labels} for name, labels in (self.enum_labels or {}).items() if labels}
+        source, columns = self.table.source, {*self.table.columns}
+        for entry in entries:
+            if not isinstance(entry, (RowUpsert, RowDeletion)) or entry.source != source:
+                continue
+            # Only the triggers' slow path leaves out a column, and it sends no old key.
+            may_lack = type(entry) is RowUpsert and bytes(entry.old) == b"null"
+            if may_lack or enums:
+                with suppress(*INVALID):
+                    row = COLUMNS.decode(entry.row)
+                    if may_lack and not row.keys() >= columns:
+                        return True
+                    for name, labels in enums.items():
+                        if name in row and not labels.issuperset(scalars_in(msgspec.json.decode(row[name]))):
+                            return True
+        return False
 
     async def pages(self, database: LinkedDatabase) -> AsyncIterator[list[bytes]]:
         """Yield all rows as JSON. Each page is a transaction of its own, so a copy holds up no vacuum or DDL."""

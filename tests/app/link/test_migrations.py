@@ -3,6 +3,7 @@
 import asyncio
 import logging
 
+import psycopg
 import pytest
 
 from ropewalk.app.following.messages import followed_tables
@@ -125,10 +126,49 @@ def test_a_write_under_another_name_is_not_hidden_by_a_harmless_migration(app, t
         wait_for_calls(app, "eve")
 
 
+def test_a_new_enum_label_needs_a_copy_only_if_it_was_written_under_another_name(team, caplog, tmp_path):
+    caplog.set_level(logging.INFO, "ropewalk")
+    team(f"CREATE TYPE who AS ENUM ('ada', 'ben'); {NAME} TYPE who USING name::who")
+    with team.link(APP).open(f"sqlite:{tmp_path}", link=team.url):
+        APP.rent.enqueue_in(team.connection, "a")
+        wait_for_calls(APP, "a")
+    for label, changes in (
+        ("b", []),
+        ("c", ["RENAME VALUE 'c' TO 'C'"]),
+        ("d", ["RENAME VALUE 'd' TO 'D'", "ADD VALUE 'd'"]),
+    ):
+        caplog.clear()
+        team(f"ALTER TYPE who ADD VALUE '{label}'")
+        team(f"UPDATE customer SET name = '{label}'")
+        for each in changes:
+            team(f"ALTER TYPE who {each}")
+        with APP.open(f"sqlite:{tmp_path}", link=team.url):
+            wait_until_equal(APP, team)
+        assert caplog.text.count("is copying") == bool(changes)
+
+
+def test_a_write_that_commits_after_its_label_was_renamed_gets_the_new_name(team):
+    team(f"CREATE TYPE who AS ENUM ('ada', 'ben'); {NAME} TYPE who USING name::who")
+    with team.link(APP).open("memory:", link=team.url):
+        with psycopg.connect(team.url) as late:
+            late.execute("UPDATE customer SET name = 'ben' WHERE id = 1")
+            team("ALTER TYPE who RENAME VALUE 'ben' TO 'bob'")
+            APP.rent.enqueue_in(team.connection, "", 2)
+            wait_for_calls(APP, "bob")
+        wait_until_equal(APP, team)
+
+
+def test_a_new_label_of_a_nested_enum_leaves_a_doubt_while_changes_wait(team):
+    team(f"CREATE TYPE who AS ENUM ('ada'); CREATE TYPE card AS (who who); {NAME} TYPE card USING NULL")
+    team.link(APP)
+    written = "ALTER TYPE who ADD VALUE 'b'|UPDATE customer SET name.who = 'b'|ALTER TYPE who RENAME VALUE 'b' TO 'B'"
+    assert needing_copies(team, ["ALTER TYPE who ADD VALUE 'a'", written]) == [written]
+
+
 def test_a_stored_fingerprint_is_read():
     stored = (
         'sum {"identity":"i","file":"1","columns":{"id":["1 23","7","s"]},"labels":["a"],"partitions":{"8":"p"},'
         '"outbox_file":"2","outbox_guard":"7 7"}'
     )
     now = TableTraces("i", "1", {"id": ColumnTrace("1 23", "8", "t")}, ["a", "b"], {"8": "p", "9": "q"}, "3", "7 7")
-    assert compare_fingerprint(stored, "other", now) == (["9"], False)
+    assert compare_fingerprint(stored, "other", now) == (["9"], False, {"b"})
