@@ -24,7 +24,7 @@ from ropewalk.app.calls.event_handlers import is_event, run_handler
 from ropewalk.app.calls.load import LoadMeter
 from ropewalk.app.deploys import migrations
 from ropewalk.app.errors import AppUsageError, Refuse, line_that_raised
-from ropewalk.app.execution.repairs import built_in
+from ropewalk.app.execution.repairs import BuiltInCommand, built_in
 from ropewalk.app.execution.scheduler import QueueScheduler, QueueTask
 from ropewalk.app.following.messages import LINK_STEP
 from ropewalk.app.limits import (
@@ -496,9 +496,11 @@ class AppEvaluation:
                 self.store.writes.update(writes)
                 bytes_max -= sum(map(len, writes))
 
-    def execute(self, transaction: Transaction, call: Call, is_enqueued: bool) -> tuple[bytes, int]:
-        """Run a command in a new transaction. Return its result, and the size of its changes."""
-        command = self.code.commands.get(call.name) or built_in(call.name, self.code)
+    def execute(
+        self, transaction: Transaction, call: Call, is_enqueued: bool, given: BuiltInCommand | None = None
+    ) -> tuple[bytes, int]:
+        """Run a call's command, or the `given` one, in a new transaction. Return its result and its changes' size."""
+        command = self.code.commands.get(call.name) or given or built_in(call.name, self.code)
         if command is None:
             raise AppUsageError(f"This program has no command {call.name}. Deploy one that has it.", where="the app")
         self._runs += 1

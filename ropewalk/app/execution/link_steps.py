@@ -34,7 +34,6 @@ from ropewalk.app.following.messages import (
     RowDeletion,
     RowUpsert,
     SourceColumns,
-    StoredLink,
     SweepRows,
     TakeEntries,
     TransactionSize,
@@ -54,13 +53,14 @@ from ropewalk.app.rows.origins import remember
 from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.open_transaction import OpenTransaction, open_transaction
+from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.schema import OPEN_TRANSACTION, RESTORE_ID, TIMER_HOLD
 from ropewalk.app.transactions import queue
 from ropewalk.app.transactions.inbox import ORDERED, claim_linked_key
 from ropewalk.app.transactions.link_gate import queue_time_ns
 from ropewalk.app.transactions.references import cascade
 from ropewalk.app.transactions.seeds import with_time
-from ropewalk.app.transactions.transaction import Transaction
+from ropewalk.app.transactions.transaction import CURRENT, Transaction
 from ropewalk.core.codec import checksum
 
 _STEP: Final = msgspec.json.Decoder(LinkStep)
@@ -80,8 +80,8 @@ class _Letter(msgspec.Struct, frozen=True):
 
 def run_link_step(code: Registry, transaction: Transaction, json: bytes, _: bool) -> bytes:
     """Run the command `LINK_STEP`, and return a `LinkState`."""
-    step, link = _STEP.decode(json), stored_link(transaction.store)
-    run, before = _StepRun(code, transaction, link), msgspec.msgpack.encode(link)
+    step, run = _STEP.decode(json), LinkStepRun(code, transaction)
+    before = msgspec.msgpack.encode(link := run.link)
     if not step.id or step.id != link.last_step:
         if step.id and step.after != link.last_step:
             raise Refuse("link_position", "Another node has continued the link.")
@@ -102,14 +102,18 @@ def run_link_letter(code: Registry, transaction: Transaction, json: bytes, _: bo
     return b"null"
 
 
-class _StepRun:
-    def __init__(self, code: Registry, transaction: Transaction, link: StoredLink) -> None:
-        self._code, self._transaction, self._store, self._link = code, transaction, transaction.store, link
+class LinkStepRun:
+    """The link's state in a step's transaction. It is invalid once a method has raised."""
+
+    def __init__(self, code: Registry, transaction: Transaction) -> None:
+        self._code, self._transaction, self._store = code, transaction, transaction.store
+        self.link = stored_link(self._store)
         self._followed = {each.follows: each for each in transaction.tables if each.follows}
-        self._open = open_transaction(self._store)
+        self._open, self._queue_time_ns = open_transaction(self._store), queue_time_ns(transaction)
 
     def state(self) -> LinkState:
-        link, tables = self._link, self._transaction.tables
+        """Return the reply to a step."""
+        link, tables = self.link, self._transaction.tables
         states = {source: link.tables.get(each.name) for source, each in self._followed.items()}
         local = self._store if (view := self._transaction.view) is None else view.local
         uncopied = [name for name, each in self._followed.items() if needs_copy(tables[each].schema, states[name])]
@@ -123,8 +127,38 @@ class _StepRun:
             self._open,
         )
 
+    def take_turns(self, outer: Transaction, actions: Sequence[TakeEntries]) -> list[Transaction]:
+        """Take further steps of a record, each in a transaction nested in `outer`. Raises if a row is invalid."""
+        steps = []
+        # Two passes are much faster than one, whose code would overflow the processor's cache.
+        for action in actions:
+            own = Transaction(
+                CommandOverlay(outer.store), outer.tables, outer.place, outer.time_ns, outer.line, outer.id
+            )
+            own.call, own.enqueued = outer.call, outer.enqueued
+            self._transaction, self._store, was_open = own, own.store, self._open
+            CURRENT.set(own)
+            changes = [
+                (table := self._followed[name], self._state(table), each) for name, each in self._take(action).items()
+            ]
+            if was_open or self._open:
+                own.store.writes[OPEN_TRANSACTION] = self._encoded_open()
+            outer.enqueued = own.enqueued
+            steps.append((own, changes, replace(self.link)))
+        for own, changes, link in steps:
+            CURRENT.set(own)
+            for table, state, each in changes:
+                FollowedRows(own, table, state).apply(each)
+            own.commit()
+            own.store.writes[LINK_STATE] = msgspec.msgpack.encode(link)
+            outer.store.update(own.store.writes)
+        # They count towards its size.
+        outer.sent = [message for own, _, _ in steps for message in own.sent]
+        return [own for own, _, _ in steps]
+
     def apply(self, action: LinkAction | None) -> None:
-        link, transaction = self._link, self._transaction
+        """Take a step. The caller stores `link`."""
+        link, transaction = self.link, self._transaction
         self._note_unfollowed()
         link.has_ended = isinstance(action, EndLink)
         match action:
@@ -136,7 +170,8 @@ class _StepRun:
                 for state in link.tables.values():
                     state.layout = b""
             case TakeEntries():
-                self._take(action)
+                for source, changes in self._take(action).items():
+                    self._write(self._followed[source], changes)
             case BeginCopy():
                 table = transaction.table(definition := self._definition(action.source))
                 state = self._new_state(definition)
@@ -161,9 +196,11 @@ class _StepRun:
                 for row in map(table.codec.load, action.rows):
                     remember(row, transaction.origins, is_valid=True)
                     transaction.add(definition, row, True)
-        encoded = b"" if self._open is None else msgspec.msgpack.encode(self._open)
-        if encoded != (self._store.get(OPEN_TRANSACTION) or b""):
+        if (encoded := self._encoded_open()) != (self._store.get(OPEN_TRANSACTION) or b""):
             self._store.update({OPEN_TRANSACTION: encoded})
+
+    def _encoded_open(self) -> bytes:
+        return b"" if self._open is None else msgspec.msgpack.encode(self._open)
 
     def _leave_open(self, size: TransactionSize | None, sources: Iterable[str], *, truncates: str = "") -> None:
         """Add changed tables to the open transaction, or without a `size` end it."""
@@ -175,12 +212,14 @@ class _StepRun:
                 if source in changed or table.name in before.closed or table.name in before.exposed:
                     (after.exposed if is_bulk and not table.is_atomic else after.closed).append(table.name)
 
-    def _take(self, action: TakeEntries) -> None:
-        link, changes = self._link, dict[str, list[RowUpsert | RowDeletion]]()
-        moved = {each.source: name for name, each in link.tables.items() if each.has_moved}
+    def _take(self, action: TakeEntries) -> dict[str, list[RowUpsert | RowDeletion]]:
+        """Enqueue the calls, move the cursor, and return the changes to write, by source."""
+        link = self.link
+        changes: dict[str, list[RowUpsert | RowDeletion]] = {}
         link.pending *= not action.has_waited
-        sources = (each.source for each in action.entries if not isinstance(each, LinkedCall | InvalidEntry))
-        self._leave_open(action.leaves_open, sources)
+        if action.leaves_open or self._open:
+            sources = (each.source for each in action.entries if not isinstance(each, LinkedCall | InvalidEntry))
+            self._leave_open(action.leaves_open, sources)
         for number, entry in enumerate(action.entries):
             if isinstance(entry, LinkedCall):
                 # After a restore, a repeated call gives its jobs the same ids.
@@ -196,14 +235,15 @@ class _StepRun:
                 # The receiver has swept a truncated table already.
                 if not isinstance(entry, Truncation):
                     changes.setdefault(entry.source, []).append(entry)
-            elif name := moved.get(entry.source):
-                self._take_late(name, entry)
-        for source, each in changes.items():
-            self._write(self._followed[source], each)
+            elif moved := [
+                name for name, each in link.tables.items() if each.has_moved and each.source == entry.source
+            ]:
+                self._take_late(moved[-1], entry)
         link.cursor = action.cursor or link.cursor
+        return changes
 
     def _take_call(self, entry: LinkedCall) -> None:
-        link, time_ns = self._link, queue_time_ns(self._transaction)
+        link, time_ns = self.link, self._queue_time_ns
         home, suffix = BATCH_KEY, ORDERED[-1]
         command = self._code.commands.get(entry.name)
         if self._open is not None and self._open.closed and command is not None and entry.at is None:
@@ -221,7 +261,7 @@ class _StepRun:
                 link.commands, link.pending = link.commands + 1, link.pending + 1
 
     def _take_late(self, name: str, change: LinkEntry) -> None:
-        state = self._link.tables[name]
+        state = self.link.tables[name]
         state.late_changes += 1
         reason = f"The app owns {name} now, and has not applied change {state.late_changes:,} of {state.source}."
         if state.late_changes < LINK_LATE_CHANGES:
@@ -257,11 +297,11 @@ class _StepRun:
         return self._followed[source]
 
     def _state(self, definition: TableDefinition) -> FollowState:
-        state = self._link.tables.get(definition.name)
+        state = self.link.tables.get(definition.name)
         return self._new_state(definition) if state is None or state.has_moved else state
 
     def _new_state(self, definition: TableDefinition) -> FollowState:
-        link = self._link
+        link = self.link
         if (before := link.tables.get(definition.name)) is not None:
             link.garbage.append((before.prefix, before.prefix + END))
         link.prefixes += 1
@@ -271,7 +311,7 @@ class _StepRun:
         return link.tables[definition.name]
 
     def _note_unfollowed(self) -> None:
-        link = self._link
+        link = self.link
         for name, state in list(link.tables.items()):
             if (definition := self._code.tables.get(name)) is None:
                 del link.tables[name]
@@ -284,7 +324,7 @@ class _StepRun:
             link.garbage.append((state.prefix, state.prefix + END))
 
     def _remove_garbage(self) -> None:
-        if garbage := self._link.garbage:
+        if garbage := self.link.garbage:
             start, stop = garbage.pop()
             if keys := list(self._first_keys(start, stop)):
                 self._store.update(dict.fromkeys(keys, b""))
@@ -337,7 +377,9 @@ def _enqueue(
     home = ordered_home if is_ordered else function.partition_key(values) or function.routing_rule.key_of(json)
     seed = transaction.seed
     if created := entry.created_at:
-        seed = with_time(seed, queue.nanoseconds(max(created, entry.at or created) - queue.EPOCH))
+        seed = with_time(
+            seed, ((max(created, entry.at) if entry.at else created) - queue.EPOCH) // created.resolution * 1_000
+        )
     call, stamp = Call(entry.name, arguments.with_stored_rows(json), home), arguments.stamp_of(json)
     if entry.key is not None and _is_retry(transaction, entry, call, json, arguments):
         return

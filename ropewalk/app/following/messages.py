@@ -6,7 +6,6 @@ Checked by: tests/app/following/
 """
 
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from datetime import datetime
 from enum import StrEnum
 from typing import Final
@@ -50,9 +49,10 @@ class LinkedCall(msgspec.Struct, frozen=True, omit_defaults=True, tag="call"):
     def created_at(self) -> datetime | None:
         """The time of its row in the outbox."""
         time = self.origin.partition(" ")[2]
-        with suppress(ValueError):
+        try:
             return datetime.fromisoformat(f"{time[:8]}T{time[8:14]}.{time[14:]}Z")
-        return None
+        except ValueError:
+            return None
 
 
 class RowUpsert(msgspec.Struct, frozen=True, omit_defaults=True, tag="upsert"):
@@ -62,6 +62,11 @@ class RowUpsert(msgspec.Struct, frozen=True, omit_defaults=True, tag="upsert"):
     row: Raw
     old: Raw = _NULL
     problem: str = ""
+
+    @property
+    def keeps_key(self) -> bool:
+        """True if the text alone shows that: the row is new, or begins with its old key. False proves nothing."""
+        return (old := bytes(self.old)) == b"null" or bytes(self.row).startswith(old[:-1] + b",")
 
 
 class RowDeletion(msgspec.Struct, frozen=True, tag="delete"):
@@ -119,7 +124,7 @@ class EndLink(msgspec.Struct, frozen=True, tag="end"):
     """Note that the app runs without its link on purpose, until any other step."""
 
 
-class TakeEntries(msgspec.Struct, frozen=True, tag="take"):
+class TakeEntries(msgspec.Struct, frozen=True, omit_defaults=True, tag="take"):
     """Apply entries and move the cursor. If the sender `has_waited`, the commands of earlier steps have run."""
 
     entries: Sequence[LinkEntry]
@@ -156,7 +161,7 @@ class FillTable(msgspec.Struct, frozen=True, tag="fill"):
 LinkAction = ResetLink | EndLink | TakeEntries | BeginCopy | SweepRows | FillTable
 
 
-class LinkStep(msgspec.Struct, frozen=True):
+class LinkStep(msgspec.Struct, frozen=True, omit_defaults=True):
     """One command of the link. With an `id`, it takes effect once, and only directly `after` that step."""
 
     action: LinkAction | None = None
@@ -275,7 +280,7 @@ def linked_command_prefix(due_ns: int, number: int) -> bytes:
 
 def is_linked_command(key: bytes) -> bool:
     """Return True for the key of a linked command without a delay."""
-    return key.startswith(QUEUE) and key.startswith(_LINKED, 9)
+    return key[9:11] == _LINKED and key.startswith(QUEUE)
 
 
 def stored_link(store: Readable) -> StoredLink:

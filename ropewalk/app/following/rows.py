@@ -12,6 +12,7 @@ share a unique value for a while. The later row takes it, and the other returns 
 Checked by: tests/app/following/test_tables.py
 """
 
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -23,7 +24,7 @@ from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.origins import remember, remember_argument
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.open_transaction import open_transaction
-from ropewalk.app.store.overlay import Readable
+from ropewalk.app.store.overlay import Readable, pages
 from ropewalk.app.store.schema import GENERATION_BYTES, PREFIX_BYTES, Schema, TableSchema
 from ropewalk.app.transactions.transaction import Transaction
 from ropewalk.console.masking import masked_text
@@ -34,6 +35,10 @@ _RANGES, _MARKS, _COUNT, _UNFIT, _WAITING = b"l", b"m", b"n", b"u", b"w"
 _ROWS_PER_RANGE: Final = 10
 """The number of rows that a sweep passes in the time that it takes to skip a range."""
 
+_SHORT_RANGES: Final = 16
+"""How many ranges that save no time a step notes before it marks its other rows."""
+
+_FIRST_PAGE_ROWS: Final = 32
 _LISTED_ROWS: Final = 3
 _REASON_CHARS: Final = 300
 
@@ -58,29 +63,60 @@ class FollowedRows:
         self._freed: list[bytes] = []
         self._arrived: dict[bytes, None] = {}
         self._untouched: dict[bytes, bytes] = {}
-        """The stored rows in the range of a copy's step that it has not met yet."""
+        """The stored rows in the ranges of a copy's step that it has not met yet."""
 
     def apply(self, changes: Sequence[RowUpsert | RowDeletion]) -> None:
         """Write changes in order. Raises, now or in the commit, if a row is invalid."""
-        prefix, ends = self._state.prefix, self._read_range(changes) if self._state.marks_rows else None
+        if self._state.marks_rows:
+            self._apply_and_mark(changes)
+            return
         for change in changes:
-            self._apply(change)
-        marked = list(self._arrived)
-        if ends is not None and not self._untouched:
-            self._store.update({prefix + _RANGES + ends[1]: ends[0]})
-            marked = [key for key in marked if not ends[0] <= key <= ends[1]]
-        if marked:
-            self._store.update({prefix + _MARKS + key: b"1" for key in marked})
+            self._apply(change, columns := COLUMNS.decode(change.row), self._decoder.key_of(columns))
 
-    def _read_range(self, changes: Sequence[RowUpsert | RowDeletion]) -> tuple[bytes, bytes] | None:
-        """Read the rows between a step's first and last key. Return those keys, unless PostgreSQL sorts otherwise."""
-        first, last = (self._decoder.key_of(COLUMNS.decode(changes[at].row)) for at in (0, -1))
-        if not first < last < END or self._range_from(first) is not None:
-            return None
-        prefix = self._table.prefix
-        page = self._store.page(prefix + first, prefix + last + b"\0", limit=len(changes) + 1)
-        self._untouched = {key[PREFIX_BYTES:]: stored for key, stored in page}
-        return (first, last) if len(page) <= len(changes) else None
+    def _apply_and_mark(self, changes: Sequence[RowUpsert | RowDeletion]) -> None:
+        prefix, rows = self._state.prefix, [COLUMNS.decode(each.row) for each in changes]
+        keys = [*map(self._decoder.key_of, rows)]
+        ranges, others = self._read_ranges(sorted({*keys}))
+        for change, columns, key in zip(changes, rows, keys, strict=True):
+            self._apply(change, columns, key)
+        self._store.update({prefix + _RANGES + last: first for first, last in ranges.items()})
+        self._store.update({prefix + _MARKS + key: b"1" for key in others if key in self._arrived})
+
+    def _read_ranges(self, keys: list[bytes]) -> tuple[dict[bytes, bytes], list[bytes]]:
+        """Divide a step's sorted keys into ranges that have no other stored row, and keys that need marks.
+
+        One range has them all if PostgreSQL sorts as we do. A collation that mixes the cases gives several.
+        """
+        ranges, at, end = dict[bytes, bytes](), 0, bisect_left(keys, END)
+        # Without replicas, each read that depends on another takes a round of locks.
+        is_blind, tries = self._is_blind(), 0
+        while at < end and tries < (1 if is_blind else _SHORT_RANGES + at // _ROWS_PER_RANGE):
+            noted, last_noted = self._range_from(keys[at]) or (END, END)
+            if noted <= keys[at]:
+                stop = bisect_right(keys, last_noted)
+            else:
+                stop = at + self._read_run(
+                    keys[at : bisect_left(keys, noted)], end + 1 if is_blind else _FIRST_PAGE_ROWS
+                )
+                ranges[keys[at]] = keys[stop - 1]
+            at, tries = stop, tries + 1
+        return ranges, keys[at:]
+
+    def _is_blind(self) -> bool:
+        if (view := self._transaction.view) is None:
+            return False
+        space = view.placement.space_of(self._table.prefix)
+        return any(view.is_blind_to(each, space) for each in range(self._transaction.place.partitions))
+
+    def _read_run(self, keys: list[bytes], page_rows: int) -> int:
+        """Read the rows from the first of some sorted keys on. Return how many keys precede any other row."""
+        prefix, wanted = self._table.prefix, {*keys}
+        for page in pages(self._store, prefix + keys[0], prefix + keys[-1] + b"\0", first=page_rows):
+            for stored_key, stored in page:
+                if (key := stored_key[PREFIX_BYTES:]) not in wanted:
+                    return bisect_left(keys, key)
+                self._untouched[key] = stored
+        return len(keys)
 
     def _range_from(self, key: bytes) -> tuple[bytes, bytes] | None:
         """Return the first range that ends at or after a key. Ranges don't overlap."""
@@ -88,13 +124,11 @@ class FollowedRows:
         notes = self._store.page(start + key, self._state.prefix + _MARKS, limit=1)
         return (notes[0][1], notes[0][0][len(start) :]) if notes else None
 
-    def _apply(self, change: RowUpsert | RowDeletion) -> None:
-        columns = COLUMNS.decode(change.row)
-        key = self._decoder.key_of(columns)
+    def _apply(self, change: RowUpsert | RowDeletion, columns: Columns, key: bytes) -> None:
         if isinstance(change, RowDeletion):
             self._remove(key)
         else:
-            old = key if bytes(change.old) == b"null" else self._decoder.key_of(COLUMNS.decode(change.old))
+            old = key if change.keeps_key else self._decoder.key_of(COLUMNS.decode(change.old))
             row = None if change.problem else self._decoded(columns, old)
             if old != key:
                 self._remove(old)
@@ -131,7 +165,7 @@ class FollowedRows:
             state.missing = sorted({*state.missing, *missing})
         elif state.missing:
             state.layout = b""
-        if state.columns is not None:
+        if state.columns is not None and self._decoder.has_enums:
             state.columns.has_names.update(self._decoder.has_names(columns))
         return self._decoder.row_of(columns, self._current(key) if missing else None)
 
@@ -143,12 +177,16 @@ class FollowedRows:
             if self._is_stored(key, row):
                 return
         self._release(key)
-        for entry in self._entries(row, key):
+        for entry in self._entries(row, key) if self._unique else ():
             if (holder := self._store.get(entry)) not in (None, key):
                 self._displace(holder or b"", entry)
-        if self._table.codec.tracks_origins:
-            remember_argument(row, self._transaction.origins)
-        self._transaction.add(self._definition, row, True)
+        transaction, table = self._transaction, self._table
+        if table.codec.tracks_origins:
+            remember_argument(row, transaction.origins)
+        elif table.schema.backfill is None and (tracked := transaction.track(table, key)) and not transaction.origins:
+            # No function holds the old row, so the commit need not check it for lost changes.
+            tracked.row = None
+        transaction.add(self._definition, row, True)
 
     def _is_stored(self, key: bytes, row: Any) -> bool:
         """Return True if a repeated copy can skip a row."""

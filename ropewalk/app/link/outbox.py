@@ -369,17 +369,16 @@ def new_token() -> str:
 
 def _entry(kind: str | None, source: str | None, data: bytes | None, old_key: bytes | None, origin: str) -> LinkEntry:
     try:
-        match kind, source, data:
-            case "call", _, bytes(call):
-                return msgspec.structs.replace(_CALLS.decode(call), origin=origin)
-            case "upsert", str(table), bytes(row):
-                return RowUpsert(table, _JSON.decode(row), _JSON.decode(old_key or b"null"))
-            case "delete", str(table), bytes(key):
-                return RowDeletion(table, _JSON.decode(key))
-            case "truncate", str(table), _:
-                return Truncation(table)
-            case None, _, _:
-                return InvalidEntry("The entry was deleted from the outbox during its delivery.")
+        if kind is None:
+            return InvalidEntry("The entry was deleted from the outbox during its delivery.")
+        if kind == "call" and data is not None:
+            return msgspec.structs.replace(_CALLS.decode(data), origin=origin)
+        if kind == "upsert" and source is not None and data is not None:
+            return RowUpsert(source, _JSON.decode(data), _JSON.decode(old_key or b"null"))
+        if kind == "delete" and source is not None and data is not None:
+            return RowDeletion(source, _JSON.decode(data))
+        if kind == "truncate" and source is not None:
+            return Truncation(source)
         reason = "its kind is unknown, or a column is NULL"
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         reason = str(error)

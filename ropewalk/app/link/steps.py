@@ -14,7 +14,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import accumulate
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 from msgspec import Raw
@@ -42,7 +42,7 @@ _NOT_BRACKETS: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"|[^][{}"]++')
 _ENTRY: Final[msgspec.json.Decoder[LinkEntry]] = msgspec.json.Decoder(LinkEntry)
 
 
-class PlannedStep(NamedTuple):
+class PlannedStep(msgspec.Struct, frozen=True):
     """The entries from `start` to `stop`, of `size` bytes. It `waits` for the earlier commands to run.
 
     It `leaves_open` a transaction. If it `ends_for_commands`, nothing else has kept the next entries out of it.
@@ -67,6 +67,8 @@ class StepPlanner:
         self._exact = {each.follows for each in code.tables.values() if each.is_atomic or not bounds.is_bulk}
         self._edges, self._is_edge = bounds.edges, {*bounds.edges}.__contains__
         self._first_calls: dict[int, LinkEntry | None] = {}
+        self._holds_timers = False
+        self._sizes = [0] * len(entries)
 
     def call_after_timer(self, at: int, *, is_open: bool) -> LinkEntry | None:
         """Return a call whose earlier timers must run before this position, if any.
@@ -84,6 +86,7 @@ class StepPlanner:
     def next_steps(self, start: int, limit: int, *, is_open: bool, in_turns: bool) -> list[PlannedStep]:
         """Return the next step, and `in_turns` also those that only its commands keep from the same write."""
         stop, room = min(start + limit, len(self.entries)), LINK_STEP_BYTES
+        self._holds_timers = self._catch_up is not None and self._catch_up.holds_timers
         steps = [last := self._next_step(start, stop, room, is_open=is_open)]
         while in_turns and last.ends_for_commands:
             room -= last.size
@@ -97,21 +100,17 @@ class StepPlanner:
     def _next_step(self, start: int, stop: int, room: int, *, is_open: bool) -> PlannedStep:
         entries, size, waits, is_continued = self.entries, 0, is_open, True
         has_commands = has_own_commands = ends_for_commands = False
-        last_whole = None
+        last_whole, holds_timers = None, self._holds_timers
         for at in range(start, stop):
             if self._is_edge(at):
                 is_open = is_continued = has_own_commands = False
             if at > start and not is_open:
                 last_whole = at, size, waits
-            if at > start and self.call_after_timer(at, is_open=is_open):
+            if holds_timers and at > start and self.call_after_timer(at, is_open=is_open):
                 stop = at
                 break
-            json = msgspec.json.encode(entries[at])
-            if problem := _problem_of(json):
-                entries[at] = self.reduced(entries[at], problem)
-                json = msgspec.json.encode(entries[at])
-            entry = entries[at]
-            if at > start and (size + len(json) > room or type(entry) is Truncation):
+            own_size, entry = self._sizes[at] or self._checked_size(at), entries[at]
+            if at > start and (size + own_size > room or type(entry) is Truncation):
                 stop = at
                 break
             if isinstance(entry, LinkedCall):
@@ -123,7 +122,7 @@ class StepPlanner:
                     stop, ends_for_commands = at, True
                     break
                 is_open, waits = True, waits or removes or is_continued
-            size += len(json)
+            size += own_size
             if type(entry) is Truncation:
                 stop = at + 1
                 break
@@ -132,6 +131,14 @@ class StepPlanner:
         if last_whole:
             return PlannedStep(start, *last_whole, False, ends_for_commands)
         return PlannedStep(start, stop, size, True, True, ends_for_commands)
+
+    def _checked_size(self, at: int) -> int:
+        json = msgspec.json.encode(self.entries[at])
+        if problem := _problem_of(json):
+            self.entries[at] = self.reduced(self.entries[at], problem)
+            json = msgspec.json.encode(self.entries[at])
+        self._sizes[at] = len(json)
+        return len(json)
 
     def _first_call(self, at: int) -> LinkEntry | None:
         """Return the first call of an entry's transaction in this batch."""
@@ -143,7 +150,7 @@ class StepPlanner:
     def _is_removal(self, entry: RowUpsert | RowDeletion | Truncation) -> bool:
         if not isinstance(entry, RowUpsert):
             return True
-        if bytes(entry.old) != b"null":
+        if not entry.keeps_key:
             key_in = self._decoders[entry.source].key_columns
             with suppress(*INVALID):
                 return key_in(COLUMNS.decode(entry.old)) != key_in(COLUMNS.decode(entry.row))

@@ -106,6 +106,11 @@ class View(msgspec.Struct, eq=False):
             return self.page_in(owners[0], scan)
         return sorted([row for owner in owners for row in self.page_in(owner, scan)], reverse=reverse)[:limit]
 
+    def is_blind_to(self, owner: int, space: Keyspace) -> bool:
+        """Return True if this process can read a partition's keys only under locks."""
+        del space
+        return owner != self.placement.own
+
     def note_unread(self, page: Pairs, last: bytes) -> None:
         """Note that a loop has ended at the key `last`, without reading the rest of its page."""
 

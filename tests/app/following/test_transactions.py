@@ -145,6 +145,8 @@ async def test_an_interrupted_truncation_is_repeated_without_a_copy(monkeypatch)
 
 @pytest.mark.parametrize("partitions", [1, 3])
 async def test_repeated_copies_in_any_order_leave_exactly_their_rows(partitions, monkeypatch):
+    monkeypatch.setattr("ropewalk.app.following.rows._SHORT_RANGES", 3)
+    monkeypatch.setattr("ropewalk.app.following.rows._FIRST_PAGE_ROWS", 2)
     monkeypatch.setattr("ropewalk.app.link.receiver.LINK_STEP_ENTRIES", 6)
     random = Random(partitions)
     async with linked(code := rentals(), partitions=partitions) as relay:

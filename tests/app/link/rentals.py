@@ -48,6 +48,7 @@ def rentals(name="rentals", follows="customer", row=Customer, key="id", version=
         return [[*msgspec.structs.astuple(each)] for each in customers]
 
     vars(app).update(rent=rent, remind=remind, collect=collect, rented=rented.call_sync, rows=rows.call_sync)
+    app.customers = customers
     return app
 
 

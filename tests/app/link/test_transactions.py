@@ -1,6 +1,8 @@
 """Transactions of a real PostgreSQL arrive whole, in an order that their commits allow."""
 
 import asyncio
+from datetime import timedelta
+from string import ascii_lowercase
 
 import psycopg
 import pytest
@@ -8,10 +10,13 @@ import pytest
 from ropewalk.app.link.database import open_database
 from ropewalk.app.link.outbox import LinkOutbox, OutboxHead
 from ropewalk.app.link.receiver import LinkReceiver
+from ropewalk.http.dead_letter_routes import listed_aside
 from tests.app.link.conftest import OUTBOX
 from tests.app.link.rentals import rentals
 from tests.app.link.test_relay import wait_for_calls, wait_until_equal
+from tests.waiting import until_sync
 
+INVALID_CALL = '{"name": "rent", "arguments": {}}'
 FILL = "INSERT INTO customer SELECT n, n FROM generate_series(10, 2109) n"
 
 
@@ -57,6 +62,32 @@ def test_calls_of_interleaved_transactions_run_at_their_places(app, team, partit
     with app.open("memory:", link=team.url, partitions=partitions):
         wait_for_calls(app, *[f"{id_}:{number}" for id_ in (1, 2) for number in range(15)][1:])
     assert len(waits) < 20 or partitions > 1
+
+
+def test_mishaps_between_turns_lose_and_repeat_no_call_or_version(team):
+    app = team.link(rentals(history=timedelta(days=1)))
+
+    @app.query
+    def versions() -> str:
+        return "".join(each.row.name if each.row else "-" for each in reversed([*app.customers.history(3)]))
+
+    with app.open("memory:", link=team.url) as node:
+        wait_until_equal(app, team)
+        with team.connection.transaction():
+            for name in ascii_lowercase:
+                team(f"INSERT INTO customer VALUES (3, '{name}') ON CONFLICT (id) DO UPDATE SET name = '{name}'")
+                if name == "e":
+                    team("UPDATE customer SET name = NULL WHERE id = 2")
+                elif name in "hi":
+                    app.remind.enqueue_in(team.connection, name.upper())
+                elif name in "jk":
+                    team(f"INSERT INTO {OUTBOX} (data) VALUES ('{INVALID_CALL}')")
+                elif name == "n":
+                    app.rent.enqueue_in(team.connection, "", 404)
+                app.rent.using(key="once" if name in "uv" else None).enqueue_in(team.connection, "", 3)
+        until_sync(lambda: len(app.rented()) >= 27 and len([*listed_aside(node)]) == 3, every_s=0.02)
+        assert "".join(sorted(app.rented(), key=lambda note: note * note.isupper())) == "abcdefghijklmnopqrstuwxyzHI"
+        assert (versions.call_sync(), app.rows()) == (ascii_lowercase, [[1, "ada"], [3, "z"]])
 
 
 @pytest.mark.parametrize("atomic", [False, True])
