@@ -291,11 +291,11 @@ class _PlainStep:
         name, codec = self._name, self._codec or _untyped_results(code)
         try:
             if not self._is_mock:
-                _signature(self._function).bind(*args, **kwargs)
+                _check_signature(self._function, len(args), *kwargs)
             fingerprint = _fingerprint(_without_random(partial(_untyped_json, [dict(enumerate(args)), kwargs])))
         except INVALID as error:
             raise AppUsageError(f"The arguments of the step {name} are invalid: {error}.") from error
-        arguments = copy_of((args, kwargs))
+        arguments = _copied(args, kwargs)
         attempt = partial(self._attempt, code, codec, arguments)
         return Call(
             name,
@@ -309,7 +309,7 @@ class _PlainStep:
     async def _attempt(
         self, code: Registry, codec: ResultCodec, arguments: tuple[tuple[Any, ...], Mapping[str, Any]]
     ) -> Stamped:
-        args, kwargs = copy_of(arguments)
+        args, kwargs = _copied(*arguments)
         STEP.set(StepAttempt(*msgspec.structs.astuple(this_step())[:_STEP_FIELDS], _code=code))
         if code.stand_ins is not None:
             return await code.stand_ins.result_of(self._name, codec)
@@ -391,11 +391,17 @@ def _decoded(results: ResultCodec, run: replay.Replay, json: bytes) -> Any:
 
 
 @lru_cache(4_096)
-def _signature(function: Callable[..., Any]) -> inspect.Signature:
-    # Some built-in functions have none.
+def _check_signature(function: Callable[..., Any], positional: int, *names: str) -> None:
+    """Raise TypeError unless a function takes so many positional arguments, and these named ones."""
+    # Some built-in functions have no signature.
     with suppress(ValueError):
-        return signature_of(function)
-    return signature_of(lambda *_, **__: None)
+        signature_of(function).bind(*range(positional), **dict.fromkeys(names))
+
+
+def _copied(args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
+    """Return a copy of a step's arguments, unless all are immutable."""
+    is_immutable = replay.UNCHANGING.issuperset(map(type, (*args, *kwargs.values())))
+    return (args, kwargs) if is_immutable else copy_of((args, kwargs))
 
 
 @lru_cache(4_096)

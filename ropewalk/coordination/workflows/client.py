@@ -79,7 +79,8 @@ async def submit_start(
     node: ServiceHandle, command: Start, caller: CallOptions = ANYBODY, *, is_keyed: bool
 ) -> Summary:
     """Start a run on the terms that the node's code declares."""
-    if (service := getattr(node, "service", None)) and (terms := RUN_TERMS.of(service).get(str(command.workflow))):
+    service, name = getattr(node, "service", None), command.workflow
+    if service and isinstance(name, str) and (terms := RUN_TERMS.of(service).get(name)):
         command = msgspec.structs.replace(command, terms=terms if is_keyed else RunTerms(terms.version))
     return await _RUNS.call(node, command, caller)
 

@@ -53,7 +53,7 @@ from ropewalk.observability.function_meters import FunctionMeters
 _UNWRITABLE: Final = (ValueError, TypeError, OverflowError, AttributeError, RecursionError)
 """Errors that msgspec raises when it can't encode a value or decode it as its type."""
 
-_UNCHANGING: Final = frozenset({bool, bytes, float, int, str, type(None)})
+UNCHANGING: Final = frozenset({bool, bytes, float, int, str, type(None)})
 """Immutable types, whose values need not be copied."""
 
 _ANYTHING: Final = msgspec.msgpack.Decoder()
@@ -679,7 +679,7 @@ def replayed(id_: str, workflow: Workflow, journal: Iterable[Entry], newer: tupl
 
 def copy_of(args: tuple[Any, ...]) -> tuple[Any, ...]:
     """Deep-copy arguments, unless all are immutable."""
-    return args if _UNCHANGING.issuperset(map(type, args)) else deepcopy(args)
+    return args if UNCHANGING.issuperset(map(type, args)) else deepcopy(args)
 
 
 def encoded_result(value: object) -> bytes:
