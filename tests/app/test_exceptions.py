@@ -164,6 +164,19 @@ def test_a_flood_is_counted_whole_logged_in_part_and_needs_attention_until_it_en
         assert REGISTRY.get_sample_value("ropewalk_function_outcomes_total", labels) == count
 
 
+def test_a_timeout_counts_as_an_error_although_its_caller_gets_a_refusal():
+    app = App("slow")
+
+    @app.command(timeout_s=0.05)
+    def spin() -> None:
+        while True:
+            len("work")
+
+    with app.test(), pytest.raises(Refuse, match="time limit"):
+        spin.call_sync()
+    assert [(each.function, each.type) for each in app.code.meters.errors.values()] == [("spin", "TimeoutError")]
+
+
 def test_the_list_drops_the_group_that_has_been_quiet_longest():
     meters = FunctionMeters()
     meters.reset(iter(range(10_000)).__next__)

@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from ropewalk.console.actions import ACTS
-from ropewalk.console.alerts import RULES, Facts, in_order
+from ropewalk.console.alerts import RULES, Facts, Need, in_order
 from ropewalk.console.application import fields_of
 from ropewalk.console.cluster import BEHIND_RECORDS, NodeNote, PartitionNote, Picture
 from ropewalk.console.discovery import HoldingsOf, RunOf, SagaOf
@@ -33,6 +33,7 @@ WELL = facts(NodeNote("a", disk_bytes=100, disk_free=50, partitions=[partition()
 CASES = {
     "refusing partition": facts(NodeNote("a", partitions=[partition(cant_write="The disk is full.")])),
     "silent node": facts(NodeNote("a", partitions=[partition()]), NodeNote("b", silent_s=4)),
+    "failing function": Facts(WELL.picture, failing=[Need("It raises", "5 times.", "/console/errors")]),
     "stuck saga": Facts(WELL.picture, stuck=[SagaOf("flights", SAGA)]),
     "stuck workflow": Facts(WELL.picture, stuck_runs=[RunOf("shop", RUN)]),
     "full outbox": facts(NodeNote("a", partitions=[partition(outbox=OUTBOX_MESSAGES_MAX // 2 + 1)])),
