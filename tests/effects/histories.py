@@ -164,9 +164,12 @@ class OrderHistory:
         for run in await runs.workflows(self.node, state=State.STUCK):
             action = self.random.choice([runs.retry, runs.cancel])
             self.note(f"stuck runs to {action.__name__}", f"{run.id}: {run.stuck}")
-            # A customer's cancellation may have come first.
-            with suppress(Rejected):
+            try:
                 await action(self.node, run.id, who="an operator")
+            except Rejected:
+                # A run that is being undone can only be retried. Or a customer's cancellation has come first.
+                with suppress(Rejected):
+                    await runs.retry(self.node, run.id, who="an operator")
 
     # When all is quiet.
 
@@ -174,10 +177,9 @@ class OrderHistory:
         self.provider.fault_rate = 0
         stuck = await self.check_orders()
         self.provider.broken = ""
-        for _ in range(6):
-            if stuck:
-                await self.operate()
-                stuck = await self.check_orders()
+        if stuck:
+            await self.operate()
+            stuck = await self.check_orders()
         self.require(not stuck, f"{stuck} stay stuck.")
         repeated = self.random.sample(self.orders, min(4, len(self.orders)))
         for order in repeated:
