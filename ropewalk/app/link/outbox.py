@@ -86,7 +86,8 @@ SELECT kind, source, convert_to(data, {FETCH_ENCODING}), convert_to(old_key, {FE
     CASE kind WHEN 'call' THEN entry.id || to_char(created_at AT TIME ZONE 'UTC', ' YYYYMMDDHH24MISSUS') ELSE '' END,
     transaction::text
 FROM unnest((SELECT claimed FROM {{schema}}.state WHERE token = %(token)s)) WITH ORDINALITY AS claimed (id, place)
-LEFT JOIN LATERAL (SELECT * FROM {{schema}}.outbox WHERE id = claimed.id LIMIT 1) entry ON true
+LEFT JOIN LATERAL (
+    SELECT * FROM {{schema}}.outbox WHERE id BETWEEN claimed.id AND claimed.id ORDER BY id LIMIT 1) entry ON true
 ORDER BY place"""
 """A call's origin includes its time, since a restored sequence gives the same ids to new calls."""
 
@@ -97,15 +98,21 @@ _CLAIMED: Final = f"""(
     SELECT coalesce(claimed, ARRAY[0]) FROM {{schema}}.state WHERE {_IS_UNMOVED} FOR UPDATE)::bigint[]"""
 """The pending batch's ids. It is NULL, and so matches no entry, if another relay has moved the head."""
 
-_DELETE: Final = f"DELETE FROM {{schema}}.outbox WHERE id = ANY ({_CLAIMED});"
+_CLAIMED_ROWS: Final = f"SELECT ctid FROM {{schema}}.outbox WHERE id = ANY ({_CLAIMED}) ORDER BY id"
+"""The order forces the primary key. If a vacuum has found no rows, the planner may scan the other index per id."""
+
+_LOCK_ROWS: Final = f"SELECT count(*) FROM ({_CLAIMED_ROWS} FOR UPDATE) locked;"
+"""It keeps their `ctid` valid."""
+
+_DELETE: Final = f"{_LOCK_ROWS} DELETE FROM {{schema}}.outbox WHERE ctid = ANY (ARRAY({_CLAIMED_ROWS}));"
 
 _DISCARD_ROWS: Final = 50_000
-_DISCARD: Final = f"""
+_DISCARD: Final = f"""{_LOCK_ROWS}
 UPDATE {{schema}}.outbox SET source = '', data = 'null', old_key = NULL
-WHERE id = ANY ({_CLAIMED}) AND source = %(source)s AND kind <> 'call';
+WHERE ctid = ANY (ARRAY({_CLAIMED_ROWS})) AND source = %(source)s AND kind <> 'call';
 WITH deleted AS (
-    DELETE FROM {{schema}}.outbox WHERE {_CLAIMED} IS NOT NULL AND id = ANY (ARRAY(
-        SELECT id FROM {{schema}}.outbox WHERE id <= %(last_id)s AND source = %(source)s AND kind <> 'call'
+    DELETE FROM {{schema}}.outbox WHERE {_CLAIMED} IS NOT NULL AND ctid = ANY (ARRAY(
+        SELECT ctid FROM {{schema}}.outbox WHERE id <= %(last_id)s AND source = %(source)s AND kind <> 'call'
         ORDER BY id LIMIT %(limit)s))
     RETURNING id)
 SELECT 1 FROM deleted HAVING count(*) = %(limit)s"""

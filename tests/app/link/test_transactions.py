@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from ropewalk.app.link.database import open_database
-from ropewalk.app.link.outbox import LinkOutbox, OutboxHead
+from ropewalk.app.link.outbox import _DELETE, _DISCARD, _ENTRIES, LinkOutbox, OutboxHead
 from ropewalk.app.link.receiver import LinkReceiver
 from ropewalk.http.dead_letter_routes import listed_aside
 from tests.app.link.conftest import OUTBOX
@@ -104,6 +104,16 @@ def test_entries_of_a_restored_dump_arrive_although_their_transactions_seem_to_b
     team(f"UPDATE {OUTBOX} SET transaction = '4000000000'")
     with app.open("memory:", link=team.url):
         wait_for_calls(app, "a")
+
+
+def test_a_batch_is_found_by_its_ids_after_a_vacuum_of_the_empty_outbox(app, team):
+    team(f"{FILL}; DELETE FROM customer; DELETE FROM {OUTBOX}")
+    team(f"VACUUM ANALYZE {OUTBOX}")
+    team(f"{FILL}; SET enable_seqscan = off; SET enable_sort = off")
+    values = {"token": "", "is_pending": True, "fingerprints": "{}", "source": "", "last_id": 9_000, "limit": 9}
+    for statement in f"{_DELETE} {_DISCARD}; {_ENTRIES}".format(schema="ropewalk_link_rentals").split(";"):
+        plan = str(psycopg.ClientCursor(team.connection).execute(f"EXPLAIN {statement}", values).fetchall())
+        assert ("outbox_pkey" in plan, "outbox_transaction_id_key" in plan) == (True, False), plan
 
 
 def test_stored_tokens_are_read():
