@@ -4,6 +4,7 @@ A page is one story in one empty folder:
 
     ```python            runs
     ```python NAME.py    is the file NAME.py, which the commands behind it use
+    ```output            is what the Python block before it prints. Such blocks are one script, up to the next command
     ```console           lines with `$ ` run in bash; what follows is what they print, `...` stands for anything
     ```sh                runs, and what it prints is not compared
 
@@ -18,7 +19,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator, Mapping
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -68,16 +69,24 @@ def relative(path: Path) -> str:
 
 
 def steps(text: str) -> Iterator[Step]:
-    for language, name, body in FENCE.findall(text):
+    blocks = [*FENCE.findall(text), ("end", "", "")]
+    script, printed = "", []
+    for (language, name, body), (following, _, output) in pairwise(blocks):
         match language:
             case "python" if name:
                 yield Step(f"cat > {name} <<'END'\n{body}END", None)
+            case "python" if following == "output":
+                script += body
+                printed += without_blanks(output.splitlines())
             case "python":
                 yield Step(f"python - <<'END'\n{body}END", None)
             case "sh":
                 yield Step(body, None)
             case "console":
                 yield from console(body)
+        if script and following in ("sh", "console", "end"):
+            yield Step(f"cat > example.py <<'END'\n{script}END\npython -u example.py", printed)
+            script, printed = "", []
 
 
 def console(body: str) -> Iterator[Step]:
@@ -190,6 +199,13 @@ def test_any_port_of_a_page_is_replaced_and_no_other_number(command: str) -> Non
     )
 
 
+def test_python_blocks_with_output_are_one_script_up_to_the_next_command(tmp_path: Path) -> None:
+    blocks = ["python\nprint(n := 1)", "output\n1", "python\nprint(n + 1)", "output\n2", "console\n$ echo 3\n3"]
+    blocks += ["python\nprint('n' in dir())", "output\nFalse"]
+    page_steps = list(steps("".join(f"```{block}\n```\n" for block in blocks)))
+    assert run(page_steps, tmp_path) == [step.printed for step in page_steps] == [["1", "2"], ["3"], ["False"]]
+
+
 def test_no_page_starts_a_server_on_its_default_port() -> None:
     commands = [(page, step.command.replace("\\\n", " ")) for page in PAGES for step in steps(page.read_text())]
     servers = [(relative(page), line) for page, command in commands for line in SERVER.findall(command)]
@@ -266,15 +282,18 @@ def test_every_page_is_reached_from_the_readme() -> None:
     assert [relative(page) for page in PAGES if page not in reached] == []
 
 
-def test_the_path_of_an_apps_author_is_short_and_never_names_the_service_class() -> None:
+def test_the_path_of_an_apps_author_teaches_by_example_and_never_names_the_service_class() -> None:
     part = (ROOT / "docs" / "index.md").read_text().partition("\n## Build an app\n")[2].partition("\n## ")[0]
     texts = {link: (ROOT / "docs" / link).read_text() for link, _ in LINK.findall(part)}
     first, *_, last = texts
-    assert (first, last) == ("tutorials/first-app.md", "tutorials/from-a-laptop-to-three-machines.md")
-    assert {"guides/app-permissions.md", "guides/webhooks.md", "guides/app-clusters.md"} <= texts.keys()
+    assert (first, last) == ("tutorials/install.md", "guides/production.md")
+    assert {"guides/app-permissions.md", "guides/webhooks.md", "guides/archive.md"} <= texts.keys()
     service = re.compile(r"\bService\b(?!\]\n)")  # A systemd unit has a section [Service].
     assert [link for link, text in texts.items() if service.search(text)] == []
-    assert sum(len(text.split()) for text in texts.values()) < 23_000
+    book = "\n".join(texts.values())
+    prose_words = len(FENCE.sub("", book).split())
+    examples = [body for language, _, body in FENCE.findall(book) if language != "output"]
+    assert prose_words < 100 * len(examples), "Add an example, or move details to the reference. Don't compress."
 
 
 def test_the_generated_reference_is_fresh() -> None:
