@@ -5,6 +5,7 @@ import threading
 import time
 from contextlib import suppress
 from decimal import Decimal
+from functools import partial
 
 import pytest
 
@@ -166,6 +167,11 @@ async def after_an_interruption(flow):
     await flow.do(step_key)
 
 
+async def two_lambdas(flow):
+    await flow.do(lambda: "charge")
+    await flow.do(lambda: "ship")
+
+
 async def generator(flow):
     await flow.do(lambda: (yield))
 
@@ -175,6 +181,7 @@ async def generator(flow):
     [
         (same_key, "two steps named"),
         (two_tasks, "two steps named"),
+        (two_lambdas, "two steps named"),
         (same_wait, "its own name"),
         (after_giving_up, "down may have taken effect"),
         (after_an_interruption, "step_key may have taken effect"),
@@ -212,3 +219,40 @@ def test_a_loop_that_ignores_its_cancellation_ends():
         order.start_sync()
         with pytest.raises(WorkflowUsageError, match="10000 steps"):
             cancel.call_sync()
+
+
+@pytest.mark.parametrize("depth", [0, 1])
+def test_a_child_is_repeated_after_its_refusal_but_not_after_a_step_that_gave_up(depth):
+    async def body(flow):
+        for _ in range(3):
+            with suppress(Rejected):
+                await flow.do(pay, depth)
+
+    (app, order, _), errors = app_with(body), [Refuse("declined"), ConnectionError(), ConnectionError()]
+
+    async def charge() -> None:
+        raise errors.pop(0)
+
+    @app.workflow
+    async def pay(flow: Flow, depth: int) -> None:
+        await (flow.do(pay, depth - 1) if depth else flow.do(charge, tries=1))
+
+    with app.test(), pytest.raises(WorkflowUsageError, match="pay#2 may have taken effect"):
+        order.call_sync()
+    assert len(errors) == 1
+
+
+def test_an_undo_needs_no_name():
+    reasons = []
+
+    async def refund(reason: str) -> None:
+        reasons.append(reason)
+
+    async def body(flow):
+        await flow.do(step_key, undo=partial(refund, "sold out"))
+        raise Refuse("no")
+
+    app, order, _ = app_with(body)
+    with app.test(), pytest.raises(Refuse):
+        order.call_sync()
+    assert reasons == ["sold out"]

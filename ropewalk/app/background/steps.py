@@ -72,6 +72,9 @@ from ropewalk.errors import Rejected
 
 _STEP_FIELDS: Final = len(Step.__struct_fields__)
 
+_GAVE_UP: Final = "A step has used its tries."
+"""The stored form of `GaveUp` as a run's refusal, from which its parent learns that the outcome is unknown."""
+
 MISTAKES: Final[ContextVar[list[BaseException] | None]] = ContextVar("ropewalk_workflow_mistakes", default=None)
 """In `App.test`: collects the exceptions that the test is to raise, and that a run would only record."""
 
@@ -534,10 +537,12 @@ def _report(error: BaseException) -> None:
 
 def _encode_refusal(error: Rejected) -> bytes:
     """Return a refusal for the run's caller, who doesn't learn the exceptions of failed attempts."""
-    text = "A step has used its tries." if isinstance(error, GaveUp) else replay.readable(str(error))
+    text = _GAVE_UP if isinstance(error, GaveUp) else replay.readable(str(error))
     return encode_refusal(error) or to_json(text[:ERROR_CHARS_MAX])
 
 
 def _decode_refusal(json: bytes) -> Rejected:
     refusal = msgspec.json.decode(json, type=tuple[str, str, int] | str)
+    if refusal == _GAVE_UP:
+        return GaveUp(_GAVE_UP)
     return Rejected(refusal) if isinstance(refusal, str) else Refuse(*refusal)

@@ -40,6 +40,7 @@ from ropewalk.coordination.workflows.flow import (
     StepIdentity,
     UndoneStep,
     WorkflowUsageError,
+    function_name,
 )
 from ropewalk.coordination.workflows.key_history import key_prefix
 from ropewalk.coordination.workflows.limits import DATA_BYTES_MAX, FAILURES_MAX, WORDS_CHARS_MAX
@@ -558,7 +559,8 @@ class _Run:
         if before.attempts and 0 <= passed_s < (pause_s := _pause_s(what, before.attempts)) and may_begin():
             await self._pause(ask.name, pause_s - passed_s, undoes=undoes)
         may_park = not is_new
-        name = f"{self._workflow.name}.{function.name if isinstance(function, Call) else function.__name__}"
+        # An undo may have no name, as with `functools.partial`.
+        name = f"{self._workflow.name}.{function_name(function) or function_name(what.function)}"
         meter = self._workflow.meters.of("undo" if undoes else "step", name)
         for tried in count(before.attempts + 1):
             if what.after_archive:

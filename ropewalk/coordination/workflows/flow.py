@@ -278,9 +278,13 @@ def _step_of(function: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Fu
     return step
 
 
+def function_name(function: Function | Call[Any]) -> str:
+    """Return the name of a step's or an undo's function, or an empty string."""
+    return function.name if isinstance(function, Call) else getattr(function, "__name__", "")
+
+
 def _name_of(function: Function | Call[Any], key: str) -> str:
-    name = function.name if isinstance(function, Call) else getattr(function, "__name__", "")
-    if not name:
+    if not (name := function_name(function)):
         raise WorkflowUsageError(f"{function!r} has no name. Call it in an async function, and do that.")
     return _with(name, key)
 

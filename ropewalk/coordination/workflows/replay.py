@@ -510,17 +510,18 @@ class Replay:
     def _numbered(self, name: str) -> str:
         """Return the name for a step without a key: `poll`, and then `poll#2`, which no key can produce.
 
-        The steps of two tasks are not numbered, since their keys would depend on timing.
+        The steps of two tasks are not numbered, since their keys would depend on timing. Nor are lambdas: with
+        neither names nor arguments to compare, one that a deploy inserts would get the next one's result.
         """
         task = hash(asyncio.current_task())
         owner, count = self._series.get(name, (task, 0))
-        if owner != task:
+        if owner != task or name == "<lambda>":
             return name
         self._series[name] = task, count + 1
         if not count:
             return name
         last = None if self.cancelled else self.asked[name if count == 1 else f"{name}#{count}"]
-        if last and isinstance(last.what, Do) and (last.ended is What.GAVE_UP or last.future.cancelled()):
+        if last and _has_unknown_outcome(last):
             raise WorkflowUsageError(
                 f"Step {last.name} may have taken effect, and its repeat would have another idempotency key. Give it "
                 "more `tries`, or pass `key=` if a second effect is harmless."
@@ -734,6 +735,16 @@ def _is_job_or_child(what: Do | Wait) -> bool:
     return (
         isinstance(what, Do) and isinstance(what.function, Call) and isinstance(what.function.target, Enqueue | Child)
     )
+
+
+def _has_unknown_outcome(ask: StepRequest) -> bool:
+    """Return True if a step that the function has awaited may have taken effect without a result."""
+    if isinstance(ask.what, Wait):
+        return False
+    if ask.future.cancelled() or (ask.future.done() and isinstance(ask.future.exception(), GaveUp)):
+        return True
+    # Only an app's child says whether a step that gave up has ended it.
+    return ask.ended is What.REFUSED and ask.is_delegated and not isinstance(ask.what.function, Call)
 
 
 def _has_used_tries(ask: StepRequest, end: Entry) -> bool:
