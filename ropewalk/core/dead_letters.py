@@ -47,6 +47,9 @@ class DeadLetterQueue:
     def __len__(self) -> int:
         return len(self._kept)
 
+    def __contains__(self, number: int) -> bool:
+        return number in self._kept
+
     @property
     def span_ns(self) -> tuple[int, int] | None:
         """When the first and the last dead letter failed, if there are any."""

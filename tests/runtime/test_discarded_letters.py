@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from ropewalk import open_engine, open_node
+from ropewalk.errors import Rejected
 from ropewalk.http.application import Edge
 from ropewalk.runtime.cluster.membership import Member
 from tests import patient_httpx as httpx
@@ -52,6 +53,22 @@ async def test_any_node_discards_the_named_letters_or_none_and_records_that():
         await passed(1)
         assert numbers() == before[3:]
         assert actions[0][1:] == ("discard", "rooms/0", "Discarded the dead letters [1] of rooms/0. Paid by hand.")
+
+
+@virtual
+async def test_a_discard_is_refused_if_a_retry_or_another_discard_comes_first():
+    async with with_empty_node(rooms(), replicas=2) as nodes:
+        await nodes[0].call(Remind("a", 0, 1))
+        await passed(1)
+        [leader] = [each.replicas[0] for each in (nodes[0], nodes[1]) if each.replicas[0].leads]
+        for first in leader.retry_dead_letters, leader.discard_dead_letters:
+            position, error = await asyncio.gather(
+                first([1]), leader.discard_dead_letters([1]), return_exceptions=True
+            )
+            assert position > 0
+            assert isinstance(error, Rejected)
+        with pytest.raises(Rejected, match="retried or discarded"):
+            await nodes[2].partitions[0].discard_dead_letters([1])
 
 
 def test_a_stored_log_is_replayed_with_its_discard(tmp_path):

@@ -35,7 +35,7 @@ from ropewalk.core.mailbox import Delivery, Discard, Purge, Retry, Rewind
 from ropewalk.core.proposal import Proposal
 from ropewalk.core.result_digests import shown
 from ropewalk.core.trace_context import Traced
-from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
+from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import Tasks, fail_future, shielded
 from ropewalk.host.wake_event import WakeEvent
@@ -182,6 +182,8 @@ class Leader:
         self._stopping = False
         self._ended_because: RopewalkError | None = None
         self._sweep: asyncio.TimerHandle | None = None
+        self._letters_in_flight: list[Sequence[int]] = []
+        """The numbers of the dead letters in each retry or discard that is being written."""
         self._written: Written | None = None
         self._held: list[_Applied] = []
         self._retention_due_s, self._forgets_early = 0.0, False
@@ -292,7 +294,11 @@ class Leader:
         return await self._write_order(again=numbers, deadline_s=deadline_s)
 
     async def discard_dead_letters(self, numbers: Sequence[int]) -> Position:
-        """Delete the dead letters with these numbers."""
+        """Delete the dead letters with these numbers. Raises Rejected if a retry may have run one."""
+        self._check_serves()
+        in_flight = {*chain(*self._letters_in_flight)}
+        if taken := [each for each in numbers if each in in_flight or each not in self._partition.aside]:
+            raise Rejected(f"Dead letter {taken[0]} was retried or discarded meanwhile. List the dead letters again.")
         return await self._write_order(Discard(numbers))
 
     async def _write_order(
@@ -306,7 +312,11 @@ class Leader:
         call = Call([], self._loop.time() + deadline_s, self._loop.create_future(), again=again, note=note)
         self._calls.offer(call)
         self._sweep = self._sweep or self._loop.call_later(_SWEEP_S, self._expire_overdue)
-        return (await call.answers).position
+        self._letters_in_flight.append(numbers := note.numbers if isinstance(note, Discard) else again)
+        try:
+            return (await call.answers).position
+        finally:
+            self._letters_in_flight.remove(numbers)
 
     async def forget_before(self, time_ns: int) -> Position:
         """Write a `Purge` note, and return its record's position."""
