@@ -68,6 +68,7 @@ from ropewalk.app.transactions.link_gate import SET_GATE
 from ropewalk.app.transactions.timer_hold import RESUME_TIMERS
 from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.callers import Caller
+from ropewalk.core.limits import REQUEST_IDS_KEPT_S
 from ropewalk.core.machine import NO_ID, Message, Received
 from ropewalk.core.mailbox import Mailbox
 from ropewalk.core.partitioning import log_name
@@ -119,6 +120,8 @@ class LockingRunner:
 
     congested: Sequence[str] = ()
 
+    _ids_kept_s = REQUEST_IDS_KEPT_S
+
     def __init__(
         self,
         execute: Execute,
@@ -148,7 +151,7 @@ class LockingRunner:
     def use_replies(self, entry_of: Callable[[bytes], bytes | None], period_ns: int) -> None:
         """Take the partition's stored replies, and how long they are kept."""
         rules = self._rules = self._coordinator.participant.rules
-        rules.entry_of = entry_of
+        rules.entry_of, self._ids_kept_s = entry_of, -(-period_ns // 10**9)
         rules.begin_record(self._record.store, time_ns=self._record.time_ns, period_ns=period_ns)
 
     def advance(self, schema: Schema) -> Schema:
@@ -424,7 +427,12 @@ class LockingRunner:
         coordinator, function = self._coordinator, record.code.commands.get(call.name)
         is_local = function is not None and function.is_partition_local
         view = SpeculativeView(
-            self._placement, record.store, is_local, leases=coordinator.leases, replicas=coordinator.replicas
+            self._placement,
+            record.store,
+            is_local,
+            leases=coordinator.leases,
+            replicas=coordinator.replicas,
+            ids_kept_s=self._ids_kept_s,
         )
         if command is not None:
             view.holder, view.stand_ins = command.holder, _STAND_INS * (command.runs % 3 == 2)

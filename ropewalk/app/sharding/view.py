@@ -15,6 +15,7 @@ from ropewalk.app.sharding.placement import Content, Keyspace, Placement, begins
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Readable, pages
 from ropewalk.app.store.schema import PREFIX_BYTES
+from ropewalk.core.limits import REQUEST_IDS_KEPT_S
 from ropewalk.core.partitioning import partition_of
 
 Pairs = list[tuple[bytes, bytes]]
@@ -84,6 +85,8 @@ class View(msgspec.Struct, eq=False):
     """True if the function might have had another outcome at another time."""
     alive_until: dict[bytes, int] = {}
     """When the stored rows that a command has seen expire."""
+    ids_kept_s: int = REQUEST_IDS_KEPT_S
+    """How long the command's partition keeps request ids."""
 
     def get_in(self, owner: int, key: bytes) -> bytes | None:
         """Return the value of a key in one partition."""

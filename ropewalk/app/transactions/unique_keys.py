@@ -5,14 +5,13 @@ tombstone in the partition of the key's hash, in its own transaction. The queue 
 
 One partition needs no claim: it has all replies, and a split gives them to every new partition.
 
-Promise:    of such commands with one key, at most one takes effect within a day.
+Promise:    of such commands with one key, at most one takes effect while request ids are kept.
 Checked by: tests/app/partitions/test_unique_keys.py
 """
 
 from ropewalk.app.errors import Refuse
 from ropewalk.app.transactions.inbox import claim_key
 from ropewalk.app.transactions.transaction import Transaction
-from ropewalk.core.limits import REQUEST_IDS_KEPT_S
 
 
 class KeyClaimed(Refuse):
@@ -23,5 +22,5 @@ def claim_request_key(transaction: Transaction) -> None:
     """Claim the request id that is the transaction's seed. Raises KeyClaimed if another command has it."""
     if transaction.view is None or not transaction.seed:
         return
-    if not claim_key(transaction, transaction.seed.hex(), kept_s=REQUEST_IDS_KEPT_S):
+    if not claim_key(transaction, transaction.seed.hex(), kept_s=transaction.view.ids_kept_s):
         raise KeyClaimed("key_reused", "A command has already taken effect under this idempotency key.", 422)

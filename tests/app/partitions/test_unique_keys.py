@@ -7,6 +7,7 @@ import pytest
 
 from ropewalk import App, Refuse, this_step
 from ropewalk.app.store.schema import QUEUE, QUEUE_KEYS
+from ropewalk.runtime.retention import keep_request_ids
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed
 
@@ -79,3 +80,14 @@ def test_a_request_that_is_resent_after_its_data_was_lost_repeats_its_job_s_key(
 def test_claims_are_serializable_under_faults():
     verdict = run_concurrently(shop()[0], 5, partitions=3, splits=True)
     assert isinstance(verdict, Passed), verdict.claim
+
+
+def test_a_claim_lasts_as_long_as_request_ids_are_kept(monkeypatch):
+    monkeypatch.setattr("ropewalk.app.testing.Retention", lambda: keep_request_ids(3 * 86_400))
+    app, place, _ = shop()
+    with app.test(partitions=4) as test:
+        place.using(key="cart").call_sync("a")
+        test.advance(days=2)
+        for other in "bcdefg":
+            with pytest.raises(Refuse, match="key"):
+                place.using(key="cart").call_sync(other)
