@@ -2,6 +2,7 @@
 
 import json
 from dataclasses import dataclass
+from functools import partial
 
 import pytest
 
@@ -30,6 +31,10 @@ async def charge() -> None:
 
 def refund() -> None:
     CALLED.append("refund")
+
+
+async def withdraw(reason: str) -> None:
+    CALLED.append("withdraw")
 
 
 def quote() -> Quote:
@@ -61,7 +66,7 @@ def shop(mistake="", **options):
         await flow.do(release, id, undo=release if mistake == "undo" else hold)
         await flow.do(charge, undo=refund, tries=2)
         await flow.sleep(600)
-        await flow.do(quote, tries=1)
+        await flow.do(quote, undo=partial(withdraw, "unused"), tries=1)
         if mistake == "after a result":
             await flow.do(release, id)
         if await flow.wait("approve", timeout_s=86_400) is None:
@@ -87,7 +92,7 @@ def test_workflows_run_to_both_ends_repeatably_and_without_their_i_o():
     assert run_app(app, 0) == verdicts[0]
     assert all(isinstance(each, Passed) for each in verdicts), verdicts
     report = json.loads(json.dumps(app_report(app, verdicts, is_simulated=True)))
-    assert report["replaced"] == ["charge", "quote", "refund", "ship"]
+    assert report["replaced"] == ["charge", "quote", "refund", "ship", "withdraw"]
     assert report["never_succeeded"] == report["warnings"] == CALLED == []
     assert report["steps"]["fulfil"]["refused"]
     assert any("failed" in each for each in report["steps"].values())

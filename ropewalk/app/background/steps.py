@@ -148,7 +148,7 @@ class _AppFlow(Flow):
     async def do(self, function: Any, *args: Any, undo: Any = None, **options: Any) -> Any:
         """Run a step: see `Flow.do`."""
         run = cast(replay.Replay, self._asks)
-        return await super().do(_as_step(function, run), *args, undo=_as_step(undo, run), **options)
+        return await super().do(_as_step(function, run), *args, undo=_as_undo(undo, run), **options)
 
     def _answer_reader(self, name: str, type_: Any) -> Callable[[object], Any]:
         try:
@@ -210,6 +210,13 @@ def _as_step(function: Any, run: replay.Replay) -> Any:
     if code.stand_ins is not None and is_target:
         return _SimulatedTarget(function, code.stand_ins)
     return function
+
+
+def _as_undo(function: Any, run: replay.Replay) -> Any:
+    """Do as `_as_step` does. An undo may also be an async `partial`, which a simulation must not call either."""
+    if isinstance(function, partial) and _running_code().stand_ins is not None and _is_async(function):
+        return _PlainStep(function, run, getattr(function.func, "__name__", "undo"), None)
+    return _as_step(function, run)
 
 
 class _SimulatedTarget(NamedTuple):
