@@ -25,6 +25,8 @@ customers, bookings = app.table(Customer), app.table(Booking, key="seat")
 
 @app.command
 def register(id: str, credits: int) -> Customer:
+    if credits < 0:
+        raise Refuse("negative_credits", "Credits can't be negative.")
     return customers.add(Customer(id, credits))
 
 

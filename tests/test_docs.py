@@ -262,12 +262,12 @@ def test_a_function_that_is_named_beside_a_link_is_in_that_file() -> None:
 
 
 def test_every_guarantee_names_tests_that_exist() -> None:
-    guarantees = (ROOT / "docs" / "known-limitations.md").read_text().split("\n### ")[1:]
-    assert guarantees
-    for text in guarantees:
-        checks = re.findall(r"\]\(\.\./(tests/\S+\.py)\) `(test_\w+)`", text)
-        assert 0 < len(checks) == text.count("`test_"), text.partition("\n")[0]
-        assert [name for file, name in checks if f"def {name}(" not in (ROOT / file).read_text()] == []
+    rows = re.findall(r"^\| (.+) \|(.*)\|$", (ROOT / "docs" / "guarantees.md").read_text(), re.MULTILINE)[2:]
+    assert rows
+    for promise, tests in rows:
+        files = re.findall(r"\]\(\.\./(tests/\S+\.py)\)", tests)
+        assert files, promise
+        assert [file for file in files if "def test_" not in (ROOT / file).read_text()] == []
 
 
 def test_every_page_is_reached_from_the_readme() -> None:

@@ -194,6 +194,12 @@ HEADLINES: Final = {
     "jobs: from enqueue to recorded result, three processes, against the faster of Celery and DBOS": (
         "jobs, against the faster of Celery and DBOS"
     ),
+    "jobs: from enqueue to start when idle, three processes, against the faster of Celery and DBOS": (
+        "the wait until an idle worker starts a job, against the same"
+    ),
+    "upper bound of 3 nodes against one worker: commands on two random rows": (
+        "commands on two random rows: three nodes at best, against one worker process"
+    ),
     "ledger: batches of 8,190, plain transfers, 10,000 accounts": "the payments ledger, in batches of 8,190",
     "single transfers over HTTP, 64 connections": "the payments ledger, single transfers over HTTP",
 }
@@ -234,14 +240,14 @@ def headlines(results: Path) -> str:
     """Return the README's table: the most important figures, each beside the tool that it is compared with."""
     measures = {each.name: each for each in _read(results).measures}
     rows = [(text, _headline(each)) for name, text in HEADLINES.items() if (each := measures.get(name))]
-    more = "A ratio below 1 is slower. [All figures](docs/reference/measured.md) have their method and machine."
-    return f"{table(('what', 'throughput'), rows)}\n{more}\n"
+    more = "A throughput below 1 is slower. [All figures](docs/reference/measured.md) have their method and machine."
+    return f"{table(('what', 'throughput, or time'), rows)}\n{more}\n"
 
 
 def _headline(measure: _Measure) -> str:
     """Return a ratio with two digits, or a rate with its ratios to the peers."""
-    if measure.unit == "times":
-        return f"{measure.value:.2g} times"
+    if measure.unit.startswith("times"):
+        return f"{measure.value:.2g} {measure.unit}"
     return f"{number(measure.value)} {measure.unit}, {_compared(measure)}"
 
 
@@ -257,7 +263,7 @@ def measured_page() -> str:
         "before it was answered, by the peers too.\n\n"
         f"Machine: {on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}."
         " It is virtual, and its speed has varied more than twofold between days. So don't compare the rates of rows "
-        "from different commits."
+        "from different commits. The pre-releases of 0.5.0 are two builds whose commits are not in the history."
         + (f" Figures with a † are from another processor: {', '.join(others)}." if others else "")
     )
     return "\n".join([f"{begin}\n", *(_section(each, results.measures) for each in SUBJECTS)])

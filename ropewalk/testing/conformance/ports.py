@@ -8,7 +8,7 @@ it could not finish. `python -m ropewalk.testing MODULE:FUNCTION` runs them all 
 processes that write through it (`ropewalk.testing.conformance.crashes`).
 
 Promise:    an engine that passes can back any service, as far as one process can tell.
-Not given:  durability against the loss of power: that takes another machine (known-limitations.md).
+Not given:  durability against the loss of power: that takes another machine.
 Checked by: tests/storage/test_conformance.py; tests/testing/canaries/test_conformance.py plants bugs,
             tests/storage/test_conformance.py
 """

@@ -18,6 +18,8 @@ def test_the_readmes_app_gives_the_same_answers(tmp_path, capsys, partitions):
     seats = runpy.run_path(str(tmp_path / "seats.py"))
     buy, names = seats["buy"], ["ada", "ben", "cy", "di"]
     with seats["app"].test(partitions=partitions):
+        with pytest.raises(Refuse, match="negative"):
+            seats["register"].call_sync("ada", credits=-1)
         for name in names:
             seats["register"].call_sync(name, credits=25)
         for _ in range(2):
