@@ -164,12 +164,10 @@ class OrderHistory:
         for run in await runs.workflows(self.node, state=State.STUCK):
             action = self.random.choice([runs.retry, runs.cancel])
             self.note(f"stuck runs to {action.__name__}", f"{run.id}: {run.stuck}")
-            try:
-                await action(self.node, run.id, who="an operator")
-            except Rejected:
-                # A run that is being undone can only be retried. Or a customer's cancellation has come first.
+            # A run that is being undone can only be retried. Others are no longer stuck by then, and refuse that.
+            for each in dict.fromkeys([action, runs.retry]):
                 with suppress(Rejected):
-                    await runs.retry(self.node, run.id, who="an operator")
+                    await each(self.node, run.id, who="an operator")
 
     # When all is quiet.
 
