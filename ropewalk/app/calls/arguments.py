@@ -127,7 +127,8 @@ class Arguments:
                 {name: catalog.of_codec(each) for name, each in self._codecs.items()},
                 defaults={name: each.decode() for name, each in optional.items() if each},
                 optional=[name for name, each in optional.items() if not each],
-            ).without_secrets()
+            )
+            catalog.shapes[ARGUMENTS].warn_of_secrets(self._function_name)
             return ARGUMENTS
 
         return Declared(self._code, describe, self._function_name)

@@ -319,7 +319,7 @@ def _distance(data: Any, shape: Shape, *, is_exact: bool) -> int | None:
     choices |= {name: [tag] for name, tag in shape.head.items()}
     if any(given.get(name) not in (None, *each) for name, each in choices.items()):
         return None
-    missing = shape.fields.keys() - {*given, *shape.defaults, *shape.optional, *shape.withheld}
+    missing = shape.fields.keys() - {*given, *shape.defaults, *shape.optional}
     return None if missing and is_exact else len(given.keys() - {*shape.fields, *shape.head}) + len(missing)
 
 

@@ -319,7 +319,7 @@ class Resolver(msgspec.Struct, dict=True):
         shape = self.shapes[key]
         if _equals(data, shape.defaults.get(name)) or (name in part.shape.serialized and not self.reading.is_input):
             return True
-        has_default = name in (*shape.defaults, *shape.optional, *shape.withheld)
+        has_default = name in (*shape.defaults, *shape.optional)
         return (
             has_default
             and (key == ARGUMENTS or not self.reading.waits)

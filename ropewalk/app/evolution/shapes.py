@@ -28,6 +28,7 @@ from ropewalk.app.rows import forms
 from ropewalk.app.rows.classes import declared_fields, has_fields
 from ropewalk.app.rows.codecs import Codec, to_json, varying_defaults
 from ropewalk.app.rows.fingerprints import field_order
+from ropewalk.app.rows.ignored import warn_once
 from ropewalk.app.rows.layouts import declared_fields as declarations
 from ropewalk.app.rows.layouts import default_json
 from ropewalk.app.rows.records import AnyForm, Forms, RecordForm, UnionForm
@@ -41,7 +42,7 @@ ARGUMENTS: Final = ""
 """The key of the shape whose fields are a function's parameters."""
 
 _SECRET_CHARS_MIN: Final = 12
-"""Shorter settings, such as a currency, stay with the values that were written under them."""
+"""Shorter settings, such as a currency, are unlikely to be secrets."""
 
 
 class Shape(msgspec.Struct, omit_defaults=True):
@@ -60,17 +61,17 @@ class Shape(msgspec.Struct, omit_defaults=True):
     serialized: list[str] = []
     head: dict[str, Any] = {}
     bases: list[str] = []
-    withheld: list[str] = []
-    """The fields whose constant defaults are not recorded."""
 
-    def without_secrets(self) -> "Shape":
-        """Return this shape without the defaults that contain the value of an environment variable."""
+    def warn_of_secrets(self, owner: str) -> None:
+        """Log each field whose default contains the value of an environment variable."""
         long = {name: each for name, each in self.defaults.items() if len(each) > _SECRET_CHARS_MIN and '"' in each}
         texts = [each for each in os.environ.values() if len(each) >= _SECRET_CHARS_MIN] if long else []
-        secrets = [dumps(each, ensure_ascii=False)[1:-1] for each in texts]
-        withheld = [name for name, each in long.items() if any(secret in each for secret in secrets)]
-        defaults = {name: each for name, each in self.defaults.items() if name not in withheld}
-        return msgspec.structs.replace(self, defaults=defaults, withheld=withheld)
+        for name, default in long.items():
+            if any(dumps(each, ensure_ascii=False)[1:-1] in default for each in texts):
+                warn_once(
+                    f"The default of `{name}` in {owner} seems to come from the environment. Defaults are stored "
+                    "unencrypted. If it is a secret, read it inside the function instead."
+                )
 
 
 Shapes: TypeAlias = Mapping[str, Shape]
@@ -157,7 +158,8 @@ class Catalog:
             key = self._keys[identity, cls] = f"{name}#{count + 1}" if count else name
             # A class may refer to itself.
             self.shapes[key] = Shape()
-            self.shapes[key] = describe().without_secrets()
+            self.shapes[key] = describe()
+            self.shapes[key].warn_of_secrets(name)
             if not isinstance(cls, str):
                 self.classes[key] = cls
         return self._keys[identity, cls]
@@ -205,9 +207,7 @@ _CONTAINERS: Final = {
 def types_digest(root: Kind, shapes: Shapes) -> bytes:
     """Return a checksum of a type. It leaves out the defaults, which may come from the environment."""
     return checksum(
-        to_json(
-            [root, {key: msgspec.structs.replace(each, defaults={}, withheld=[]) for key, each in shapes.items()}]
-        )
+        to_json([root, {key: msgspec.structs.replace(each, defaults={}) for key, each in shapes.items()}])
     )
 
 

@@ -257,13 +257,16 @@ def test_another_class_of_the_same_name_is_read_as_its_json_says():
     assert seen == [own(id=1, code=42)] * 2
 
 
-def test_a_stamp_lacks_the_defaults_that_come_from_the_environment(monkeypatch):
+def test_a_default_from_the_environment_gets_a_warning_and_is_kept_like_any_other(monkeypatch, caplog):
     monkeypatch.setenv("API_KEY", secret := "sk_test_0123456789")
     fee = model(x=(int, 5), header=(str, f"Bearer {secret}"))
 
     @App("shop").job
     def charge(value: fee, key: str = secret) -> None: ...
 
-    assert secret not in repr([charge.contracts.own(), decoded(undeclared(charge.code).stamp_of(fee()))])
+    charge.contracts.own()
+    assert "The default of `key` in charge" in caplog.text
+    assert "The default of `header`" in caplog.text
+    assert secret not in caplog.text
     rotated = model(x=(int, 5), header=(str, "Bearer new"))
-    assert arrived("job", fee(), rotated(), CENTS) == rotated(x=500)
+    assert arrived("job", fee(), rotated(), CENTS) == rotated(x=500, header=f"Bearer {secret}")
