@@ -3,7 +3,6 @@
 import asyncio
 import json
 import re
-import resource
 import signal
 import socket
 import subprocess
@@ -227,7 +226,7 @@ def test_a_greedy_caller_stays_within_a_cap_on_memory(tmp_path, monkeypatch, cap
     with served(tmp_path, monkeypatch, *SERVE, connections=2_000) as node:
         # Thread stacks count as data, so the hard cap is wider than the growth that is asserted.
         before, cap = node.megabytes("VmRSS"), (node.megabytes("VmData") + 2 * GROWTH_MB) << 20
-        resource.prlimit(node.process.pid, resource.RLIMIT_DATA, (cap, cap))
+        subprocess.run(["prlimit", f"--pid={node.process.pid}", f"--data={cap}"], check=True)
         large = {"tenant": "1", "size": 6_000_000}
         floods = {
             "answers": [post("/queries/report", large)] * 100,

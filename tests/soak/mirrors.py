@@ -2,7 +2,6 @@
 
 import json
 import os
-import resource
 import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
@@ -73,8 +72,8 @@ class Mirror:
 
     def fill_disk(self, *, is_full=True):
         """Make all of its writes to files fail."""
-        _, most = resource.getrlimit(resource.RLIMIT_FSIZE)
-        resource.prlimit(self.process.pid, resource.RLIMIT_FSIZE, (0 if is_full else most, most))
+        limit = "0" if is_full else "unlimited"
+        subprocess.run(["prlimit", f"--pid={self.process.pid}", f"--fsize={limit}:"], check=True)
 
     def equals_export(self):
         if not self.has_said("Following"):
