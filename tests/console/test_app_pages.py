@@ -25,6 +25,16 @@ async def place(console, id_, key="known"):
     return (await console.http.post("/commands/place", json={"id": id_, "key": key})).status_code
 
 
+def test_the_page_right_after_a_burst_of_errors_is_not_calm():
+    async def main():
+        async with consoled(faulty_app().service()) as node:
+            await node.until("", lambda data: not data["needs"])
+            assert {await place(node, 1, "unknown") for _ in range(5)} == {500}
+            assert "place keeps raising KeyError" in (await node.http.get("/console/")).text
+
+    asyncio.run(main())
+
+
 def test_any_node_shows_the_calls_and_errors_of_all_and_escapes_them(caplog):
     async def main():
         shared = SharedMemory()

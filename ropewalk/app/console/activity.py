@@ -97,6 +97,8 @@ class ActivityRecorder:
         self._reports: dict[str, AppActivity] = {}
         self._sum: tuple[float, AppActivity] | None = None
         self._gathering = asyncio.Lock()
+        self._failing: set[str] = set()
+        desk.cache_checks.append(self._drop_stale_caches)
         desk.cluster.note(f"console-activity/{app}", lambda _: msgspec.msgpack.encode(self._report()))
         desk.cluster.note(
             f"console-error/{app}", lambda id_: msgspec.msgpack.encode(self._meters.errors.get(id_.decode()))
@@ -140,6 +142,12 @@ class ActivityRecorder:
         parts = [msgspec.msgpack.decode(each, type=ErrorGroup | None) for each in answers]
         known = [each for each in parts or [self._meters.errors.get(id_)] if each is not None]
         return reduce(ErrorGroup.merged, known) if known else listed
+
+    def _drop_stale_caches(self) -> None:
+        """Let the next page show a function that has begun or ceased to fail in this process."""
+        if (failing := {each.subject for each in self._meters.findings(self.app)}) != self._failing:
+            self._failing, self._sum = failing, None
+            self._monitor.forget()
 
     def _sample(self) -> None:
         record, now_ns = self._record, self._meters.now_ns()

@@ -43,6 +43,7 @@ class Desk:
         self.traces = traces
         self.own = own
         self.permissions = Permissions(sources.nodes)
+        self.cache_checks: list[Callable[[], None]] = []
         self._facts: Facts | None = None
         self.failing_sources: list[Callable[[Desk, Picture], Awaitable[Sequence[Need]]]] = []
         """The extensions' sources of alerts for functions that keep raising."""
@@ -91,6 +92,8 @@ class Desk:
 
         It is shared by all pages rendered from the same cluster snapshot.
         """
+        for check in self.cache_checks:
+            check()
         picture = await self.watch.look()
         if self._facts is None or self._facts.picture is not picture:
             stuck = await self.sources.list_sagas(state=State.STUCK)
