@@ -28,7 +28,7 @@ RELEASE_BYTES: Final = 8
 """The length of the id of an app's code, with which a stamp begins: see `releases`."""
 
 Reuse = Literal["same", "new", "never"]
-"""What a start does once its key's run has ended: return that run, begin another, or never run again."""
+"""The policy for reusing the key of an ended run: return that run, start a new one, or never run again."""
 
 KEY_IS_SPENT: Final = Refused("id_used", 'This key has had its run, and `reuse="never"` allows no other.')
 

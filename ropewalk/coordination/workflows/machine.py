@@ -32,6 +32,7 @@ from ropewalk.coordination.jobs.messages import (
 )
 from ropewalk.coordination.workflows import dispatch, incidents, key_history, overdue, unclaimed
 from ropewalk.coordination.workflows.dispatch import WorkflowSettings
+from ropewalk.coordination.workflows.ended_runs import reopened
 from ropewalk.coordination.workflows.limits import (
     ACTIVATION_TRIES,
     DATA_BYTES_MAX,
@@ -88,7 +89,6 @@ from ropewalk.coordination.workflows.messages import (
     View,
     Wake,
 )
-from ropewalk.coordination.workflows.reopening import reopened
 from ropewalk.coordination.workflows.state import (
     ACCEPTED,
     HAS_UNDO,

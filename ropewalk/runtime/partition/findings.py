@@ -1,4 +1,4 @@
-"""What needs attention in a node's replicas and their machines: stops, writes, outboxes, timers and dead letters.
+"""Health findings for a node's replicas: stopped machines, writes, outboxes, timers and dead letters.
 
 Checked by: tests/app/test_attention.py
 """
