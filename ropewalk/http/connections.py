@@ -8,7 +8,7 @@ An application may have a fast path. Such a request is answered as soon as it is
 response is sent in one write (`ropewalk.http.responses`). Responses that are ready in the same turn of the event loop
 are written together, so a client with many connections is woken once for all of them.
 
-Small commands need no task either, and are submitted in batches (`ropewalk.http.direct_commands`).
+Small commands and queries need no task either, and are submitted in batches (`ropewalk.http.direct_commands`).
 
 Each connection is idle, receiving a request, or responding. `sweep` checks all of them for timeouts once a second, so
 a request needs no timer of its own.
@@ -79,6 +79,7 @@ _SHUTDOWN_POLL_S: Final = 0.01
 _BODY_OR_MORE: Final = frozenset({b"content-length", b"transfer-encoding", b"expect"})
 """Headers showing that a request has a body or needs more than its head."""
 
+_FRAGMENT: Final = ord("#")
 _ABSOLUTE_TARGET: Final = re.compile(rb"(?i)https?://([^/?#@]+)([/?].*)?")
 
 
@@ -117,7 +118,11 @@ class Connections:
     ) -> None:
         self._tls = tls
         # Other paths are sent with escapes, which the application decodes.
-        self.direct_routes = {each.path.encode(): each for each in direct_routes if quote(each.path) == each.path}
+        self.direct_routes = {
+            (each.method.encode(), each.path.encode()): each
+            for each in direct_routes
+            if quote(each.path) == each.path
+        }
         self.public_url = public_url
         self.bounds = bounds
         self.at_hand = at_hand
@@ -454,11 +459,12 @@ class Connection(asyncio.Protocol):
         if self.parser.should_upgrade():
             self._plain_head = self._head_without_upgrade()
             return
-        route = self._owner.direct_routes.get(self.url)
-        if route is not None and self._is_plain(b"POST") and not self._common_name:
+        path, _, query_string = self.url.partition(b"?")
+        route = self._owner.direct_routes.get((method := self.parser.get_method(), path))
+        if route is not None and self._is_plain(method) and not self._common_name and _FRAGMENT not in query_string:
             named = dict(self.headers)
             if len(named) == len(self.headers) and b"host" in named and UNUSUAL_HEADERS.isdisjoint(named):
-                self._direct = DirectRequest(route, self, named)
+                self._direct = DirectRequest(route, self, named, b"", query_string)
                 return
         self._check_host()
         if self._owner.at_hand is not None and not self._common_name and self._answer_at_hand(self._owner.at_hand):

@@ -119,6 +119,7 @@ class DirectRoute(msgspec.Struct, eq=False):
     admits: Callable[[Scope], bool] | None
     samples: Sampler | None
     error_response: Callable[[HttpRequest, Exception], Response]
+    method: str = "POST"
 
 
 class Responder(Protocol):
@@ -140,17 +141,19 @@ class Responder(Protocol):
 
 
 class DirectRequest(msgspec.Struct):
-    """A POST to a direct route, with no repeated or unusual header."""
+    """A request to a direct route, with no repeated or unusual header."""
 
     route: DirectRoute
     responder: Responder
     headers: dict[bytes, bytes]
     body: bytes = b""
+    query_string: bytes = b""
 
     def scope(self) -> Scope:
         """Return a new ASGI scope for the request, whose body has arrived."""
         scope, path = self.responder.scope_for(list(self.headers.items())), self.route.path
-        scope.update({RECEIVED: True}, method="POST", path=path, raw_path=path.encode(), query_string=b"")
+        scope.update({RECEIVED: True}, method=self.route.method, path=path, raw_path=path.encode())
+        scope["query_string"] = self.query_string
         return scope
 
     def may_wait_for_body(self) -> bool:
@@ -207,6 +210,9 @@ class DirectCommands:
         batches: dict[object, _Batch] = {}
         for each in arrived:
             route, headers = each.route, each.headers
+            if each.query_string:
+                each.responder.decline(each)
+                continue
             handler, stated = route.handler, tuple(map(headers.get, _TERM_HEADERS))
             try:
                 if (shared := known.get((route, stated))) is None:
