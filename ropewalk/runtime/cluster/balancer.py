@@ -2,21 +2,22 @@
 
 Only a partition's leader starts a handover, by requesting that another node take over.
 
-Checked by: tests/runtime/test_cluster.py
+Checked by: tests/runtime/test_cluster.py, tests/runtime/test_balancer.py
 """
 
 import asyncio
 import logging
-import math
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from itertools import count
 from typing import Final
 
+from ropewalk.core.leader_plan import BY_SERVICE, BY_TOTAL, plan_handovers
+from ropewalk.core.machine import Program
 from ropewalk.errors import RopewalkError
 from ropewalk.runtime.cluster.home_regions import HomeRegions
-from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, servers_in
+from ropewalk.runtime.cluster.membership import BUSY_S, Member, Membership, PartitionAt, servers_in
 from ropewalk.runtime.cluster.rpc import MOVE_S, ClusterRpc, NodeRequest
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.storage.log import PlacedLog, RegionalLog
@@ -56,9 +57,8 @@ class Balancer:
         self.homes = HomeRegions()
 
     async def balance(self) -> None:
-        """Hand partitions to nodes that have their replicas, and lead at least two fewer than this one.
+        """Make this process's handovers in the plan that evens out each service's leaders.
 
-        Other nodes may choose the same ones now. So it hands over only what it leads above the average, or else one.
         Partitions return to their home regions first, and are balanced only within them.
         """
         others = await self._others()
@@ -66,32 +66,37 @@ class Balancer:
             await self.homes.refresh()
         if await self._return_home(others):
             others = await self._others()
+        if others and (plan := self._plan()):
+            await self.give([*plan], others, lambda log, member: plan[log] == member.name)
+
+    def _plan(self) -> dict[str, str]:
+        """Return the successors for this process's partitions, by the last lookup of the members.
+
+        A busy process counts with the partitions that it last reported, but neither gives nor takes any.
+        """
         here = self._membership.describe()
-
-        def suits(log: str, member: Member) -> bool:
-            return self._is_home(log, member) == self._is_home(log, here)
-
-        own = here.leading
-        leads = {member.name: len(member.leading) for member in others}
-        average = math.ceil((len(own) + sum(leads.values())) / (1 + len(others)))
-        able = {
-            each.name: [log for log in own if suits(log, each) and self._can_give(log, each, to_newer=False)]
-            for each in others
+        members = {name: each for name, each in self._membership.known.items() if not each.drained} | {
+            here.name: here
         }
-        given: list[str] = []
-        mix = _LeaderMix([here, *others])
-        for _ in range(max(1, len(own) - average)):
-            fewest = min([leads[name] for name in able if able[name]], default=len(own))
-            if fewest > len(own) - len(given) - 2:
-                break
-            moves = [(name, log) for name in sorted(able) if leads[name] == fewest for log in reversed(able[name])]
-            to, chosen = min(moves, key=lambda move: mix.similar(*move) - mix.similar(here.name, move[1]))
-            given.append(chosen)
-            mix.add(here.name, chosen, -1)
-            mix.add(to, chosen, 1)
-            leads[to] += 1
-            able = {name: [log for log in logs if log != given[-1]] for name, logs in able.items()}
-        await self.give(given, others, suits)
+        busy = self._membership.unresponsive.keys() - {here.name}
+        replicas = [(member, each) for _, member in sorted(members.items()) for each in member.partitions]
+        # A deposed leader may not know yet, so the highest term counts.
+        replicas.sort(key=lambda replica: replica[1].term)
+        led = {each.log: (member, each.program) for member, each in replicas if each.leads}
+        # An older release would not do its part of a plan. While one runs, each process follows that release's rule.
+        is_shared = all(each.balances_services for each in members.values())
+        givers = members.keys() - busy if is_shared else {here.name}
+        successors: dict[str, list[str]] = {}
+        for member, each in replicas:
+            if each.log in led and member.name not in busy:
+                leader, program = led[each.log]
+                is_as_near = self._is_home(each.log, member) == self._is_home(each.log, leader)
+                if leader.name in givers and is_as_near and _can_succeed(each, program, to_newer=False):
+                    successors.setdefault(each.log, []).append(member.name)
+        leaders = {log: member.name for log, (member, _) in led.items()}
+        nodes = {name: each.node or name for name, each in members.items()}
+        plan = plan_handovers(leaders, successors, nodes, BY_SERVICE if is_shared else BY_TOTAL)
+        return {log: to for log, to in plan.items() if leaders[log] == here.name}
 
     async def _return_home(self, others: Sequence[Member]) -> bool:
         """Hand partitions to replicas in their home regions that have caught up. Return False if there are none."""
@@ -194,15 +199,21 @@ class Balancer:
             yield
 
     def _can_give(self, log: str, member: Member, *, to_newer: bool) -> bool:
-        """Return True if `member` can lead a partition.
-
-        One that runs newer code, or means to drop the partition, qualifies only with `to_newer`.
-        """
+        """Return True if `member` can take a partition over from this process."""
         own = self._partitions().get(log)
-        there = [each for each in member.partitions if each.log == log and not each.only_shows and not each.has_ended]
         return own is not None and any(
-            to_newer or not (each.program.is_newer_than(own.program) or each.is_surplus) for each in there
+            each.log == log and _can_succeed(each, own.program, to_newer=to_newer) for each in member.partitions
         )
+
+
+def _can_succeed(replica: PartitionAt, program: Program, *, to_newer: bool) -> bool:
+    """Return True if a replica can take over from a leader that runs `program`.
+
+    One that runs newer code, or is about to be dropped, qualifies only with `to_newer`.
+    """
+    if replica.only_shows or replica.has_ended:
+        return False
+    return to_newer or not (replica.program.is_newer_than(program) or replica.is_surplus)
 
 
 class _LeaderMix:

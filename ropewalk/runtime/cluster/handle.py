@@ -298,7 +298,7 @@ class Cluster:
             await asyncio.sleep(BALANCE_S)
 
     async def balance(self) -> None:
-        """Hand partitions over to nodes that lead at least two fewer than this one."""
+        """Hand partitions over to other nodes, so that each service's leaders are spread evenly."""
         await self._balancer.balance()
 
     async def place_logs(self) -> None:
@@ -427,6 +427,7 @@ class Cluster:
             home_regions_version=self.homes.version,
             attention=attention,
             reads_discards=True,
+            balances_services=True,
             compiled=not why_uncompiled(),
             why_uncompiled=why_uncompiled(),
         )

@@ -87,6 +87,8 @@ class Member(msgspec.Struct, frozen=True):
     why_uncompiled: str = ""
     reads_discards: bool = False
     """True if its release can read a record that discards dead letters."""
+    balances_services: bool = False
+    """True if its release evens out the leaders of each service, and not only their total."""
 
     @property
     def leading(self) -> list[str]:
