@@ -1,4 +1,4 @@
-"""An app with one command of each kind that scales differently."""
+"""An app with one call of each kind that scales differently."""
 
 from dataclasses import dataclass
 
@@ -49,6 +49,18 @@ def workflow(name: str) -> None:
     """Change one row, and start a workflow."""
     players[name].score += 1
     promote.enqueue(name)
+
+
+@app.query
+def query(name: str) -> Player:
+    """Read one row."""
+    return players[name]
+
+
+@app.query
+def points() -> int:
+    """Add up all scores, to check that each command took effect once."""
+    return sum(each.score for each in players)
 
 
 @app.job

@@ -2,6 +2,7 @@
 
 import itertools
 import os
+import ssl
 import subprocess
 import sys
 import time
@@ -16,6 +17,7 @@ import msgspec
 
 from benchmarks.debian import program
 from benchmarks.rows.http import Done
+from ropewalk.access import create_access_folders
 from ropewalk.host.system import free_ports
 
 ROOT = Path(__file__).parents[1]
@@ -30,14 +32,19 @@ class Served(NamedTuple):
     url: str
     process: "subprocess.Popen[bytes]"
     start_s: float
+    headers: Mapping[str, str] = {}
+    tls: ssl.SSLContext | None = None
+
+    def read(self, path: str, body: bytes | None = None, headers: Mapping[str, str] = {}) -> bytes:
+        """Send a GET, or a POST of `body`, and return the response's body."""
+        request = urllib.request.Request(self.url + path, body, {**self.headers, **headers})
+        with urllib.request.urlopen(request, context=self.tls) as response:
+            return bytes(response.read())
 
     def post(self, path: str, body: object = None, headers: Mapping[str, str] = {}) -> Any:
         """Send JSON, and return the response's JSON."""
-        request = urllib.request.Request(
-            self.url + path, msgspec.json.encode(body), {"Content-Type": "application/json", **headers}
-        )
-        with urllib.request.urlopen(request) as response:
-            return msgspec.json.decode(response.read())
+        headers = {"Content-Type": "application/json", **headers}
+        return msgspec.json.decode(self.read(path, msgspec.json.encode(body), headers))
 
     def check_deduplicates(self, path: str, body: object) -> None:
         """Raise AssertionError unless a repeated Idempotency-Key gets the first reply, and a new one doesn't."""
@@ -48,8 +55,7 @@ class Served(NamedTuple):
 
     def get(self, path: str) -> Any:
         """Return a path's JSON."""
-        with urllib.request.urlopen(self.url + path) as response:
-            return msgspec.json.decode(response.read())
+        return msgspec.json.decode(self.read(path))
 
     def peak_mb(self) -> float:
         """Return the most memory that the process has had."""
@@ -82,26 +88,40 @@ class Served(NamedTuple):
 
 @contextmanager
 def served(
-    arguments: Sequence[object], *, cwd: Path = ROOT, env: Mapping[str, str] = {}, poll_s: float = 0.01
+    arguments: Sequence[object],
+    *,
+    cwd: Path = ROOT,
+    env: Mapping[str, str] = {},
+    poll_s: float = 0.01,
+    access: Path | None = None,
 ) -> Iterator[Served]:
-    """Run `python -m ARGUMENTS --port FREE` until the block ends, which begins when /health answers."""
+    """Run `python -m ARGUMENTS --port FREE` until the block ends, which begins when /health answers.
+
+    With `access`, an access folder is created there, and requests use TLS and its admin's key.
+    """
     [port] = free_ports(1)
     url, began = f"http://127.0.0.1:{port}", time.perf_counter()
     command = [sys.executable, "-m", *map(str, arguments), "--port", str(port)]
+    headers, tls = {}, None
+    if access:
+        paths = create_access_folders(access, ["127.0.0.1", "localhost"])
+        command += ["--access", paths.node]
+        headers = {"Authorization": f"Bearer {Path(paths.admin_key).read_text().strip()}"}
+        url, tls = f"https://127.0.0.1:{port}", ssl.create_default_context(cafile=access / "ca.pem")
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=cwd, env={**os.environ, **env}) as process:
         try:
-            while not _answers(f"{url}/health"):
+            while not _answers(f"{url}/health", tls):
                 if process.poll() is not None:
                     raise RuntimeError(f"{' '.join(command)} ended with {process.returncode}")
                 time.sleep(poll_s)
-            yield Served(url, process, time.perf_counter() - began)
+            yield Served(url, process, time.perf_counter() - began, headers, tls)
         finally:
             process.terminate()
 
 
-def _answers(url: str) -> bool:
+def _answers(url: str, tls: ssl.SSLContext | None) -> bool:
     try:
-        with urllib.request.urlopen(url):
+        with urllib.request.urlopen(url, context=tls):
             return True
     except (urllib.error.URLError, ConnectionError):
         return False

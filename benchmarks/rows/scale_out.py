@@ -1,150 +1,189 @@
 """Upper bounds on the capacity of several processes, against that of one.
 
-Capacity ends where the busiest process has used its core. So a bound is one worker's processor time for a command,
-divided by that of the busiest of several. It is no rate: it leaves out disks and waits, and processes that share
-cores form larger batches. Each process has one partition and 64 connections. Deployments are loaded in turn.
+Capacity ends where the busiest process has used its core. So a bound is one worker's processor time for a call,
+divided by that of the busiest of several, routers included. It is no rate: it leaves out disks and waits, and
+processes that share cores form larger batches. Deployments are loaded in turn.
 """
 
-import asyncio
 from collections.abc import Mapping
-from contextlib import AsyncExitStack, ExitStack
 from statistics import median
-from tempfile import mkdtemp
 from typing import NamedTuple
 
-from benchmarks import players
-from benchmarks.measures import PROCESSOR, Measure, Result, Setting
+from benchmarks.deployments import deploying
+from benchmarks.measures import FULL, PROCESSOR, Measure, Result, Setting
 from benchmarks.process_costs import Cost, Deployment
-from benchmarks.rows.scaling import running_cluster
-from benchmarks.serving import CONNECTIONS, served
-from ropewalk.host.open_files import raise_open_files
 
-_APP = "benchmarks.players:app"
-_PLAYERS = 10_000
 _ONE = "1 worker"
+_ROUTED = "8 workers with a router"
+_CONNECTED = "8 workers through app.connect in 4 processes"
 
 
 class _Kind(NamedTuple):
-    """A kind of command, the number in a round, and the targets for eight workers."""
+    """A kind of call, and the number in a round."""
 
     words: str
-    commands: int
-    must: float
-    aim: float
+    calls: int
 
 
 _KINDS = {
-    "one_row": _Kind("commands on one row", 24_000, 4, 6),
-    "two_rows": _Kind("commands on two random rows", 8_000, 1.2, 2.5),
-    "job": _Kind("commands that enqueue a job", 12_000, 3, 5),
-    "workflow": _Kind("commands that start a workflow", 3_000, 3.5, 5),
+    "one_row": _Kind("commands on one row", 24_000),
+    "two_rows": _Kind("commands on two random rows", 8_000),
+    "job": _Kind("commands that enqueue a job", 12_000),
+    "workflow": _Kind("commands that start a workflow", 3_000),
+    "query": _Kind("queries of one row", 24_000),
+    "query_by_get": _Kind("queries of one row by GET", 24_000),
 }
+_COSTLY = ("two_rows", "job", "workflow")
+"""The kinds that never get more than the usual number of rounds."""
+
+_TARGETS: Mapping[tuple[str, str], tuple[float, float]] = {
+    ("8 workers", "one_row"): (4, 6),
+    ("8 workers", "two_rows"): (1.2, 2.5),
+    ("8 workers", "job"): (3, 5),
+    ("8 workers", "workflow"): (3.5, 5),
+    (_ROUTED, "one_row"): (4.5, 6),
+    (_CONNECTED, "one_row"): (4, 6),
+    ("6 nodes with a router", "one_row"): (2.5, 4),
+}
+"""What a bound must be, and its aim."""
 
 _Rounds = Mapping[str, list[Cost]]
 
 
 def run(setting: Setting) -> Result:
     """Measure eight workers, eight independent servers as the control, and the real rate of two workers."""
-    measures, control = [], "8 independent servers"
-    with ExitStack() as stack:
-        both = {_ONE: _workers(setting, stack, 1), "8 workers": _workers(setting, stack, 8)}
-        for command, kind in _KINDS.items():
-            with ExitStack() as briefly:
-                others = {}
-                if command == "one_row":
-                    others = {"2 workers": _workers(setting, briefly, 2), control: _independent(setting, briefly, 8)}
-                rounds = _in_turn(setting, others | both, command)
-            measures.append(_bound(rounds, "8 workers", command, must=kind.must, aim=kind.aim))
-            if others:
-                measures += [_bound(rounds, control, command), _real_rate(rounds)]
-            if command in ("job", "workflow"):
+    with deploying(setting) as start:
+        main = {"8 workers": start.workers(8), _ONE: start.workers(1), _ROUTED: start.workers(8, routers=1)}
+        with deploying(setting) as briefly:
+            others = {"2 workers": briefly.workers(2), "8 independent servers": briefly.independent(8)}
+            rounds = _in_turn(setting, main | others, "one_row")
+        real_rate = _real_rate(rounds[_ONE], rounds.pop("2 workers"))
+        measures = [*_bounds(rounds, "one_row"), real_rate]
+        for call in _COSTLY:
+            rounds = _in_turn(setting, main, call)
+            measures += _bounds(rounds, call)
+            if call in ("job", "workflow"):
                 ceiling = 1e6 / _median(rounds["8 workers"]).busiest_us
-                measures.append(Measure(f"upper bound on 8 workers: {kind.words}", "commands/s", ceiling))
+                measures.append(Measure(f"upper bound on 8 workers: {_KINDS[call].words}", "commands/s", ceiling))
     return Result(measures)
+
+
+def run_queries(setting: Setting) -> Result:
+    """Measure strong queries: against commands on one worker, and on eight workers."""
+    with deploying(setting) as start:
+        one = start.workers(1)
+        loads = {"GET": (one, "query_by_get"), "commands": (one, "one_row"), _ONE: (one, "query")}
+        loads |= {"8 workers": (start.workers(8), "query"), _ROUTED: (start.workers(8, routers=1), "query")}
+        rounds = loads_in_turn(setting, loads)
+    measures, commands = [], rounds.pop("commands")
+    for method, queries in {"POST": rounds[_ONE], "GET": rounds.pop("GET")}.items():
+        name = f"a query of one row by {method}, against a command: processor time"
+        details = {"query_us": _median(queries).total_us, "command_us": _median(commands).total_us}
+        measures.append(Measure(name, "times", _ratio(queries, commands), False, 0.8, 0.4, details=details))
+    return Result([*measures, *_bounds(rounds, "query")])
 
 
 def run_steps(setting: Setting) -> Result:
     """Measure two and four workers."""
     measures = []
-    with ExitStack() as stack:
-        one = {_ONE: _workers(setting, stack, 1)}
-        several = {f"{count} workers": _workers(setting, stack, count) for count in (2, 4)}
-        for command in _KINDS:
-            rounds = _in_turn(setting, one | several, command, share=1 / 3)
-            measures += [_bound(rounds, name, command) for name in several]
+    with deploying(setting) as start:
+        plain = {_ONE: start.workers(1)} | {f"{count} workers": start.workers(count) for count in (2, 4)}
+        routed = {f"{count} workers with a router": start.workers(count, routers=1) for count in (2, 4)}
+        for call in "one_row", "query", *_COSTLY:
+            measures += _bounds(_in_turn(setting, plain if call in _COSTLY else plain | routed, call, 1 / 3), call)
+    return Result(measures)
+
+
+def run_connected(setting: Setting) -> Result:
+    """Measure `app.connect` in four processes and in one. The single worker has as many clients as the eight."""
+    measures = []
+    with deploying(setting) as start:
+        one, eight = start.workers(1), start.workers(8)
+        for name, processes, share in (_CONNECTED, 4, 1), ("8 workers through app.connect", 1, 1 / 3):
+            both = {_ONE: start.connected(one, processes), name: start.connected(eight, processes)}
+            measures += _bounds(_in_turn(setting, both, "one_row", share), "one_row")
     return Result(measures)
 
 
 def run_callers(setting: Setting) -> Result:
-    """Measure eight workers with four times the connections, and through `app.connect`."""
-    raise_open_files()
-    with ExitStack() as stack:
-        one, eight = _workers(setting, stack, 1), _workers(setting, stack, 8)
-        crowds = _in_turn(setting, {"512": eight, "2,048": eight._replace(connections=2_048)}, "one_row")
-        name = "8 workers through app.connect"
-        connected = {_ONE: one._replace(uses_connect=True), name: eight._replace(uses_connect=True)}
-        bound = _bound(_in_turn(setting, connected, "one_row", share=1 / 3), name, "one_row")
-    ratio = median(many.total_us / few.total_us for few, many in zip(*crowds.values(), strict=True))
+    """Measure eight workers with four times the connections."""
+    with deploying(setting) as start:
+        eight = start.workers(8)
+        few, many = _in_turn(setting, {"512": eight, "2,048": eight._replace(connections=2_048)}, "one_row").values()
     name = "8 workers, 2,048 connections against 512: a command's processor time"
-    return Result([bound, Measure(name, "times", ratio, False, aim=1, details=_details(crowds["2,048"]))])
+    return Result([Measure(name, "times", _ratio(many, few), False, aim=1, details=_details(many))])
+
+
+def run_router(setting: Setting) -> Result:
+    """Measure a router of eight workers, on connections that are already open."""
+    with deploying(setting) as start:
+        ways = {"plain HTTP": start.workers(8, routers=1), "TLS": start.workers(8, routers=1, has_tls=True)}
+        warm = {way: each._replace(lead_in=8 * each.connections) for way, each in ways.items()}
+        rounds = _in_turn(setting, warm, "one_row", 2 / 3)
+    measures = []
+    for way, costs in rounds.items():
+        name, used_us = f"a router with {way}", _median(costs).router_us
+        workers = median(each.total_us / each.router_us - 1 for each in costs)
+        measures += [
+            Measure(f"{name}: its processor time for a command", "µs", used_us, False, details=_details(costs)),
+            Measure(f"{name}: the workers that it keeps busy with commands on one row", "workers", workers),
+        ]
+    return Result(measures)
 
 
 def run_nodes(setting: Setting) -> Result:
     """Measure three and six nodes on three NATS servers, against one worker on SQLite."""
-
-    async def start(stack: AsyncExitStack, count: int) -> Deployment:
-        running = running_cluster(setting, count, _APP, players.app.name, options=["--partitions", count])
-        cluster = await stack.enter_async_context(running)
-        return Deployment(cluster.nodes, CONNECTIONS * count, setting.scale.count(_PLAYERS), cluster.pids[count:])
-
-    async def measure() -> Result:
-        measures = []
-        async with AsyncExitStack() as stack:
-            started = await asyncio.gather(start(stack, 3), start(stack, 6))
-            clusters = {f"{len(each.servers)} nodes": each for each in started}
-            for each in started:
-                each.register(each.servers[0])
-            one = {_ONE: _workers(setting, stack, 1)}
-            for command in "one_row", "two_rows":
-                rounds = _in_turn(setting, one | clusters, command, share=1 / 3)
-                measures += [_bound(rounds, name, command) for name in clusters]
-        return Result(measures)
-
-    return asyncio.run(measure())
+    with deploying(setting) as start:
+        clusters = {f"{len(each.servers)} nodes": each for each in start.clusters(3, 6)}
+        routed = {f"{name} with a router": start.routed(each) for name, each in reversed(clusters.items())}
+        plain = clusters | {_ONE: start.workers(1)}
+        measures = _bounds(_in_turn(setting, plain | routed, "one_row", 1 / 2), "one_row")
+        return Result([*measures, *_bounds(_in_turn(setting, plain, "two_rows", 1 / 3), "two_rows")])
 
 
-def _workers(setting: Setting, stack: ExitStack | AsyncExitStack, count: int, rows: int = _PLAYERS) -> Deployment:
-    options = ["--engine", f"sqlite:{mkdtemp(dir=setting.folder)}", "--workers", count, "--partitions", count]
-    server = stack.enter_context(served(["ropewalk", "serve", _APP, *options], poll_s=0.1))
-    deployment = Deployment([server], CONNECTIONS * count, setting.scale.count(rows))
-    deployment.register(server)
-    return deployment
+def loads_in_turn(
+    setting: Setting, loads: Mapping[str, tuple[Deployment, str]], share: float = 1
+) -> dict[str, list[Cost]]:
+    """Send each deployment its kind of call in turn, after a short round that doesn't count."""
+    rounds: dict[str, list[Cost]] = {name: [] for name in loads}
+    for number in range(setting.scale.rounds + 1):
+        for name, (deployment, call) in loads.items():
+            if call not in _COSTLY or number <= FULL.rounds:
+                setting.tell(f"{call}, round {number}, {name}")
+                count = round(_KINDS[call].calls * share / (1 if number else 8))
+                rounds[name].append(deployment.cost(call, setting.scale.count(count)))
+    for deployment, _ in loads.values():
+        deployment.check()
+    return {name: costs[1:] for name, costs in rounds.items()}
 
 
-def _independent(setting: Setting, stack: ExitStack, count: int) -> Deployment:
-    parts = [_workers(setting, stack, 1, _PLAYERS // count) for _ in range(count)]
-    return Deployment([each.servers[0] for each in parts], CONNECTIONS * count, parts[0].rows)
+def _in_turn(
+    setting: Setting, deployments: Mapping[str, Deployment], call: str, share: float = 1
+) -> dict[str, list[Cost]]:
+    return loads_in_turn(setting, {name: (each, call) for name, each in deployments.items()}, share)
 
 
-def _in_turn(setting: Setting, deployments: Mapping[str, Deployment], command: str, share: float = 1) -> _Rounds:
-    rounds: _Rounds = {name: [] for name in deployments}
-    count = setting.scale.count(round(_KINDS[command].commands * share))
-    for number in range(setting.scale.rounds):
-        for name, deployment in deployments.items():
-            setting.tell(f"{command}, round {number}, {name}")
-            rounds[name].append(deployment.cost(command, count))
-    return rounds
+def _bounds(rounds: _Rounds, call: str) -> list[Measure]:
+    return [_bound(rounds, name, call) for name in rounds if name != _ONE]
 
 
-def _bound(rounds: _Rounds, name: str, command: str, must: float | None = None, aim: float | None = None) -> Measure:
-    bound = median(one.busiest_us / each.busiest_us for one, each in zip(rounds[_ONE], rounds[name], strict=True))
-    details = {"one_worker_us": _median(rounds[_ONE]).total_us, **_details(rounds[name])}
-    name = f"upper bound of {name} against one worker: {_KINDS[command].words}"
-    return Measure(name, "times", bound, must=must, aim=aim, details=details)
+def _bound(rounds: _Rounds, name: str, call: str) -> Measure:
+    pairs = [*zip(rounds[_ONE], rounds[name], strict=True)]
+    bounds = [one.busiest_us / each.busiest_us for one, each in pairs]
+    details = {"least": min(bounds), "most": max(bounds), "one_worker_us": _median(rounds[_ONE]).total_us}
+    if rounds[name][0].router_us:
+        details["bound of the workers"] = median(one.busiest_us / each.worker_us for one, each in pairs)
+        details["bound of the router"] = median(one.busiest_us / each.router_us for one, each in pairs)
+    must, aim = _TARGETS.get((name, call), (None, None))
+    title = f"upper bound of {name} against one worker: {_KINDS[call].words}"
+    return Measure(title, "times", median(bounds), must=must, aim=aim, details=details | _details(rounds[name]))
 
 
-def _real_rate(rounds: _Rounds) -> Measure:
-    ones, twos = rounds[_ONE], rounds["2 workers"]
+def _ratio(costs: list[Cost], others: list[Cost]) -> float:
+    return median(each.total_us / other.total_us for each, other in zip(costs, others, strict=True))
+
+
+def _real_rate(ones: list[Cost], twos: list[Cost]) -> Measure:
     ratio = median(one.seconds / two.seconds for one, two in zip(ones, twos, strict=True))
     rates = {"commands/s": 1 / _median(twos).seconds, "commands/s with one": 1 / _median(ones).seconds}
     return Measure(
@@ -157,10 +196,13 @@ def _details(rounds: list[Cost]) -> dict[str, float]:
     details = {
         PROCESSOR: cost.total_us,
         "busiest_us": cost.busiest_us,
+        "router_us": cost.router_us,
         "nats_us": cost.nats_us,
-        "commands a record": 1 / cost.records,
-        "commands an RPC": cost.rpcs and 1 / cost.rpcs,
-        "refusals a command": cost.refusals,
+        "client_us": cost.client_us,
+        "calls a record": cost.records and 1 / cost.records,
+        "calls an RPC": cost.rpcs and 1 / cost.rpcs,
+        "forwarded share": cost.forwarded,
+        "refusals a call": cost.refusals,
     }
     return {name: value for name, value in details.items() if value}
 

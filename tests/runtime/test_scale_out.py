@@ -8,7 +8,7 @@ from benchmarks.environment import look_around
 from benchmarks.measures import Result
 from benchmarks.process_costs import Cost
 from benchmarks.report import Report, merged
-from benchmarks.rows.scale_out import _KINDS, _bound
+from benchmarks.rows.scale_out import _bound
 from ropewalk import open_engine, open_node
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.embedded import EmbeddedBackend
@@ -63,9 +63,9 @@ def test_the_ratios_and_their_table_are_fresh():
 
 def test_saved_results_become_the_ratios(tmp_path):
     def rounds(one_us):
-        return {"1 worker": [Cost(1, one_us, one_us, 0, 1, 0, 0)], "8 workers": [Cost(1, 300, 50, 0, 1, 1, 0)]}
+        return {"1 worker": [Cost(1, one_us, one_us)], "8 workers": [Cost(1, 300, 50)]}
 
-    measures = [_bound(rounds(100 * cost), "8 workers", kind) for cost, kind in enumerate(_KINDS, 1)]
+    measures = [_bound(rounds(100 * cost), "8 workers", kind) for cost, kind in enumerate(COSTS.kinds, 1)]
     report = Report(look_around(tmp_path)).with_row("scale-out", Result(measures))
     (saved := tmp_path / "results.json").write_bytes(merged(RESULTS.read_bytes(), report))
     assert [(each.cost, each.bound(8)) for each in costs_in(saved).kinds.values()] == [

@@ -63,7 +63,8 @@ SUBJECTS: Final = (
     ),
     Subject(
         "More workers and nodes",
-        "scale-out scale-out-steps scale-out-callers scale-out-nodes",
+        "scale-out scale-out-queries scale-out-connect scale-out-router scale-out-steps "
+        "scale-out-callers scale-out-nodes",
         "Capacity ends where the busiest process has used its core. An *upper bound* is one worker's processor time "
         "for a command, divided by that of the busiest of several processes. It is no rate: it leaves out disks, "
         "waits and NATS, and processes that share two cores form larger batches. Each process has one partition and "
