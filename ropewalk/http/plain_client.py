@@ -1,7 +1,7 @@
-"""A client for one plain HTTP/1.1 connection, with httpx's types and the parser of `net.http_client.connection`.
+"""A client for one direct HTTP/1.1 connection, with httpx's types and the parser of `net.http_client.connection`.
 
 httpx's own client takes several times as much processor time for a request as a node takes to answer it. It is still
-used for TLS and proxies.
+used for proxies, and for TLS unless the server is known to be a worker (`ropewalk.http.worker_identity`).
 
 Promise:    it sends to the URLs and raises the errors that httpx would.
 Not given:  concurrent requests, streamed bodies, HEAD, cookies.
@@ -10,6 +10,7 @@ Checked by: tests/http/test_plain_client.py, test_transport.py, test_silence.py
 
 import asyncio
 import re
+import ssl
 import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache
@@ -18,6 +19,7 @@ from urllib.request import getproxies
 
 import httpx
 
+from ropewalk.http.worker_identity import WORKER, WorkerId, worker_in
 from ropewalk.net.happy_eyeballs import open_connection
 from ropewalk.net.http_client.connection import HttpConnection
 from ropewalk.net.proxies import NO_PROXY_MOUNTS
@@ -25,6 +27,10 @@ from ropewalk.net.proxies import NO_PROXY_MOUNTS
 _KEEP_ALIVE_S: Final = 5.0
 """How long an idle connection is reused, as in httpx."""
 
+_WORKER_KEEP_ALIVE_S: Final = 60.0
+"""The same for a known worker, which is costly to find again, and keeps the connection for longer than this."""
+
+_WORKER: Final = WORKER.encode()
 _AGENT: Final = f"python-httpx/{httpx.__version__}"
 _NAME: Final = re.compile(rb"[-!#$%&'*+.^_`|~0-9A-Za-z]+")
 _FORBIDDEN_IN_VALUE: Final = re.compile(rb"[\0\r\n]")
@@ -32,19 +38,41 @@ _FORBIDDEN_IN_VALUE: Final = re.compile(rb"[\0\r\n]")
 
 def is_plain(url: str) -> bool:
     """Return True if requests to this URL use neither TLS, nor a proxy, nor a login in the URL."""
+    return httpx.URL(url).scheme == "http" and is_direct(url)
+
+
+def is_direct(url: str) -> bool:
+    """Return True if requests to this URL use neither a proxy nor a login in the URL."""
     parsed = httpx.URL(url)
     host = f"[{parsed.host}]" if ":" in parsed.host else parsed.host
-    is_direct = f"all://{host}" in NO_PROXY_MOUNTS or not getproxies().keys() - {"no"}
-    return parsed.scheme == "http" and not parsed.userinfo and is_direct
+    return not parsed.userinfo and (f"all://{host}" in NO_PROXY_MOUNTS or not getproxies().keys() - {"no"})
 
 
 class PlainClient:
-    """A connection to the service at `url`, which is opened on demand. `auth` is `ClientCredentials.auth`'s."""
+    """A connection to the service at `url`, which is opened on demand. `auth` is `ClientCredentials.auth`'s.
 
-    def __init__(self, url: str, *, connect_s: float, auth: Callable[[httpx.Request], httpx.Request] | None) -> None:
+    `tls` is for an https:// URL. `worker` is the one that has named itself on the open connection.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        *,
+        connect_s: float,
+        auth: Callable[[httpx.Request], httpx.Request] | None,
+        tls: ssl.SSLContext | None = None,
+    ) -> None:
         self._url, self._connect_s, self._auth = url, connect_s, auth
+        self._tls = (tls or ssl.create_default_context()) if url.lower().startswith("https:") else None
         self._connection: HttpConnection | None = None
-        self._kept_until_s = 0.0
+        self._now_s, self._kept_until_s = asyncio.get_running_loop().time, 0.0
+        self.worker: WorkerId | None = None
+        self.has_changed_worker = False
+
+    @property
+    def is_reusable(self) -> bool:
+        """True if the next request needs no new connection."""
+        return self._connection is not None and self._connection.is_idle and self._now_s() <= self._kept_until_s
 
     async def request(
         self,
@@ -59,28 +87,31 @@ class PlainClient:
         target = _joined(self._url, url)
         request = httpx.Request(method, target, params=params or None, content=content, headers=headers)
         request.headers.setdefault("User-Agent", _AGENT)
-        encoded, now_s = _encoded(self._auth(request) if self._auth else request), asyncio.get_running_loop().time
-        if self._connection is None or not self._connection.is_idle or now_s() > self._kept_until_s:
+        encoded = _encoded(self._auth(request) if self._auth else request)
+        if (connection := self._connection) is None or not self.is_reusable:
             await self.aclose()
-            self._connection = await self._connect(target.raw_host.decode(), target.port or 80)
-        response = await self._connection.ask(encoded)
+            port = target.port or (443 if self._tls else 80)
+            connection = self._connection = await self._connect(target.raw_host.decode(), port)
+        response = await connection.ask(encoded)
         if response is None or response.why:
             await self.aclose()
             why = "Server disconnected without sending a response." if response is None else response.why
-            raise httpx.RemoteProtocolError(why)
-        self._kept_until_s = now_s() + _KEEP_ALIVE_S
+            raise httpx.RemoteProtocolError(why) from connection.error
+        if worker := worker_in(response.header(_WORKER)):
+            self.has_changed_worker, self.worker = self.worker not in (None, worker), worker
+        self._kept_until_s = self._now_s() + (_WORKER_KEEP_ALIVE_S if self.worker else _KEEP_ALIVE_S)
         return httpx.Response(response.status, headers=response.headers, content=response.body, request=request)
 
     async def aclose(self) -> None:
         """Close the connection."""
         if self._connection is not None:
             self._connection.close()
-            self._connection = None
+            self._connection = self.worker = None
 
     async def _connect(self, host: str, port: int) -> HttpConnection:
         try:
             async with asyncio.timeout(self._connect_s):
-                return await open_connection(lambda: HttpConnection(sys.maxsize), host, port)
+                return await open_connection(lambda: HttpConnection(sys.maxsize), host, port, tls=self._tls)
         except TimeoutError as error:
             raise httpx.ConnectTimeout(str(error)) from error
         except (OSError, UnicodeError) as error:

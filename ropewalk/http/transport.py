@@ -19,7 +19,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from http import HTTPStatus
 from types import GenericAlias
-from typing import Any, Final, Generic, NamedTuple, TypeVar, cast
+from typing import Any, Final, Generic, TypeVar, cast
 from urllib.parse import urlsplit
 
 import httpx
@@ -29,6 +29,7 @@ from ropewalk.core.limits import DEADLINE_DEFAULT_S, DEADLINE_MAX_S, KEYS_PAGE_D
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, Rejected, RopewalkError, sentence
 from ropewalk.host.system import random_bytes
 from ropewalk.host.tasks import open_tasks
+from ropewalk.http.connection_pool import ConnectionPool, Http
 from ropewalk.http.httpx_clients import (
     FROM_ENVIRONMENT,
     ClientCredentials,
@@ -37,9 +38,10 @@ from ropewalk.http.httpx_clients import (
     tls_mismatch,
     tls_needed,
 )
-from ropewalk.http.plain_client import PlainClient, is_plain
+from ropewalk.http.plain_client import PlainClient, is_direct, is_plain
 from ropewalk.http.problems import INTERNAL_ERROR, MEDIA_TYPE, REFUSAL, Problem
 from ropewalk.http.typed_routes import members
+from ropewalk.http.worker_identity import WorkerId
 from ropewalk.net.http_client.sender import seconds_of
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline, deadline_in
@@ -53,8 +55,6 @@ from ropewalk.runtime.resilience_metrics import RESILIENCE
 from ropewalk.storage.read_levels import STRONG, AtLeast, ReadLevel, Stale
 
 R = TypeVar("R")
-
-_Http = httpx.AsyncClient | PlainClient
 
 _CONNECT_S: Final = 5.0
 
@@ -81,7 +81,7 @@ class HttpRequest(msgspec.Struct, frozen=True):
 
     A GET, or a request with `changes` false, can be retried without a key. `wait_s` is its long-poll time.
     If its route `is_optional`, another program's 404 is Rejected, and no sign of a sick server. The URL of each
-    attempt is appended to `sent_to`.
+    attempt is appended to `sent_to`. `worker` and `discovers` are those of `ConnectionPool.take`.
     """
 
     method: str
@@ -94,6 +94,8 @@ class HttpRequest(msgspec.Struct, frozen=True):
     wait_s: float = 0.0
     is_optional: bool = False
     sent_to: list[str] | None = None
+    worker: WorkerId | None = None
+    discovers: bool = False
 
     @property
     def may_repeat(self) -> bool:
@@ -130,9 +132,11 @@ class HttpTarget:
     a second, a retryable request is also sent on a new one.
     """
 
-    def __init__(self, url: str, connect: Callable[[], _Http]) -> None:
+    def __init__(
+        self, url: str, connect: Callable[[], Http], connect_directly: Callable[[], PlainClient] | None = None
+    ) -> None:
         self.name = url
-        self._connections = ConnectionPool(connect)
+        self.connections = ConnectionPool(connect, connect_directly)
         self._now_s = asyncio.get_running_loop().time
         self._has_answered = False
 
@@ -159,7 +163,7 @@ class HttpTarget:
 
     async def close(self) -> None:
         """Close the idle connections."""
-        await self._connections.close()
+        await self.connections.close()
 
     async def _first_answer(self, request: HttpRequest, until: Deadline) -> httpx.Response:
         """Send a hedged request: add a new connection whenever the earlier ones are silent for too long.
@@ -212,13 +216,16 @@ class HttpTarget:
 
     async def _ask(self, request: HttpRequest, until: Deadline, *, is_again: bool = False) -> httpx.Response:
         """Send a request once, and return the response whatever its status."""
-        connections, asked_at_s = self._connections, self._now_s()
+        connections, asked_at_s = self.connections, self._now_s()
         headers = {DEADLINE: until.header(asked_at_s), "Content-Type": JSON, "Accept": _READ, **request.headers}
         if request.key:
             headers[IDEMPOTENCY_KEY] = request.key
         if request.sent_to is not None:
             request.sent_to.append(self.name)
-        http = connections.open() if is_again else connections.take(may_repeat=request.may_repeat)
+        if is_again:
+            http = connections.open()
+        else:
+            http = connections.take(may_repeat=request.may_repeat, worker=request.worker, discovers=request.discovers)
         has_answered = False
         try:
             with calling(request.method, self.name, headers) as span:
@@ -267,12 +274,15 @@ async def service_at(
     timeout = httpx.Timeout(None, connect=_CONNECT_S)
     plain = is_plain(url)
 
-    def connect() -> _Http:
+    def connect_directly() -> PlainClient:
+        return PlainClient(url, connect_s=_CONNECT_S, auth=credentials.auth(url), tls=trusted)
+
+    def connect() -> Http:
         if plain:
-            return PlainClient(url, connect_s=_CONNECT_S, auth=credentials.auth(url))
+            return connect_directly()
         return async_http_client(url, timeout=timeout, trusted=trusted, credentials=credentials)
 
-    service = HttpTarget(url, connect)
+    service = HttpTarget(url, connect, connect_directly if plain or is_direct(url) else None)
     try:
         yield service
     finally:
@@ -300,11 +310,23 @@ async def open_client(
     name: str, urls: Sequence[str], *, credentials: ClientCredentials = FROM_ENVIRONMENT
 ) -> AsyncIterator[Client[HttpRequest, httpx.Response]]:
     """Open a client for interchangeable service URLs. Its metrics are labelled with `name`."""
-    async with AsyncExitStack() as stack:
-        services = [await stack.enter_async_context(service_at(url, credentials=credentials)) for url in urls]
-        client = Client(services, draw=random.random)
-        RESILIENCE.watch_client(name, client)
+    async with open_pooled_client(name, urls, credentials) as (client, _):
         yield client
+
+
+@asynccontextmanager
+async def open_pooled_client(
+    name: str, urls: Sequence[str], credentials: ClientCredentials
+) -> AsyncIterator[tuple[Client[HttpRequest, httpx.Response], Mapping[str, ConnectionPool]]]:
+    """Do as `open_client` does, and yield each URL's pool too."""
+    async with AsyncExitStack() as stack:
+        services = {
+            url: await stack.enter_async_context(service_at(url, credentials=credentials))
+            for url in dict.fromkeys(urls)
+        }
+        client = Client([services[url] for url in urls], draw=random.random)
+        RESILIENCE.watch_client(name, client)
+        yield client, {url: each.connections for url, each in services.items()}
 
 
 async def call(
@@ -428,71 +450,3 @@ def error_of(response: httpx.Response) -> RopewalkError:
         return OutcomeUnknown(detail)
     more = {name: value for name, value in told.items() if name not in ("type", "title", "status", "detail")}
     return Problem(status, name, detail, more=more)
-
-
-# A pool of keep-alive connections to a service, which discards those that may be dead.
-#
-# A dead connection can look open, because a router has forgotten it or a proxy hangs. It gives neither a response nor
-# an error, and other connections on the same route are probably dead too. So when one goes silent, the pool closes
-# all that have not responded since that request was sent.
-
-_KEPT_MAX: Final = 32
-
-_TRUSTED_S: Final = 1.0
-"""How long after its last response a connection is trusted with a request that can't be retried."""
-
-_SILENT_LEAST_S: Final = 0.1
-"""The minimum time that a request must go unanswered for its connection to be presumed dead."""
-
-
-class _Idle(NamedTuple):
-    http: _Http
-    answered_at_s: float
-
-
-class ConnectionPool:
-    """Idle connections to one service.
-
-    Each is a single-connection client from `connect`, opened on demand. httpcore 1.0's own pool scans all connections
-    once per idle connection on every request. With 100 connections that took 4 ms of CPU time per request, and caused
-    lost sessions.
-    """
-
-    def __init__(self, connect: Callable[[], _Http]) -> None:
-        self._connect = connect
-        self._idle: list[_Idle] = []
-        self._now_s = asyncio.get_running_loop().time
-
-    def take(self, *, may_repeat: bool) -> _Http:
-        """Return the most recently used connection, or a new one if none can be trusted with this request."""
-        if self._idle and (may_repeat or self._now_s() - self._idle[-1].answered_at_s <= _TRUSTED_S):
-            return self._idle.pop().http
-        return self.open()
-
-    def open(self) -> _Http:
-        """Return a new connection."""
-        return self._connect()
-
-    async def put_back(self, http: _Http) -> None:
-        """Put a connection back in the pool after it has delivered a response."""
-        if len(self._idle) < _KEPT_MAX:
-            self._idle.append(_Idle(http, self._now_s()))
-        else:
-            await http.aclose()
-
-    async def give_up(self, http: _Http, *, asked_at_s: float, wait_s: float = 0.0) -> None:
-        """Close a connection that did not respond, and the idle ones that may be dead too.
-
-        `wait_s` is the request's long-poll time, during which silence is expected.
-        """
-        silent = [http]
-        if self._now_s() - asked_at_s >= wait_s + _SILENT_LEAST_S:
-            silent += [each.http for each in self._idle if each.answered_at_s <= asked_at_s]
-            self._idle = [each for each in self._idle if each.answered_at_s > asked_at_s]
-        for each in silent:
-            await each.aclose()
-
-    async def close(self) -> None:
-        """Close the idle connections."""
-        while self._idle:
-            await self._idle.pop().http.aclose()

@@ -78,7 +78,7 @@ def test_what_can_not_be_repeated_is_sent_once_and_over_no_connection_that_was_i
                 await add(service, within_s=0.3)
             assert await add(service) == 2
             relay.fall_silent()
-            monkeypatch.setattr("ropewalk.http.transport._TRUSTED_S", 0.0)
+            monkeypatch.setattr("ropewalk.http.connection_pool._TRUSTED_S", 0.0)
             assert await add(service) == 3
 
     asyncio.run(main())

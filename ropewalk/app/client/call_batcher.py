@@ -4,10 +4,10 @@
                             └─ a lone call, or one that the batch left open ──► its own route, with retries
 
 A batch is never retried, so a call that harms it can't harm the others' retries. Its response says which partitions
-the node leads. That only chooses among the user's URLs: no server can direct a credential elsewhere.
+the process leads (`client.leader_map`).
 
 Promise:    a call has one key on both routes, and its own deadline; it raises NotAccepted only if no attempt can
-            have taken effect; it waits for other calls only behind two requests, and at most `GATHER_S`.
+            have taken effect; it waits for other calls only behind a request to its leader, and for a bounded time.
 Checked by: tests/app/test_call_batches.py
 """
 
@@ -16,6 +16,7 @@ import os
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from copy import copy
+from functools import partial
 from itertools import count
 from typing import Any, Final
 
@@ -24,21 +25,24 @@ import msgspec
 
 from ropewalk.app.calls.contracts import HEADER_CHARS_MAX
 from ropewalk.app.calls.functions import Function, Options
+from ropewalk.app.client.leader_map import ANYWHERE, Destination, LeaderMap
 from ropewalk.app.errors import Refuse
+from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.messages import RESULT, Call, refusal
 from ropewalk.app.serving.call_batch_routes import CALLS_MAX, COMMANDS_PATH, QUERIES_PATH, BatchedCall, CallOutcomes
-from ropewalk.core.partitioning import Partitioning, PartitionMap
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.handoff import Handed, Handoff
 from ropewalk.host.tasks import Tasks
 from ropewalk.http.problems import REFUSAL, Problem
 from ropewalk.http.request_coalescing import DEADLINE_LEAST_S, GATHER_S
 from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, error_of
+from ropewalk.http.worker_identity import WORKER
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.deadlines import Deadline
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Failure, Idempotency, persistent_pause_s
 from ropewalk.runtime.operations import PRIORITY, STAMP
+from ropewalk.storage.read_levels import Strong
 
 _IN_FLIGHT: Final = 2
 """Requests of one lane at a time: the server works on one while the client works on the other."""
@@ -52,8 +56,8 @@ _CALL_BYTES_MAX: Final = 4_096
 _UNBATCHED_S: Final = 30.0
 """How long calls go alone after a server has rejected a batch. It may have been updated by then."""
 
-_LEADERS_FRESH_S: Final = 1.0
-"""With several URLs and no batch for so long, a lone call goes as a batch, whose response names the leaders."""
+_GATHER_MAX_S: Final = 5 * GATHER_S
+"""Calls wait behind requests for `GATHER_S` times the number of leaders, which divide them, up to this time."""
 
 _OUTCOMES: Final = msgspec.json.Decoder(CallOutcomes)
 
@@ -80,7 +84,7 @@ _Item = Handed[RemoteCall]
 class _Lane(msgspec.Struct):
     """Calls that may share a request."""
 
-    leader: str
+    leader: Destination
     waiting: list[_Item] = []
     in_flight: int = 0
     timer: asyncio.TimerHandle | None = None
@@ -89,14 +93,14 @@ class _Lane(msgspec.Struct):
 class CallBatcher(msgspec.Struct, dict=True):
     """The calls of one connection, which arrive through `handoff`.
 
-    `send_alone` gets a call, its remaining seconds, and the URL to prefer.
+    `send_alone` gets a call, its remaining seconds, and its leader.
     """
 
     http: Client[HttpRequest, httpx.Response]
     headers: Mapping[str, str]
     api_key: str | Callable[[], str] | None
-    has_several_urls: bool
-    send_alone: Callable[[RemoteCall, float, str], Awaitable[Answer]]
+    leaders: LeaderMap
+    send_alone: Callable[[RemoteCall, float, Destination], Awaitable[Answer]]
     tasks: Tasks
 
     def __post_init__(self) -> None:
@@ -104,10 +108,8 @@ class CallBatcher(msgspec.Struct, dict=True):
         self._loop = asyncio.get_running_loop()
         self._keys = map(f"{os.urandom(16).hex()}-{{}}".format, count())
         self._lanes: dict[object, _Lane] = {}
-        self._partitioning: Partitioning = 1
-        self._leaders: list[str] = []
-        """The URL that leads each partition, or an empty string."""
-        self._last_batch_s = self._loop.time()
+        self._in_progress = 0
+        """The calls that wait in the lanes or are in their requests."""
         self._unbatched_until_s = {True: 0.0, False: 0.0}
         """By `RemoteCall.changes`, since a caller may have the permission for only one of the routes."""
 
@@ -119,7 +121,8 @@ class CallBatcher(msgspec.Struct, dict=True):
             task.cancel()
 
     def _receive(self, items: Sequence[_Item]) -> None:
-        now_s, leaders, touched = self._loop.time(), self._leaders, {}
+        now_s, leaders, partitioning, touched = self._loop.time(), self.leaders.leaders, self.leaders.partitioning, {}
+        self.leaders.count_calls(len(items))
         for item in items:
             work, options = item.work, item.work.options
             work.ends_s = now_s + options.deadline_s
@@ -131,46 +134,62 @@ class CallBatcher(msgspec.Struct, dict=True):
                 or options.deadline_s < DEADLINE_LEAST_S
                 or len(work.call.arguments) + len(work.key) > _CALL_BYTES_MAX
             ):
-                self._start_alone(item)
+                self._start_alone(item, self._leader_of_unshared(work))
                 continue
-            leader = leaders[work.function.home_of(work.call, self._partitioning)] if leaders else ""
+            leader = leaders[work.function.home_of(work.call, partitioning)] if leaders else ANYWHERE
             terms = leader, work.changes, options.priority, options.deadline_s, options.is_step
             touched[terms] = lane = self._lanes.get(terms) or self._lanes.setdefault(terms, _Lane(leader))
             lane.waiting.append(item)
+            self._in_progress += 1
         for terms, lane in touched.items():
-            if lane.in_flight < _IN_FLIGHT:
-                self._flush(terms)
-            elif lane.timer is None:
-                lane.timer = self._loop.call_later(GATHER_S, self._flush, terms)
+            self._flush_or_wait(terms, lane)
+
+    def _leader_of_unshared(self, work: RemoteCall) -> Destination:
+        """Return the leader of an unshared call. A job has other partitions, and any node serves weak reads."""
+        known, is_weak = self.leaders, not (work.changes or isinstance(work.options.level, Strong))
+        if not known.leaders or isinstance(work.function, QueuedFunction) or (is_weak and known.has_several_urls):
+            return ANYWHERE
+        return known.leaders[work.function.home_of(work.call, known.partitioning)]
+
+    def _flush_or_wait(self, terms: object, lane: _Lane) -> None:
+        # Several leaders keep the client busy anyway, so a second request must be worth its cost.
+        leaders = self.leaders.count
+        enough = 0 if leaders == 1 else min(self._in_progress // leaders, _SPLIT_LEAST)
+        if not lane.in_flight or (lane.in_flight < _IN_FLIGHT and len(lane.waiting) >= enough):
+            self._flush(terms)
+        elif lane.waiting and lane.timer is None:
+            share_s = lane.waiting[0].work.options.deadline_s * GATHER_S / DEADLINE_LEAST_S
+            lane.timer = self._loop.call_later(min(GATHER_S * leaders, _GATHER_MAX_S, share_s), self._flush, terms)
 
     def _flush(self, terms: object) -> None:
         """Send a lane's calls, or remove it if it is idle."""
         if (lane := self._lanes.get(terms)) is None:
             return
 
-        def ended(_: object) -> None:
+        def ended(calls: int, _: object) -> None:
             lane.in_flight -= 1
-            if lane.in_flight < _IN_FLIGHT:
-                self._flush(terms)
+            self._flush_or_wait(terms, lane)
+            self._in_progress -= calls
 
         if lane.timer is not None:
             lane.timer.cancel()
-        items, lane.waiting, lane.timer = [each for each in lane.waiting if not each.future.done()], [], None
-        is_split = not lane.in_flight and len(items) >= _SPLIT_LEAST
+        items = [each for each in lane.waiting if not each.future.done()]
+        self._in_progress -= len(lane.waiting) - len(items)
+        lane.waiting, lane.timer = [], None
+        is_split = not lane.in_flight and len(items) >= _SPLIT_LEAST and 1 in (self.leaders.count, len(self._lanes))
         size = min(CALLS_MAX, (len(items) + 1) // 2) if is_split else CALLS_MAX
         for start in range(0, len(items), size):
-            asks_leaders = self.has_several_urls and self._loop.time() > self._last_batch_s + _LEADERS_FRESH_S
-            if len(batch := items[start : start + size]) == 1 and not asks_leaders:
+            batch = items[start : start + size]
+            if (destination := self.leaders.batch_destination(lane.leader, len(batch))) is None:
                 task = self._start_alone(batch[0], lane.leader)
             else:
-                self._last_batch_s = self._loop.time()
-                task = self.tasks.create_task(self._send_batch(batch, lane.leader), context=batch[0].context.copy())
+                task = self.tasks.create_task(self._send_batch(batch, destination), context=batch[0].context.copy())
             lane.in_flight += 1
-            task.add_done_callback(ended)
+            task.add_done_callback(partial(ended, len(batch)))
         if not lane.in_flight:
             del self._lanes[terms]
 
-    async def _send_batch(self, items: list[_Item], leader: str) -> None:
+    async def _send_batch(self, items: list[_Item], leader: Destination) -> None:
         sent_to: list[str] = []
         try:
             items = self._with_room_for_stamps(self._with_same_credential(items), leader)
@@ -178,13 +197,11 @@ class CallBatcher(msgspec.Struct, dict=True):
         except Exception as error:  # noqa: BLE001 - each call's own route reports a fault that lasts
             if isinstance(error, Rejected | ForeignAnswer):
                 self._unbatched_until_s[items[0].work.changes] = self._loop.time() + _UNBATCHED_S
-            self._leaders = ["" if each == leader else each for each in self._leaders]
+            self.leaders.forget(leader)
             is_passing = isinstance(error, NotAccepted | OutcomeUnknown)
             for item in items:
                 self._start_alone(item, failure=copy(error) if is_passing else None, was_hedged=len(sent_to) > 1)
             return
-        if self.has_several_urls and len(sent_to) == 1:
-            self._note_leader(sent_to[0], response.leads, response.partition_map)
         settled: list[tuple[_Item, Answer | Exception]] = []
         for item, outcome in zip(items, response.outcomes, strict=True):
             if outcome.result:
@@ -210,7 +227,7 @@ class CallBatcher(msgspec.Struct, dict=True):
                 self._start_alone(each)
         return [each for each in items if keys[each] == keys[items[0]]]
 
-    def _with_room_for_stamps(self, items: list[_Item], leader: str) -> list[_Item]:
+    def _with_room_for_stamps(self, items: list[_Item], leader: Destination) -> list[_Item]:
         """Return the calls whose functions' stamps fit one header. Send the others in another batch."""
         stamps = {each.work.call.name: each.work.stamp for each in items}
         while len(stamps) > 1 and len(_header_of(stamps)) > HEADER_CHARS_MAX:
@@ -219,43 +236,50 @@ class CallBatcher(msgspec.Struct, dict=True):
             self.tasks.create_task(self._send_batch(others, leader), context=others[0].context.copy())
         return [each for each in items if each.work.call.name in stamps] if others else items
 
-    async def _exchange(self, calls: Sequence[RemoteCall], leader: str, sent_to: list[str]) -> CallOutcomes:
+    async def _exchange(self, calls: Sequence[RemoteCall], leader: Destination, sent_to: list[str]) -> CallOutcomes:
         first, stamps = calls[0], _header_of({each.call.name: each.stamp for each in calls})
         members = [BatchedCall(each.call.name, msgspec.Raw(each.call.arguments), each.key) for each in calls]
+        headers = {**self.headers, PRIORITY: first.options.priority.name.lower(), STAMP: stamps}
+        if self.leaders.asks_for_workers:
+            headers.setdefault("Connection", WORKER)
         request = HttpRequest(
             "POST",
             COMMANDS_PATH if first.changes else QUERIES_PATH,
             body=msgspec.json.encode(members),
             key=next(self._keys) if first.changes else "",
-            headers={**self.headers, PRIORITY: first.options.priority.name.lower(), STAMP: stamps},
+            headers=headers,
             changes=first.changes,
             is_optional=True,
             sent_to=sent_to,
+            worker=leader.worker,
+            discovers=leader.discovers,
         )
         response = await self.http.attempt(
             request,
             nature=Idempotency.REPEATABLE_WRITE if first.changes else Idempotency.READ,
             deadline_s=first.ends_s - self._loop.time(),
             silent_s=TARGET_SILENT_S,
-            prefer=leader,
+            prefer=leader.url,
         )
         try:
-            if len((decoded := _OUTCOMES.decode(response.content)).outcomes) == len(calls):
-                return decoded
+            decoded = _OUTCOMES.decode(response.content)
         except (ValueError, RecursionError, msgspec.MsgspecError):
-            pass
-        raise ForeignAnswer(f"{request.path} was answered, but not as Ropewalk does. Check the URL.")
-
-    def _note_leader(self, url: str, leads: Sequence[bool], partition_map: PartitionMap | None) -> None:
-        self._partitioning = partition_map or len(leads)
-        if len(self._leaders) != len(leads):
-            self._leaders = [""] * len(leads)
-        for number, is_leader in enumerate(leads):
-            if is_leader or self._leaders[number] == url:
-                self._leaders[number] = url if is_leader else ""
+            decoded = None
+        if decoded is None or len(decoded.outcomes) != len(calls):
+            raise ForeignAnswer(f"{request.path} was answered, but not as Ropewalk does. Check the URL.")
+        if len(sent_to) > 1:
+            self.leaders.forget(leader)
+        if len({*sent_to}) == 1:
+            self.leaders.learn(sent_to[0], response, decoded)
+        return decoded
 
     def _start_alone(
-        self, item: _Item, leader: str = "", *, failure: Exception | None = None, was_hedged: bool = False
+        self,
+        item: _Item,
+        leader: Destination = ANYWHERE,
+        *,
+        failure: Exception | None = None,
+        was_hedged: bool = False,
     ) -> "asyncio.Task[None]":
         """Send a call on its own route. If its batch `was_hedged`, another copy of that may have taken effect."""
 
@@ -283,7 +307,9 @@ class CallBatcher(msgspec.Struct, dict=True):
 
     async def _pause_after(self, error: RopewalkError, work: RemoteCall) -> None:
         """Wait as the retry policy asks. Raises the error if no retry fits before the deadline."""
-        failure = Failure(error, Idempotency.REPEATABLE_WRITE, 1, Deadline(work.ends_s), self.has_several_urls)
+        failure = Failure(
+            error, Idempotency.REPEATABLE_WRITE, 1, Deadline(work.ends_s), self.leaders.has_several_urls
+        )
         if (pause_s := persistent_pause_s(failure, now_s=self._loop.time(), draw=random.random())) is None:
             if work.changes or isinstance(error, NotAccepted):
                 raise error

@@ -26,6 +26,7 @@ from ropewalk.app.calls.contracts import as_text
 from ropewalk.app.calls.functions import Command, Function, Options, key_text
 from ropewalk.app.calls.watchers import Subscriptions, Updates
 from ropewalk.app.client.call_batcher import Answer, CallBatcher, RemoteCall, refusal_in
+from ropewalk.app.client.leader_map import ANYWHERE, Destination, LeaderMap
 from ropewalk.app.client.live_client import LiveClient
 from ropewalk.app.embedded import no_node
 from ropewalk.app.errors import AppUsageError
@@ -41,7 +42,7 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.http.httpx_clients import FROM_ENVIRONMENT, ClientCredentials
 from ropewalk.http.problems import Problem
 from ropewalk.http.request_coalescing import CoalescingRule, RequestCoalescer
-from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, check_url, open_client, seeing
+from ropewalk.http.transport import TARGET_SILENT_S, HttpRequest, check_url, open_pooled_client, seeing
 from ropewalk.net.resilience.client import Client
 from ropewalk.net.resilience.outcomes import ForeignAnswer
 from ropewalk.net.resilience.retries import Idempotency
@@ -171,9 +172,11 @@ def _quoted(key: str) -> str:
 async def _open(
     name: str, urls: Sequence[str], headers: Mapping[str, str], credentials: ClientCredentials
 ) -> AsyncIterator[Handoff[RemoteCall, Answer]]:
-    async with open_client(name, urls, credentials=credentials) as http, open_tasks() as tasks:
+    async with open_pooled_client(name, urls, credentials) as (http, pools), open_tasks() as tasks:
         clients = _Clients(http, RequestCoalescer(), headers, credentials.api_key)
-        batcher = CallBatcher(http, headers, credentials.api_key, len(urls) > 1, partial(_send_alone, clients), tasks)
+        batcher = CallBatcher(
+            http, headers, credentials.api_key, LeaderMap(pools), partial(_send_alone, clients), tasks
+        )
         try:
             yield batcher.handoff
         finally:
@@ -181,7 +184,7 @@ async def _open(
             await clients.starts.close()
 
 
-async def _send_alone(clients: _Clients, work: RemoteCall, left_s: float, leader: str) -> Answer:
+async def _send_alone(clients: _Clients, work: RemoteCall, left_s: float, leader: Destination) -> Answer:
     """Send a call to its function's own route, with retries."""
     function, call, options, path = work.function, work.call, work.options, path_of(work.function)
     stamped = {**clients.headers, STAMP: work.stamp} if work.stamp else clients.headers
@@ -247,13 +250,19 @@ def _start_query(options: Options) -> dict[str, int]:
 
 
 async def _send(
-    clients: _Clients, function: Function[Any, Any], request: HttpRequest, deadline_s: float, leader: str = ""
+    clients: _Clients,
+    function: Function[Any, Any],
+    request: HttpRequest,
+    deadline_s: float,
+    leader: Destination = ANYWHERE,
 ) -> Answer:
     nature = Idempotency.REPEATABLE_WRITE if request.changes else Idempotency.READ
+    if leader.worker is not None:
+        request = replace(request, worker=leader.worker)
     try:
         silent_s = request.wait_s + TARGET_SILENT_S
         response = await clients.http.call(
-            request, nature=nature, deadline_s=deadline_s, silent_s=silent_s, is_persistent=True, prefer=leader
+            request, nature=nature, deadline_s=deadline_s, silent_s=silent_s, is_persistent=True, prefer=leader.url
         )
     except Problem as problem:
         if refused := refusal_in(problem):

@@ -42,12 +42,14 @@ from ropewalk.http.requests import (
     ENDS,
     body_of,
     deadline_s_of,
+    header,
     json_response,
     key_of,
     level_of,
     priority_of,
     request_id_for,
 )
+from ropewalk.http.worker_identity import WORKER, worker_header
 from ropewalk.net.disconnects import CALLER
 from ropewalk.observability.traces import traces_all
 from ropewalk.runtime.dispatch import Dispatch, Outcomes
@@ -153,9 +155,12 @@ async def _handle(routes: _Routes, changes: bool, node: Node, http: HttpRequest)
     partitioning, caller = node.partitioning, verified_caller(http)
     leads = [each is not None and each.leads for each in map(replica_of, node.partitions[: count_of(partitioning)])]
     # A map may name other tenants' keys. Without it, a client's calls are only forwarded more often.
-    if isinstance(partitioning, PartitionMap) and (caller is None or (caller.may("read") and not caller.only)):
-        return json_response(CallOutcomes(outcomes, leads, partitioning))
-    return json_response(CallOutcomes(outcomes, leads))
+    may_see = caller is None or (caller.may("read") and not caller.only)
+    shown = partitioning if may_see and isinstance(partitioning, PartitionMap) else None
+    response = json_response(CallOutcomes(outcomes, leads, shown))
+    if header(http, b"connection") == WORKER and (worker := node.cluster.worker) is not None and worker.count > 1:
+        response.raw_headers.append(worker_header(node.cluster.node_name, worker.number, worker.count))
+    return response
 
 
 class _CallBatch:

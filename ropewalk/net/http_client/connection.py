@@ -45,6 +45,8 @@ class HttpConnection(asyncio.Protocol):
         self._reading = _Reading(body_bytes_max)
         self._answer: asyncio.Future[Response | None] | None = None
         self._is_open = True
+        self.error: Exception | None = None
+        """The reason why the connection was lost."""
 
     async def ask(self, request: bytes, *, until_s: float | None = None) -> Response | None:
         """Send a request and return its response, or None if the connection closed before any arrived.
@@ -94,7 +96,7 @@ class HttpConnection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         """Finish the pending request with whatever arrived before the connection closed."""
-        self._is_open = False
+        self._is_open, self.error = False, error
         self._finish(self._reading.response_at_end(error))
 
     @staticmethod
