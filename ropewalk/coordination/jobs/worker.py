@@ -53,6 +53,7 @@ from ropewalk.host.linger import Linger
 from ropewalk.host.retry_loops import RetryLoop
 from ropewalk.host.tasks import background_tasks, is_set_within
 from ropewalk.http.client import WAIT_S, Reachable, ServiceClient, connect
+from ropewalk.http.problems import Problem
 from ropewalk.observability.function_meters import FunctionMeter, FunctionMeters
 from ropewalk.observability.traces import continued
 
@@ -284,10 +285,7 @@ class Worker:
             self.name, [*self._kinds], limit, lease_ms, holding, results, is_leaving, self._polls, self._release,
             lock=self._lock,
         )  # fmt: skip
-        # With a key, the client also tries another connection or node when one is silent.
-        polled: Polled = await self._context.client.ask(
-            POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3)
-        )
+        polled = await self._send(poll)
         del self._results[: len(results)]
         for id_, attempt in polled.refused:
             LOG.warning("The result of attempt %d of the job %s is refused: its lease had ended.", attempt, id_)
@@ -313,6 +311,24 @@ class Worker:
                 task.add_done_callback(partial(self._note_end, job))
         if self._running:
             self._expiry = self._loop.call_at(until_s, self._give_up_leases)
+
+    async def _send(self, poll: Poll) -> Polled:
+        """Send a poll. A node of release 0.5.0 refuses its `release`, so it gets the poll again without that."""
+        try:
+            # With a key, the client also tries another connection or node when one is silent.
+            return await self._context.client.ask(
+                POLL, poll, key=token_hex(8), deadline_s=max(1.0, self._lease_s / 3)
+            )
+        except Problem as problem:
+            if problem.name != "invalid_body" or not poll.release:
+                raise
+            # That node would drop the stamps of results, which would then be migrated twice.
+            if not all(kind.types() for kind in self._kinds.values()):
+                raise Rejected(
+                    f'A node refuses this worker ({problem}). An app with `migrations` or `reuse="new"` needs '
+                    "Ropewalk 0.6.0 or later on all nodes. Upgrade them first."
+                ) from problem
+        return await self._send(msgspec.structs.replace(poll, release=b""))
 
     def _give_up_leases(self) -> None:
         # This uses a try. Otherwise a job that blocks the event loop for longer than a lease could run for ever.

@@ -1,6 +1,7 @@
 """Older code leaves the work that it would misread to newer code, and uses no try."""
 
 import asyncio
+from http import HTTPStatus
 
 import pytest
 
@@ -12,7 +13,9 @@ from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import Poll, SplitQueue
 from ropewalk.coordination.jobs.worker import running_jobs
 from ropewalk.coordination.workflows.flow import STEP, Step
-from ropewalk.errors import NotAccepted
+from ropewalk.errors import NotAccepted, Rejected
+from ropewalk.http.client import ServiceClient
+from ropewalk.http.problems import Problem
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.evolution.test_matrix import CENTS, STATE, IntEnum, data, model, release
@@ -46,6 +49,26 @@ def test_after_a_rollback_only_the_work_that_would_lose_a_part_waits(place, valu
         test.restart(new.app)
         test.advance(minutes=5)
         assert new.seen == [value] * waits
+
+
+def test_a_worker_polls_a_node_without_stamps_unless_its_app_has_migrations(monkeypatch):
+    value, ask = model(x=int)(x=5), ServiceClient.ask
+
+    async def as_in_release_0_5(client, endpoint, body, **options):
+        if isinstance(body, Poll) and body.release:
+            raise Problem(HTTPStatus.UNPROCESSABLE_ENTITY, "invalid_body", "Object contains unknown field `release`")
+        return await ask(client, endpoint, body, **options)
+
+    async def main(code):
+        monkeypatch.setattr("time.time_ns", virtual_loop().now_ns)
+        async with code.app.open(MemoryEngine(), work=False) as node, running_jobs(node, kinds_of(code.app.code)):
+            await code.function.call(value)
+        return code.seen
+
+    monkeypatch.setattr(ServiceClient, "ask", as_in_release_0_5)
+    assert run_virtual(main(release("job", value, is_first=False))) == [value]
+    with pytest.raises(Rejected, match="Upgrade them first"):
+        run_virtual(main(release("job", value, CENTS, is_first=False)))
 
 
 def findings_of(node):
