@@ -17,11 +17,13 @@ import click
 
 from benchmarks import commits
 from tests import patient_httpx as httpx
-from tests.rolling_upgrade import tallies, wallets
+from tests.rolling_upgrade import orders, orders_client, tallies, wallets
 from tests.rolling_upgrade.cluster import NODES, RETRYABLE, TIMEOUT_S, Cluster
-from tests.rolling_upgrade.workloads import WORKLOADS
+from tests.rolling_upgrade.orders_workload import Orders
+from tests.rolling_upgrade.workloads import Payments, Tallies, Wallets
 from tests.waiting import pause_up_to, until
 
+WORKLOADS = {"tallies": Tallies, "wallets": Wallets, "orders": Orders, "payments": Payments}
 CALLERS = 8
 LATE_RETRIES = 40
 
@@ -67,7 +69,7 @@ class Load:
         return {key: pair for key, pair in pairs.items() if pair[0] != pair[1]}
 
 
-async def upgrade(cluster, load, calls, rate):
+async def upgrade(cluster, load, calls, rate, drains):
     await cluster.servers.start_all()
     for node in NODES:
         cluster.start(node, "old")
@@ -82,6 +84,9 @@ async def upgrade(cluster, load, calls, rate):
             load.longest_s = 0.0
             await cluster.restart(node, "new", signal.SIGKILL if node == 1 else signal.SIGTERM)
             assert await cluster.becomes_healthy(node)
+            if drains and node > 0:
+                await cluster.drain(2, *(["--back"] if node == 2 else []))
+            await load.workload.after_upgrade(node)
             await load.until_called(calls)
             await load.retry_earlier_calls(node)
             click.echo(f"node-{node} is upgraded: {load.calls} calls, the longest took {load.longest_s:.1f} s")
@@ -89,6 +94,7 @@ async def upgrade(cluster, load, calls, rate):
     forward, back = cluster.retries["old", "new"], cluster.retries["new", "old"]
     click.echo(f"Retries: {forward} from old to new, {back} from new to old; {cluster.lost_replies} lost replies.")
     assert min(forward, back) > 0
+    await load.workload.finish()
     await check(cluster, load)
 
 
@@ -108,6 +114,7 @@ async def downgrade_one(cluster, load):
         await load.call_twice()
     await cluster.restart(2, "new")
     assert await cluster.becomes_healthy(2)
+    await load.workload.finish()
     await check(cluster, load)
 
 
@@ -128,9 +135,9 @@ async def check(cluster, load):
     await cluster.verify()
 
 
-async def run(name, old_tree, partitions, calls, rate):
+async def run(name, old_tree, partitions, calls, rate, drains):
     folder = Path(tempfile.mkdtemp(prefix="ropewalk-upgrade-"))
-    for module in (tallies, wallets):
+    for module in (tallies, wallets, orders, orders_client):
         shutil.copy(module.__file__, folder)
     click.echo(f"{name}: after a failure, the logs stay in {folder}.")
     arguments = WORKLOADS[name].command.format(partitions=partitions).split()
@@ -138,7 +145,7 @@ async def run(name, old_tree, partitions, calls, rate):
         cluster = Cluster(folder, old_tree, arguments, partitions, stack)
         load = Load(WORKLOADS[name](cluster))
         async with cluster.http:
-            await upgrade(cluster, load, calls, rate)
+            await upgrade(cluster, load, calls // load.workload.weight, rate / load.workload.weight, drains)
             await downgrade_one(cluster, load)
     click.echo(f"{name}: the state agrees with the replies to all {load.calls} calls.")
     shutil.rmtree(folder)
@@ -146,14 +153,15 @@ async def run(name, old_tree, partitions, calls, rate):
 
 @click.command(help=__doc__)
 @click.argument("commit")
-@click.option("--only", type=click.Choice(list(WORKLOADS)), multiple=True, help="wallets needs 0.4.0 or later.")
+@click.option("--only", type=click.Choice(list(WORKLOADS)), multiple=True, help="wallets needs 0.4.0, orders 0.5.0.")
 @click.option("--partitions", default=4, show_default=True)
 @click.option("--calls", default=500, show_default=True, help="The number of calls after each step.")
 @click.option("--rate", default=40, show_default=True, help="Calls a second.")
-def main(commit, only, partitions, calls, rate):
+@click.option("--drain", is_flag=True, help="Drain the last old node, so that it runs beside new leaders.")
+def main(commit, only, partitions, calls, rate, drain):
     old_tree = commits.tree_of(commits.resolve(commit))
     for name in only or WORKLOADS:
-        asyncio.run(run(name, old_tree, partitions, calls, rate))
+        asyncio.run(run(name, old_tree, partitions, calls, rate, drain))
 
 
 if __name__ == "__main__":

@@ -39,25 +39,36 @@ class Cluster:
     def start(self, node, release):
         engine = f"nats://{','.join(self.servers.addresses)}?folder={self.folder}/node-{node}&name=node-{node}"
         arguments = [*self.arguments, "--engine", engine, "--port", str(self.ports[node])]
+        self.processes[node] = self.spawn(f"node-{node}", release, "-m", "ropewalk", *arguments)
+        self.releases[node] = release
+
+    def spawn(self, name, release, *arguments):
+        """Start Python with a release of Ropewalk."""
         variables = {"PYTHONPATH": str(self.trees[release]), "TALLY_PARTITIONS": str(self.partitions)}
-        with (self.folder / f"node-{node}.log").open("a") as log:
+        with (self.folder / f"{name}.log").open("a") as log:
             print(f"Starting the {release} release.", file=log, flush=True)
-            process = self.processes[node] = subprocess.Popen(
-                [sys.executable, "-m", "ropewalk", *arguments],
+            process = subprocess.Popen(
+                [sys.executable, *arguments],
                 cwd=self.folder,
                 env=os.environ | variables,
                 stdout=log,
                 stderr=log,
                 preexec_fn=end_with_parent(),
             )
-        self.releases[node] = release
         self.stack.callback(process.wait)
         self.stack.callback(process.kill)
+        return process
 
     async def restart(self, node, release, stop_signal=signal.SIGTERM):
         self.processes[node].send_signal(stop_signal)
         await asyncio.to_thread(self.processes[node].wait, TIMEOUT_S)
         self.start(node, release)
+
+    async def drain(self, node, *options):
+        process = self.spawn(
+            "drain", "new", "-m", "ropewalk", "drain", f"node-{node}", "--url", self.urls[0], *options
+        )
+        assert await asyncio.to_thread(process.wait, TIMEOUT_S) == 0
 
     async def becomes_healthy(self, node, timeout_s=TIMEOUT_S):
         deadline = time.monotonic() + timeout_s
@@ -68,15 +79,16 @@ class Cluster:
             await pause_up_to(0.4)
         return False
 
-    async def send(self, node, path, body, key=None):
+    async def send(self, node, path, body=None, key=None):
         """Return the answer to a request, which is retried on the next node as a load balancer would."""
         headers = {"Idempotency-Key": key} if key else {}
+        method = "GET" if body is None else "POST"
         wait = Wait(f"an answer to {path} {body}", limit_s=TIMEOUT_S)
         while True:
             node %= len(NODES)
             release = self.releases[node]
             try:
-                response = await self.http.post(self.urls[node] + path, json=body, headers=headers)
+                response = await self.http.request(method, self.urls[node] + path, json=body, headers=headers)
             except httpx.ConnectError:
                 pass
             except httpx.TransportError:

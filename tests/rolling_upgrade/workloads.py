@@ -16,12 +16,20 @@ from tests.waiting import until
 
 class Workload(ABC):
     command = ""
+    weight = 1
+    """The cost of a call. It divides their number and rate."""
 
     def __init__(self, cluster):
         self.cluster = cluster
 
     async def prepare(self):  # noqa: B027
         """Create the data that calls need."""
+
+    async def after_upgrade(self, node):  # noqa: B027
+        """Act as the operator, under load."""
+
+    async def finish(self):  # noqa: B027
+        """End the work that calls have left waiting."""
 
     @abstractmethod
     async def call(self, node, number):
@@ -136,6 +144,3 @@ class Payments(Workload):
         books = await self.cluster.read(node, "/reports/trial-balance")
         state = {(account["id"], total): int(account[total]) for account in accounts for total in self.totals}
         return state | {"imbalance": books["debit_cents"] - books["credit_cents"]}
-
-
-WORKLOADS = {"tallies": Tallies, "wallets": Wallets, "payments": Payments}
