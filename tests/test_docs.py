@@ -265,9 +265,9 @@ def test_every_guarantee_names_tests_that_exist() -> None:
     rows = re.findall(r"^\| (.+) \|(.*)\|$", (ROOT / "docs" / "guarantees.md").read_text(), re.MULTILINE)[2:]
     assert rows
     for promise, tests in rows:
-        files = re.findall(r"\]\(\.\./(tests/\S+\.py)\)", tests)
-        assert files, promise
-        assert [file for file in files if "def test_" not in (ROOT / file).read_text()] == []
+        named = re.findall(r'\]\(\.\./(tests/\S+\.py) "(test_\w+)"\)', tests)
+        assert 0 < len(named) == tests.count("]("), promise
+        assert [name for file, name in named if f"def {name}(" not in (ROOT / file).read_text()] == []
 
 
 def test_every_page_is_reached_from_the_readme() -> None:
