@@ -59,9 +59,9 @@ def compile_tree(tree: Path) -> None:
         subprocess.run([sys.executable, "-m", "tools.compile"], cwd=tree, check=True)
 
 
-def baseline_tree() -> Path:
-    """Return a folder with the source of `BASELINE`, and today's benchmarks."""
-    return _with_benchmarks(tree_of(BASELINE))
+def baseline_tree(commit: str = BASELINE) -> Path:
+    """Return a folder with the source of a release, and today's benchmarks."""
+    return _with_benchmarks(tree_of(commit))
 
 
 def _with_benchmarks(tree: Path) -> Path:

@@ -74,6 +74,11 @@ def expire(id: str) -> None:
 
 
 @app.query
+def customer(id: str) -> Customer:
+    return customers[id]
+
+
+@app.query
 def bookings_of(customer: str, limit: int) -> Page[Booking]:
     return by_customer.find(customer).page(limit=limit)
 

@@ -60,6 +60,14 @@ async def _reply(statement: str, key: str, body: BaseModel, *arguments: Any) -> 
     return Response(reply, media_type="application/json")
 
 
+@api.get("/queries/customer")
+async def customer(id: str) -> Response:
+    row = await api.state.pool.fetchval("SELECT row_to_json(customers) FROM customers WHERE id = $1", id)
+    if row is None:
+        raise HTTPException(404)
+    return Response(row, media_type="application/json")
+
+
 @api.post("/commands/move")
 async def move(body: Move, key: Key) -> Response:
     return await _reply("SELECT move($1, $2, $3, $4, $5)", key, body, body.source, body.target, body.amount)

@@ -4,7 +4,7 @@ import asyncio
 import subprocess
 import sys
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, ExitStack, contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
@@ -14,7 +14,7 @@ from benchmarks.measures import Setting
 from benchmarks.process_costs import Deployment
 from benchmarks.processes import children_of
 from benchmarks.rows.scaling import running_cluster
-from benchmarks.serving import CONNECTIONS, ROOT, served
+from benchmarks.serving import CONNECTIONS, ROOT, Served, served
 from ropewalk.host.open_files import raise_open_files
 
 APP = "benchmarks.players:app"
@@ -26,19 +26,21 @@ _LEARNING_CALLS = 2_500
 class Deployments:
     """A starter of deployments, in which each worker or node has one partition and 64 callers."""
 
-    def __init__(self, setting: Setting, stack: ExitStack) -> None:
-        self._setting, self._stack = setting, stack
+    def __init__(self, setting: Setting, stack: ExitStack, tree: Path) -> None:
+        self._setting, self._stack, self._tree = setting, stack, tree
 
     def workers(self, count: int, *, routers: int = 0, has_tls: bool = False, rows: int = _PLAYERS) -> Deployment:
         """Start one node on SQLite. TLS comes with access control."""
         folder = Path(mkdtemp(dir=self._setting.folder))
         options = ["--engine", f"sqlite:{folder / 'data'}", "--workers", count, "--partitions", count]
         command = ["ropewalk", "serve", APP, *options, *(["--routers", routers] if routers else [])]
-        server = self._stack.enter_context(served(command, poll_s=0.1, access=folder / "access" if has_tls else None))
-        deployment = Deployment([server], CONNECTIONS * count, self._setting.scale.count(rows), Counter())
-        deployment.register()
+        access = folder / "access" if has_tls else None
+        server = self._stack.enter_context(served(command, cwd=self._tree, poll_s=0.1, access=access))
+        deployment = deployment_of([server], (), self._setting.scale.count(rows))
         # The supervisor forks its routers last.
-        return deployment._replace(router_pids=children_of(server.process.pid)[count:])
+        return deployment._replace(
+            connections=CONNECTIONS * count, router_pids=children_of(server.process.pid)[count:]
+        )
 
     def independent(self, count: int) -> Deployment:
         """Start servers that share nothing."""
@@ -51,11 +53,11 @@ class Deployments:
         self._stack.callback(lambda: runner.run(stack.aclose()))
 
         async def start(count: int) -> Deployment:
-            running = running_cluster(self._setting, count, APP, players.app.name, options=["--partitions", count])
+            running = running_cluster(
+                self._setting, count, APP, players.app.name, options=["--partitions", count], tree=self._tree
+            )
             cluster, rows = await stack.enter_async_context(running), self._setting.scale.count(_PLAYERS)
-            deployment = Deployment(cluster.nodes, CONNECTIONS * count, rows, Counter(), cluster.pids[count:])
-            await asyncio.to_thread(deployment.register)
-            return deployment
+            return await asyncio.to_thread(deployment_of, cluster.nodes, cluster.pids[count:], rows)
 
         async def start_all() -> list[Deployment]:
             return await asyncio.gather(*map(start, counts))
@@ -65,7 +67,7 @@ class Deployments:
     def routed(self, cluster: Deployment) -> Deployment:
         """Start `ropewalk route` before a cluster."""
         command = ["ropewalk", "route", *(each.url for each in cluster.servers)]
-        router = self._stack.enter_context(served(command, poll_s=0.1))
+        router = self._stack.enter_context(served(command, cwd=self._tree, poll_s=0.1))
         return cluster._replace(router=router, router_pids=[router.process.pid, *children_of(router.process.pid)])
 
     def connected(self, deployment: Deployment, processes: int) -> Deployment:
@@ -73,7 +75,9 @@ class Deployments:
         command = [sys.executable, "-m", "benchmarks.players_client", str(deployment.rows)]
         command += [each.url for each in deployment.servers]
         clients = (
-            subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1, cwd=ROOT)
+            subprocess.Popen(
+                command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1, cwd=self._tree
+            )
             for _ in range(processes)
         )
         connected = deployment._replace(clients=[self._stack.enter_context(each) for each in clients])
@@ -82,8 +86,15 @@ class Deployments:
 
 
 @contextmanager
-def deploying(setting: Setting) -> Iterator[Deployments]:
-    """Yield a starter of deployments, which run until the block ends."""
+def deploying(setting: Setting, tree: Path = ROOT) -> Iterator[Deployments]:
+    """Yield a starter of deployments, which run the source in `tree` until the block ends."""
     raise_open_files()
     with ExitStack() as stack:
-        yield Deployments(setting, stack)
+        yield Deployments(setting, stack, tree)
+
+
+def deployment_of(servers: Sequence[Served], nats_pids: Sequence[int], rows: int) -> Deployment:
+    """Add the players to a node or a cluster, and return it as a deployment."""
+    deployment = Deployment(servers, CONNECTIONS * len(servers), rows, Counter(), nats_pids)
+    deployment.register()
+    return deployment

@@ -51,6 +51,13 @@ def workflow(name: str) -> None:
     promote.enqueue(name)
 
 
+@app.command
+def slow(name: str) -> None:
+    """Change one row, after a few milliseconds of computing."""
+    sum(range(200_000))
+    players[name].score += 1
+
+
 @app.query
 def query(name: str) -> Player:
     """Read one row."""

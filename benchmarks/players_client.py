@@ -14,7 +14,7 @@ from benchmarks.driving import drive
 
 
 async def main(rows: int, *urls: str) -> None:
-    """Run rounds until the input ends, and print a line after each. A failed call ends the process."""
+    """Run rounds until the input ends, and print the longest call of each. A failed call ends the process."""
 
     async def call(function: str) -> None:
         name = f"p{randint(1, rows)}"
@@ -25,8 +25,8 @@ async def main(rows: int, *urls: str) -> None:
     async with players.app.connect(*urls):
         while line := await asyncio.to_thread(sys.stdin.readline):
             function, count, callers = line.split()
-            await drive(repeat(partial(call, function), int(count)), callers=int(callers), work_per_call=1)
-            sys.stdout.write("done\n")
+            done = await drive(repeat(partial(call, function), int(count)), callers=int(callers), work_per_call=1)
+            sys.stdout.write(f"done {max(done.call_seconds)}\n")
             sys.stdout.flush()
 
 

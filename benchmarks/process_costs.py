@@ -17,7 +17,7 @@ from benchmarks.processes import children_of, processor_s
 from benchmarks.serving import ROOT, Served
 
 _COUNTERS = ("ropewalk_append_seconds_count", "ropewalk_rpc_requests_total", "ropewalk_forwarded_commands_total")
-_POINTS = {"one_row": 1, "two_rows": 0, "job": 1, "workflow": 2}
+_POINTS = {"one_row": 1, "two_rows": 0, "job": 1, "workflow": 2, "slow": 1}
 """What each command adds to the sum of all scores."""
 
 _ROUND_MAX_S = 120
@@ -80,9 +80,8 @@ class Deployment(NamedTuple):
 
         (began_s, before_s), refusals = clocks(), 0
         if self.clients:
-            for client in self.clients:
-                cast(IO[str], client.stdin).write(f"{call} {share} {callers}\n")
-            _expect(self.clients, "done")
+            self.start_clients(call, share, callers)
+            self.wait_for_clients()
         else:
             running = [self._wrk(each, call, share, callers) for each in targets]
             if self.lead_in:
@@ -102,6 +101,15 @@ class Deployment(NamedTuple):
         times = seconds, sum(ours), max(ours), max(workers), sum(routers), sum(nats), sum(clients)
         counts = *(counted[name] for name in _COUNTERS), refusals
         return Cost(*(each / count for each in times), *(each / sent for each in counts))
+
+    def start_clients(self, call: str, count: int, callers: int) -> None:
+        """Let each client begin `count` calls."""
+        for client in self.clients:
+            cast(IO[str], client.stdin).write(f"{call} {count} {callers}\n")
+
+    def wait_for_clients(self) -> float:
+        """Wait until the clients have made their calls, and return the seconds that the longest took."""
+        return max(map(float, _expect(self.clients, "done")))
 
     def check(self) -> None:
         """Raise AssertionError unless the scores show that each acknowledged command took effect once."""

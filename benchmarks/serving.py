@@ -94,12 +94,13 @@ def served(
     env: Mapping[str, str] = {},
     poll_s: float = 0.01,
     access: Path | None = None,
+    port: int = 0,
 ) -> Iterator[Served]:
     """Run `python -m ARGUMENTS --port FREE` until the block ends, which begins when /health answers.
 
     With `access`, an access folder is created there, and requests use TLS and its admin's key.
     """
-    [port] = free_ports(1)
+    port = port or free_ports(1)[0]
     url, began = f"http://127.0.0.1:{port}", time.perf_counter()
     command = [sys.executable, "-m", *map(str, arguments), "--port", str(port)]
     headers, tls = {}, None

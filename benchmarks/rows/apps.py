@@ -5,7 +5,8 @@ servers run at once, and are loaded in turn. The peer runs with one worker and w
 """
 
 import time
-from contextlib import ExitStack
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from random import Random
@@ -21,7 +22,7 @@ from benchmarks.debian import program
 from benchmarks.filling import filling
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
-from benchmarks.serving import ROOT, served
+from benchmarks.serving import ROOT, Served, served
 from ropewalk.advice.measurement.postgresql import USER, address
 
 _CUSTOMERS = 10_000
@@ -32,31 +33,7 @@ _LARGE, _SMALL, _PAGE = 10_000_000, 10_000, 20
 
 def run(setting: Setting) -> Result:
     """Measure commands a second, spread over all customers and for one."""
-    folder = setting.folder
-    (folder / "pg").mkdir()
-    folder.chmod(0o755)
-    programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
-    with postgresql.server(folder / "pg", programs), ExitStack() as stack:
-        with psycopg.connect(address(folder / "pg"), autocommit=True) as connection:
-            connection.execute((ROOT / "benchmarks" / "credits.sql").read_text())
-            fill = "INSERT INTO customers SELECT 'c' || n, n || '@example.org', 1e9 FROM generate_series(0, %s) n"
-            connection.execute(fill, (_CUSTOMERS - 1,))
-        database = {"BENCH_HOST": str(folder / "pg"), "BENCH_USER": USER}
-        starts = {
-            "serve": served(
-                ["ropewalk", "serve", "benchmarks.credits:app", "--engine", f"sqlite:{folder / 'serve'}"]
-            ),
-            "inside": served(
-                [*_UVICORN, "--factory", "benchmarks.credits:api"],
-                env={"BENCH_ENGINE": f"sqlite:{folder / 'inside'}"},
-            ),
-            "peer": served([*_UVICORN, "benchmarks.credits_postgresql:api"], env=database),
-            "peers": served([*_UVICORN, "benchmarks.credits_postgresql:api", "--workers", 2], env=database),
-        }
-        servers = {name: stack.enter_context(start) for name, start in starts.items()}
-        for first in range(0, _CUSTOMERS, 500):
-            for name in ("serve", "inside"):
-                servers[name].post("/commands/register", {"first": first, "count": 500})
+    with _servers(setting) as servers:
         runs = [*((name, {}) for name in servers), *((name, {"hot": 1}) for name in ("serve", "peer", "peers"))]
         rates: dict[tuple[str, bool], list[float]] = {}
         for number in range(setting.scale.rounds + 1):
@@ -80,6 +57,55 @@ def run(setting: Setting) -> Result:
             Measure("app: one test with app.test, from set-up to end", "ms", _test_ms(), False, must=20, aim=5),
         ]
     )
+
+
+def run_reads(setting: Setting) -> Result:
+    """Measure strong queries of one customer by GET: alone, and with one command for every nine."""
+    measures, seconds = [], setting.scale.seconds * 2 / 3
+    with _servers(setting) as servers:
+        for mix, writes in {"reads of one row": {}, "nine reads to one write": {"writes": 1}}.items():
+            rates: dict[str, list[float]] = {name: [] for name in ("serve", "peer", "peers")}
+            for number in range(setting.scale.rounds + 1):
+                setting.tell(f"{mix}, round {number}")
+                for name, rounds in rates.items():
+                    done = servers[name].load("credits_reads.lua", seconds, {"customers": _CUSTOMERS, **writes})
+                    rounds.append(done.per_second)
+            rate, *peers = (median(rounds[1:]) for rounds in rates.values())
+            details = {"calls/s": rate, "peer's calls/s": max(peers)}
+            measures.append(Measure(f"app: {mix}, against {_PEER}", "times", rate / max(peers), details=details))
+    return Result(measures)
+
+
+@contextmanager
+def _servers(setting: Setting) -> Iterator[dict[str, Served]]:
+    """Run the app and its peer, each in two ways and with all customers."""
+    folder = setting.folder
+    (folder / "pg").mkdir()
+    folder.chmod(0o755)
+    programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
+    with postgresql.server(folder / "pg", programs), ExitStack() as stack:
+        with psycopg.connect(address(folder / "pg"), autocommit=True) as connection:
+            connection.execute((ROOT / "benchmarks" / "credits.sql").read_text())
+            rows = "SELECT 'c' || n, 'c' || n || '@example.org', 1e9 FROM generate_series(0, %s) n"
+            connection.execute(f"INSERT INTO customers {rows}", (_CUSTOMERS - 1,))
+            connection.execute("VACUUM ANALYZE customers")
+        database = {"BENCH_HOST": str(folder / "pg"), "BENCH_USER": USER}
+        starts = {
+            "serve": served(
+                ["ropewalk", "serve", "benchmarks.credits:app", "--engine", f"sqlite:{folder / 'serve'}"]
+            ),
+            "inside": served(
+                [*_UVICORN, "--factory", "benchmarks.credits:api"],
+                env={"BENCH_ENGINE": f"sqlite:{folder / 'inside'}"},
+            ),
+            "peer": served([*_UVICORN, "benchmarks.credits_postgresql:api"], env=database),
+            "peers": served([*_UVICORN, "benchmarks.credits_postgresql:api", "--workers", 2], env=database),
+        }
+        servers = {name: stack.enter_context(start) for name, start in starts.items()}
+        for first in range(0, _CUSTOMERS, 500):
+            for name in ("serve", "inside"):
+                servers[name].post("/commands/register", {"first": first, "count": 500})
+        yield servers
 
 
 def _test_ms() -> float:

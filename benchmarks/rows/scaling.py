@@ -21,7 +21,7 @@ from benchmarks.customers import partitioned
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.paced_callers import PacedCallers, customer
 from benchmarks.processes import processor_s
-from benchmarks.serving import Served, served
+from benchmarks.serving import ROOT, Served, served
 from ropewalk.cli.launcher import node_engine, node_name
 from ropewalk.core.partitioning import partition_of
 from ropewalk.host.system import free_ports
@@ -186,8 +186,9 @@ class _Cluster:
         *,
         arguments: Sequence[object],
         service: str,
+        tree: Path,
     ) -> None:
-        self.folder, self._arguments, self._service = folder, arguments, service
+        self.folder, self._arguments, self._service, self._tree = folder, arguments, service, tree
         self._setting, self._servers, self._http, self._stack = setting, servers, http, stack
         self._nodes: dict[int, Served] = {}
         self._empty_mb: dict[int, float] = {}
@@ -206,12 +207,13 @@ class _Cluster:
         return [int(each.url.rpartition(":")[2]) for each in self._nodes.values()]
 
     async def start(self, numbers: Sequence[int]) -> None:
-        """Start nodes, all at once."""
+        """Start nodes, all at once. One that was killed gets its port again."""
+        ports = dict(zip(self._nodes, self.ports, strict=True))
 
         def start(number: int) -> Served:
             engine = node_engine(self._servers, number, self.folder / node_name(number))
-            node = served(["ropewalk", "serve", *self._arguments, "--engine", engine], poll_s=0.5)
-            return self._stack.enter_context(node)
+            command = ["ropewalk", "serve", *self._arguments, "--engine", engine]
+            return self._stack.enter_context(served(command, cwd=self._tree, poll_s=0.5, port=ports.get(number, 0)))
 
         started = await asyncio.gather(*(asyncio.to_thread(start, number) for number in numbers))
         self._nodes.update(zip(numbers, started, strict=True))
@@ -286,6 +288,8 @@ async def running_cluster(
     target: str = "benchmarks.customers:partitioned",
     service: str = partitioned.name,
     options: Sequence[object] = (),
+    *,
+    tree: Path = ROOT,
 ) -> AsyncIterator[_Cluster]:
     """Run empty nodes, each with its share of the replicas and of the leaders."""
     folder, free = setting.folder / f"{count}-nodes", iter(free_ports(3 * _REPLICAS))
@@ -294,7 +298,9 @@ async def running_cluster(
         stack.callback(servers.stop_all)
         await servers.start_all()
         http = await stack.enter_async_context(httpx.AsyncClient(timeout=60))
-        cluster = _Cluster(setting, folder, servers, http, stack, arguments=[target, *options], service=service)
+        cluster = _Cluster(
+            setting, folder, servers, http, stack, arguments=[target, *options], service=service, tree=tree
+        )
         setting.tell(f"{count} nodes: starting")
         try:
             for numbers in range(1), range(1, _REPLICAS), range(_REPLICAS, count):

@@ -26,13 +26,14 @@ class Subject(NamedTuple):
 SUBJECTS: Final = (
     Subject(
         "Apps and services",
-        "app app-served app-connect app-baseline app-calls app-pages app-live counters workers access "
+        "app app-reads app-served app-connect app-baseline app-calls app-pages app-live counters workers access "
         "archive-cost archive-lag archive-memory "
         "repair mirror-lag mirror-sum mirror-memory link link-migrations link-memory subscriber-backlog "
         "no-subscribers keyed messages webhooks locks overload",
         "wrk sends commands over 64 connections, each with an `Idempotency-Key`, to servers that are loaded in turn. "
         "The app moves credits between Pydantic rows and holds seats. Its peer is the same application on FastAPI, "
-        "asyncpg and PostgreSQL, with the faster of one and two workers. Rows that name no protocol run in one "
+        "asyncpg and PostgreSQL, with the faster of one and two workers. A read fetches one customer by GET, which "
+        "the peer does with one prepared statement that returns JSON. Rows that name no protocol run in one "
         "process. Under overload, calls arrive on a timetable at three times the rate that a partition can hold.",
     ),
     Subject(
@@ -66,10 +67,21 @@ SUBJECTS: Final = (
         "scale-out scale-out-queries scale-out-connect scale-out-router scale-out-steps "
         "scale-out-callers scale-out-nodes",
         "Capacity ends where the busiest process has used its core. An *upper bound* is one worker's processor time "
-        "for a command, divided by that of the busiest of several processes. It is no rate: it leaves out disks, "
-        "waits and NATS, and processes that share two cores form larger batches. Each process has one partition and "
+        "for a call, divided by that of the busiest of several processes, routers included. It is no rate: it leaves "
+        "out disks, waits, clients and NATS, and processes that share two cores form larger batches. "
+        "Each worker or node has one partition and "
         "64 connections of wrk, and keys are random. Jobs are empty, and a workflow has a command and an empty step. "
-        "Independent servers are the control: they show what the method gives for perfect scaling.",
+        "Independent servers are the control: they show what the method gives for perfect scaling. With "
+        "`app.connect`, the same number of processes share the callers on both sides. A router's own cost is for "
+        "open connections, and TLS comes with an API key.",
+    ),
+    Subject(
+        "Latency against release 0.5.0",
+        "lone-caller failover refusals",
+        "Both releases run at once and are loaded in turn, each with its own Python client. A router is compared "
+        "with as many workers without one. A failover is that of one partition on three nodes, with eight callers of "
+        "`app.connect`. Under overload, 1,024 connections send commands that compute for a few milliseconds, and "
+        "the median refusal counts.",
     ),
     Subject(
         "Splitting a running app",
