@@ -8,7 +8,7 @@ Several services on one port have these paths below their names, `/orders/comman
 
 A request meets one dictionary, its budget and its handler: no middleware, and no span unless tracing is on. Under
 access control, this is the one place where its caller is identified and its permission is checked, before its body is
-read. Plain single commands take a shorter way, with the same checks: `ropewalk.http.direct_commands`.
+read. Plain commands and queries take a shorter way, with the same checks: `ropewalk.http.direct_commands`.
 
 Promise:    every error is a problem (RFC 9457) that says whether anything happened.
 Checked by: tests/http/test_edge.py, tests/runtime/test_traces.py, tests/access/test_route_table.py
@@ -51,7 +51,7 @@ from ropewalk.http.connections import FastPath
 from ropewalk.http.cors import ORIGINS, add_cors_headers, is_allowed, preflight_response
 from ropewalk.http.cross_site import cross_site_problem
 from ropewalk.http.dead_letter_routes import ASIDE_OPERATIONS
-from ropewalk.http.direct_commands import CommandHandler, DirectRoute
+from ropewalk.http.direct_commands import CommandHandler, DirectRoute, QueryHandler
 from ropewalk.http.event_routes import FOLLOWING_OPERATIONS
 from ropewalk.http.guarded_requests import admitted_at_once, answer_while_permitted, guarded_fast_path
 from ropewalk.http.health import Health
@@ -147,21 +147,26 @@ class Application:
 
     @property
     def direct_routes(self) -> Sequence[DirectRoute]:
-        """Return the routes of the commands that can be served without ASGI. There are none if all are traced."""
-        operations = [] if self._is_tracing else [each["POST"] for each in self._exact.values() if "POST" in each]
+        """Return the routes of the calls that can be served without ASGI. There are none if all are traced."""
+        operations = (
+            [] if self._is_tracing else [each for methods in self._exact.values() for each in methods.values()]
+        )
         return [
             DirectRoute(
                 self._below + each.path,
                 self._below,
                 cast(Node, self._handle),
                 each.handler,
-                self._guard,
+                None if each.needs == "public" and not each.changes else self._guard,
                 None if self._guard is None else partial(admitted_at_once, self._guard, each),
-                self._samples,
+                None if each.waits else self._samples,
                 partial(self.error_response, each),
+                each.method,
             )
             for each in operations
-            if isinstance(each.handler, CommandHandler) and not (each.origins or each.waits)
+            if not each.origins
+            if isinstance(each.handler, QueryHandler)
+            or (isinstance(each.handler, CommandHandler) and each.method == "POST" and not each.waits)
         ]
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

@@ -106,9 +106,7 @@ class Budgets:
 
 def admit(scope: Scope, caller: Caller | None) -> "Claim":
     """Count a request until its claim is closed. Raises Problem (429), or NotAccepted if the process is full."""
-    budgets = scope.get(BUDGETS) or getattr(_OF_OTHER_SERVERS, "budgets", None)
-    if budgets is None:
-        budgets = _OF_OTHER_SERVERS.budgets = Budgets()
+    budgets = scope.get(BUDGETS) or _budgets_of_thread()
     claim = Claim(budgets, budgets.path_of(caller, scope))
     try:
         claim.check(is_new=True)
@@ -119,6 +117,23 @@ def admit(scope: Scope, caller: Caller | None) -> "Claim":
     return claim
 
 
+def admit_together(scope: Scope, caller: Caller | None, requests: int) -> "Claim | None":
+    """Count several requests in one claim, or return None if not all of them fit."""
+    budgets = scope.get(BUDGETS) or _budgets_of_thread()
+    claim = Claim(budgets, budgets.path_of(caller, scope), requests)
+    if claim.shortage(is_new=True) is None:
+        return claim
+    claim.close()
+    return None
+
+
+def _budgets_of_thread() -> Budgets:
+    budgets: Budgets | None = getattr(_OF_OTHER_SERVERS, "budgets", None)
+    if budgets is None:
+        budgets = _OF_OTHER_SERVERS.budgets = Budgets()
+    return budgets
+
+
 def hold_bytes(scope: Scope, size: int, *, has_effect: bool = False) -> None:
     """Count bytes that a handler keeps until its response exists. Raises as `Claim.hold` does."""
     if (claim := scope.get(CLAIM)) is not None:
@@ -126,24 +141,29 @@ def hold_bytes(scope: Scope, size: int, *, has_effect: bool = False) -> None:
 
 
 class Claim:
-    """One open request's part of its caller's budget."""
+    """The part of a caller's budget that an open request has, or a batch of them."""
 
-    __slots__ = ("_accounts", "_budgets", "_reserved", "_results", "_size")
+    __slots__ = ("_accounts", "_budgets", "_requests", "_reserved", "_results", "_size")
 
-    def __init__(self, budgets: Budgets, path: _Path) -> None:
+    def __init__(self, budgets: Budgets, path: _Path, requests: int = 1) -> None:
         self._budgets, self._size, known = budgets, 0, budgets.accounts
-        self._reserved = 0
+        self._requests, self._reserved = requests, 0
         self._results: Sequence[_SharedResult] = ()
         self._accounts: list[_Account] = []
         for name, share in path:
             account = known.get(name) or known.setdefault(name, _Account(name, share))
-            account.requests += 1
+            account.requests += requests
             self._accounts.append(account)
 
     def check(self, *, is_new: bool = False, has_effect: bool = False) -> None:
         """Raise as `hold` does if a budget's bytes are used up, or its requests and this one `is_new`."""
+        if shortage := self.shortage(is_new=is_new, has_effect=has_effect):
+            raise self._used_up(*shortage, has_effect=has_effect)
+
+    def shortage(self, *, is_new: bool, has_effect: bool = False) -> tuple[_Account, str] | None:
+        """Return the account that fails the `check`, and its usage in words."""
         if not self._accounts:
-            return
+            return None
         parent = self._accounts[0]
         requests_max: float = self._budgets.connections_max
         bytes_max: float = self._budgets.bytes_max * (_OVERDRAFT if has_effect else 1)
@@ -151,11 +171,19 @@ class Claim:
             requests_max = account.share * (requests_max - parent.requests + account.requests)
             bytes_max = account.share * (bytes_max - parent.size + account.size)
             if account.size >= bytes_max:
-                usage = f"{account.size >> 20} MiB in bodies, responses and live results"
-                raise self._used_up(account, usage, has_effect=has_effect)
+                return account, f"{account.size >> 20} MiB in bodies, responses and live results"
             if is_new and account.requests - 1 >= requests_max:
-                raise self._used_up(account, f"{account.requests - 1} open requests and streams")
+                return account, f"{account.requests - 1} open requests and streams"
             parent = account
+        return None
+
+    def keep_requests(self, requests: int) -> None:
+        """Count only so many of a batch's requests from now on. With none, close the claim."""
+        if not requests:
+            self.close()
+        for account in self._accounts:
+            account.requests -= self._requests - requests
+        self._requests = requests
 
     def hold(self, size: int, *, has_effect: bool = False) -> None:
         """Count more bytes. Raises as `admit` does, or OutcomeUnknown if the request already `has_effect`."""
@@ -228,7 +256,7 @@ class Claim:
         self._results = ()
         for account in self._accounts:
             account.size -= self._size
-            account.requests -= 1
+            account.requests -= self._requests
             if not account.requests:
                 del self._budgets.accounts[account.name]
         self._accounts.clear()

@@ -9,8 +9,9 @@ Code that depends on these, and not on `ropewalk.runtime.node`, also works for a
 Checked by: tests/runtime/test_handles.py
 """
 
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
+from functools import partial
 from typing import Protocol, TypeVar
 
 import msgspec
@@ -74,6 +75,23 @@ class ReadAnswer(msgspec.Struct, frozen=True, gc=False):
 
     answer: bytes
     position: Position
+
+
+UnfinishedRead = Callable[[float], Awaitable[ReadAnswer]]
+"""The rest of a read that its batch doesn't wait for. It gets the seconds that are left, and may never be called."""
+
+ReadOutcome = ReadAnswer | Exception | UnfinishedRead
+
+
+def separate_reads(
+    read: Callable[..., Awaitable[ReadAnswer]], queries: Sequence[bytes], level: ReadLevel
+) -> list[ReadOutcome]:
+    """Return the outcomes of a batch whose queries each need their own `read`."""
+
+    def alone(query: bytes, left_s: float) -> Awaitable[ReadAnswer]:
+        return read(query, level=level, deadline_s=left_s)
+
+    return [partial(alone, each) for each in queries]
 
 
 class Queries(msgspec.Struct, frozen=True):

@@ -100,6 +100,23 @@ class Read(LeaderRequest, frozen=True):
     id: bytes = b""
 
 
+class ReadEach(LeaderRequest, frozen=True):
+    """Independent queries that share one wait for their level. Releases up to 0.5.0 reject it.
+
+    The result has each query's `ReadAnswer`, or its encoded `RaisedError`, or None if it is unfinished. A `Read` with
+    the id from `call_id` finishes it, or runs it anew if the leader has forgotten it.
+    """
+
+    queries: Sequence[bytes]
+    level: WireLevel
+    deadline_s: float
+    id: bytes
+
+    def call_id(self, index: int) -> bytes:
+        """Return the id with which one query continues."""
+        return self.id + index.to_bytes(INDEX_BYTES)
+
+
 class Keys(LeaderRequest, frozen=True):
     after: str | None
     limit: int
@@ -186,6 +203,7 @@ REQUESTS: Final = msgspec.msgpack.Decoder(
     | SubmitBatch
     | SubmitEach
     | Read
+    | ReadEach
     | Keys
     | Deliver
     | LastAccepted

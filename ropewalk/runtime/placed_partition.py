@@ -9,6 +9,7 @@ Checked by: tests/runtime/test_placement.py
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from ropewalk.core.chain import Position
@@ -20,7 +21,15 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.runtime.arguments import as_delivery, as_numbers, as_priority, as_requests, as_text, check_deadline
-from ropewalk.runtime.handles import Answers, EventWatch, FeedPage, PartitionHandle, ReadAnswer
+from ropewalk.runtime.handles import (
+    Answers,
+    EventWatch,
+    FeedPage,
+    PartitionHandle,
+    ReadAnswer,
+    ReadOutcome,
+    UnfinishedRead,
+)
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.partition.writer import Identity
 from ropewalk.runtime.remote_partition import RemoteEventWatch, RemotePartition
@@ -38,6 +47,12 @@ class StaleReader(Protocol):
 
     async def read(self, query: bytes, *, level: Stale | AtLeast, deadline_s: float) -> ReadAnswer:
         """Answer an encoded query."""
+        ...
+
+    async def read_each(
+        self, queries: Sequence[bytes], *, level: Stale | AtLeast, deadline_s: float
+    ) -> list[ReadOutcome]:
+        """Run independent queries."""
         ...
 
     async def keys(
@@ -106,6 +121,32 @@ class PlacedPartition:
         if self.stale_reads is not None and not isinstance(level, Strong):
             return await self.stale_reads.read(query, level=level, deadline_s=deadline_s)
         return await self.remote.read(query, level=level, deadline_s=deadline_s)
+
+    async def read_each(self, queries: Sequence[bytes], *, level: ReadLevel, deadline_s: float) -> list[ReadOutcome]:
+        """Run independent queries as `LocalPartition.read_each` does, with a `level` from `level_at`."""
+        if (local := self.local) is not None:
+            try:
+                outcomes = await local.read_each(queries, level=level, deadline_s=deadline_s)
+                return [
+                    partial(self._finish_read, local, outcome, query, level) if callable(outcome) else outcome
+                    for query, outcome in zip(queries, outcomes, strict=True)
+                ]
+            except NotAccepted:
+                if self.local is local:
+                    raise
+        if self.stale_reads is not None and not isinstance(level, Strong):
+            return await self.stale_reads.read_each(queries, level=level, deadline_s=deadline_s)
+        return await self.remote.read_each(queries, level=level, deadline_s=deadline_s)
+
+    async def _finish_read(
+        self, local: LocalPartition, rest: UnfinishedRead, query: bytes, level: ReadLevel, left_s: float
+    ) -> ReadAnswer:
+        try:
+            return await rest(left_s)
+        except NotAccepted:
+            if self.local is local:
+                raise
+        return await self.read(query, level=level, deadline_s=left_s)
 
     async def keys(
         self,

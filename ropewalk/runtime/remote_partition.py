@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import count
 from operator import attrgetter
-from typing import Any, Final, NoReturn, TypeVar, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 from opentelemetry import trace
@@ -42,7 +42,7 @@ from ropewalk.net.rpc_connection import RpcConnection, RpcOutcome, resolve
 from ropewalk.observability.rpc_metrics import RPC_COUNTS
 from ropewalk.observability.traces import contexts_of
 from ropewalk.runtime import leader_protocol as wire
-from ropewalk.runtime.handles import Answers, FeedPage, ReadAnswer
+from ropewalk.runtime.handles import Answers, FeedPage, ReadAnswer, ReadOutcome, separate_reads
 from ropewalk.runtime.remote_snapshots import read_remote_snapshot
 from ropewalk.storage.read_levels import ANY_STALENESS, STRONG, AtLeast, ReadLevel, Stale, Strong
 
@@ -76,6 +76,7 @@ _HOP_S: Final = 0.5
 
 _POSITIONS: Final = msgspec.msgpack.Decoder(list[Position | None] | None)
 _OUTCOMES: Final = msgspec.msgpack.Decoder(list[Answers | bytes])
+_ReadResults = list[ReadAnswer | bytes | None]
 
 
 _COMMAND: Final = attrgetter("command")
@@ -135,6 +136,8 @@ class RemotePartition:
         """The id of the last leader that took batches, and the batcher of the calls to it."""
         self._takes_each: bytes | None = None
         """The id of the last leader that took `SubmitEach`."""
+        self._rejects_read_each: bytes | None = None
+        """The id of the last leader that rejected `ReadEach`."""
         self._acknowledged: deque[bytes] = deque(maxlen=_ACKNOWLEDGED_MAX)
 
     @property
@@ -261,6 +264,28 @@ class RemotePartition:
         self._refuse_if_stalled()
         request = wire.Read(query, self._level(level), deadline_s, self._new_id())
         return await self._ask(request, ReadAnswer, wait_s=deadline_s)
+
+    async def read_each(self, queries: Sequence[bytes], *, level: ReadLevel, deadline_s: float) -> list[ReadOutcome]:
+        """Run independent queries in one RPC, as `LocalPartition.read_each` does."""
+        self._refuse_if_stalled()
+        if self._rejects_read_each == self._leader:
+            return separate_reads(self.read, queries, level)
+        batch = wire.ReadEach(queries, self._level(level), deadline_s, self._new_id())
+        try:
+            outcomes: list[Any] = await self._ask(batch, _ReadResults, wait_s=deadline_s)
+        except Rejected:
+            self._rejects_read_each = self._leader
+            return separate_reads(self.read, queries, level)
+        for index, outcome in enumerate(outcomes):
+            if outcome is None:
+                outcomes[index] = partial(self._finish_read, batch, index)
+            elif type(outcome) is bytes:
+                outcomes[index] = _error_of(msgspec.msgpack.decode(outcome, type=wire.RaisedError))
+        return outcomes
+
+    def _finish_read(self, batch: wire.ReadEach, index: int, left_s: float) -> Awaitable[ReadAnswer]:
+        request = wire.Read(batch.queries[index], batch.level, left_s, batch.call_id(index))
+        return self._ask(request, ReadAnswer, wait_s=left_s)
 
     async def keys(
         self,
@@ -650,7 +675,7 @@ class RemotePartition:
             if depends_on_leader and _may_have_reached_another(call, answer):
                 lost = f"An earlier answer of {self._log_name} was lost. The request may have taken effect."
                 raise OutcomeUnknown(f"{answer.raised.message} {lost}")
-            _raise(answer.raised)
+            raise _error_of(answer.raised)
         if attempts == 1 and isinstance(question, wire.Submit):
             self._acknowledged.append(question.id)
         return msgspec.msgpack.decode(answer.value, type=type_)
@@ -746,10 +771,10 @@ def _is_about(subject: str, heard: str) -> bool:
     return subject.startswith(heard) if heard.endswith("/") else subject == heard
 
 
-def _raise(raised: wire.RaisedError) -> NoReturn:
+def _error_of(raised: wire.RaisedError) -> RopewalkError:
     kind: Any = getattr(errors, raised.error, None)
     if not (isinstance(kind, type) and issubclass(kind, RopewalkError)):
-        raise OutcomeUnknown(raised.message)
+        return OutcomeUnknown(raised.message)
     if issubclass(kind, NotAccepted):
-        raise kind(raised.message, retry_after_s=raised.retry_after_s)
-    raise kind(raised.message)
+        return kind(raised.message, retry_after_s=raised.retry_after_s)
+    return kind(raised.message)

@@ -32,7 +32,7 @@ from ropewalk.net.rpc import ConnectedRpcTransport, RpcTransport
 from ropewalk.net.rpc_connection import resolve
 from ropewalk.observability.traces import continued, headers_of
 from ropewalk.runtime import leader_protocol as wire
-from ropewalk.runtime.handles import Answers, PartitionHandle, ServiceHandle
+from ropewalk.runtime.handles import Answers, PartitionHandle, ReadAnswer, ServiceHandle, UnfinishedRead
 from ropewalk.runtime.partition.calls import Overloaded
 from ropewalk.runtime.partition.leader import NotLeading
 from ropewalk.runtime.partition.local import LocalPartition
@@ -91,6 +91,8 @@ class RpcServer:
         self._takes_each = isinstance(partition, LocalPartition)
         self._queries: dict[bytes, asyncio.Future[bytes | None]] = {}
         """The responses of the queries in progress and of recent slow ones, by id. None means cancelled."""
+        self._unfinished: dict[bytes, UnfinishedRead] = {}
+        """The queries that a `ReadEach` has left, until their callers ask for them or `_QUERY_KEPT_S` has passed."""
         self._sweep: asyncio.TimerHandle | None = None
         self._deposed_s: float | None = None
 
@@ -150,7 +152,7 @@ class RpcServer:
         if isinstance(asked, wire.SubmitBatch):
             return await self._answer_batch(asked)
         if not isinstance(asked, (wire.Submit, wire.SubmitEach)):
-            if isinstance(asked, (wire.Read, wire.Look, wire.Inspect)) and asked.id:
+            if isinstance(asked, (wire.Read, wire.ReadEach, wire.Look, wire.Inspect)) and asked.id:
                 return await self._answer_query(asked, asked.id)
             return await self._answer(asked)
         if (cached := self._responses.get(asked.id)) is not None:
@@ -302,7 +304,7 @@ class RpcServer:
                     _requests_of(call), deadline_s=call.deadline_s, priority=call.priority
                 )
             except Exception as error:  # noqa: BLE001 - it is the response
-                self._finish(call.id, self._failed(error))
+                self._finish(call.id, self._raised(error))
             else:
                 answers.add_done_callback(partial(self._finish_enqueued, call.id))
         return pending
@@ -312,7 +314,7 @@ class RpcServer:
 
     def _response_of(self, answers: "asyncio.Future[Answers] | asyncio.Future[int]") -> bytes:
         error = answers.exception()
-        return self._returned(answers.result()) if error is None else self._failed(error)
+        return self._returned(answers.result()) if error is None else self._raised(error)
 
     def _finish(self, call_id: bytes, response: bytes) -> None:
         """Pass a submit request's response to those that wait for it, and cache it for retries."""
@@ -337,13 +339,37 @@ class RpcServer:
         if self._deposed_s is not None:
             return self._not_leading()
         try:
-            value = await (
-                self._run_handler(asked) if type(asked) is wire.RunHandler else _answered(self._partition, asked)
-            )
+            value: object
+            if type(asked) is wire.RunHandler:
+                value = await self._run_handler(asked)
+            elif type(asked) is wire.ReadEach:
+                value = await self._read_each(asked)
+            elif type(asked) is wire.Read and asked.id in self._unfinished:
+                value = await self._unfinished.pop(asked.id)(asked.deadline_s)
+            else:
+                value = await _answered(self._partition, asked)
         except Exception as error:  # noqa: BLE001 - it is the response
             # The supervisor: what one question raises is its caller's answer, and stops nobody else.
-            return self._failed(error)
+            return self._raised(error)
         return self._returned(value)
+
+    async def _read_each(self, batch: wire.ReadEach) -> list[ReadAnswer | bytes | None]:
+        if not isinstance(partition := self._partition, LocalPartition):
+            raise Rejected(f"The leader of {partition.log_name} takes no batches of queries.")
+        level, room = _level_of(partition, batch.level), BATCH_BYTES_MAX
+        results: list[ReadAnswer | bytes | None] = []
+        for outcome in await partition.read_each(batch.queries, level=level, deadline_s=batch.deadline_s):
+            if isinstance(outcome, Exception):
+                results.append(wire.encode(self._on_wire(outcome)))
+            elif isinstance(outcome, ReadAnswer) and len(outcome.answer) <= room:
+                room -= len(outcome.answer)
+                results.append(outcome)
+            else:
+                call_id = batch.call_id(len(results))
+                self._unfinished[call_id] = outcome if callable(outcome) else partial(_kept_answer, outcome)
+                IoTimer(_QUERY_KEPT_S, self._unfinished.pop, call_id, None)
+                results.append(None)
+        return results
 
     async def _run_handler(self, asked: wire.RunHandler) -> bytes:
         log = self._partition.log_name
@@ -370,16 +396,19 @@ class RpcServer:
             wire.LeaderResponse(encoded, raised, self._id, takes_batches=True, takes_each=self._takes_each)
         )
 
-    def _failed(self, error: BaseException) -> bytes:
-        if isinstance(error, RopewalkError):
-            return self._raised(error)
-        LOG.error("Another node's request to %s failed", self._partition.log_name, exc_info=error)
-        return self._raised(OutcomeUnknown(f"Internal error ({type(error).__name__})"))
+    def _raised(self, error: BaseException) -> bytes:
+        return self._returned(None, self._on_wire(error))
 
-    def _raised(self, error: RopewalkError) -> bytes:
+    def _on_wire(self, error: BaseException) -> wire.RaisedError:
+        if not isinstance(error, RopewalkError):
+            LOG.error("Another node's request to %s failed", self._partition.log_name, exc_info=error)
+            error = OutcomeUnknown(f"Internal error ({type(error).__name__})")
         retry_after_s = error.retry_after_s if isinstance(error, NotAccepted) else 0.0
-        raised = wire.RaisedError(_name_of(error), str(error), retry_after_s, isinstance(error, Overloaded))
-        return self._returned(None, raised)
+        return wire.RaisedError(_name_of(error), str(error), retry_after_s, isinstance(error, Overloaded))
+
+
+async def _kept_answer(answer: ReadAnswer, _: float) -> ReadAnswer:
+    return answer
 
 
 def _ready(response: bytes) -> "asyncio.Future[bytes]":

@@ -2,6 +2,7 @@
 
     one call                 `send`
     independent commands     a `runtime.dispatch.Dispatch` with `rerouting_of`
+    independent queries      a `runtime.read_dispatch.ReadDispatch` with `read_rerouting_of`
     ordered commands         `send_ordered`
 
 Promise:    a rerouted command keeps its request id, caller, priority and deadline.
@@ -18,7 +19,7 @@ import msgspec
 
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.rerouting import Rerouter, ask_map_version
-from ropewalk.app.messages import CALLS, KEY_REUSED, REROUTE, STAMPED_CALLS, Call, encode_query
+from ropewalk.app.messages import CALLS, KEY_REUSED, QUERY_CALLS, REROUTE, STAMPED_CALLS, Call, encode_query
 from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed
@@ -28,10 +29,11 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, Rejected
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.runtime.dispatch import Rerouting
-from ropewalk.runtime.handles import Answers, PartitionHandle, ServiceHandle
+from ropewalk.runtime.handles import Answers, PartitionHandle, ReadAnswer, ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.placed_partition import level_at
-from ropewalk.storage.read_levels import STRONG, ReadLevel
+from ropewalk.runtime.read_dispatch import ReadRerouting
+from ropewalk.storage.read_levels import STRONG
 
 T = TypeVar("T")
 
@@ -86,11 +88,14 @@ async def send(
 ) -> tuple[bytes, VectorClock]:
     """Make one attempt of a command or query, follow it through a split, and return its reply and its token."""
     ends_s = asyncio.get_running_loop().time() + deadline_s
-    if not isinstance(function, Command):
-        answer = await read_once(node, function, call, options, options.level, deadline_s)
-        return answer or await read_again(node, function, call, options, ends_s)
-    request = rekeyed(attributed(Request(request_id, msgspec.msgpack.encode(call)), options.caller), earlier)
     partition = partition_for(node, function, call)
+    if not isinstance(function, Command):
+        query = encode_query(call, options.caller, deadline_s)
+        read = await partition.read(query, level=level_at(partition, options.level), deadline_s=deadline_s)
+        if read.answer == REROUTE:
+            partition, read = await _read_again({call.name: function}, node, query, ends_s)
+        return read.answer, partition.token(read.position)
+    request = rekeyed(attributed(Request(request_id, msgspec.msgpack.encode(call)), options.caller), earlier)
     answers = await partition.submit([request], deadline_s=deadline_s, priority=options.priority)
     if answers.replies[0] == REROUTE:
         partition, answers = await _resend({call.name: function}, node, request, ends_s, options.priority)
@@ -110,25 +115,14 @@ async def send_ordered(node: Node, batch: OrderedBatch, *, deadline_s: float) ->
         await reroute(node, ends_s, lambda _: _send_remaining(node, batch, has_batch_key=True))
 
 
-async def read_once(
-    node: ServiceHandle, query: Function[Any, Any], call: Call, options: Options, level: ReadLevel, deadline_s: float
-) -> tuple[bytes, VectorClock] | None:
-    """Return a query's answer and token, or None if it must be rerouted."""
-    partition, encoded = partition_for(node, query, call), encode_query(call, options.caller, deadline_s)
-    read = await partition.read(encoded, level=level_at(partition, level), deadline_s=deadline_s)
-    return None if read.answer == REROUTE else (read.answer, partition.token(read.position))
-
-
-async def read_again(
-    node: ServiceHandle, query: Function[Any, Any], call: Call, options: Options, ends_s: float
-) -> tuple[bytes, VectorClock]:
-    """Reroute a query. The read is strong, since a replica that lags may be dormant, or have the earlier map."""
-    return await reroute(node, ends_s, partial(read_once, node, query, _with_key(query, call), options, STRONG))
-
-
 def rerouting_of(commands: Mapping[str, Function[Any, Any]], node: ServiceHandle) -> Rerouting:
     """Return the rerouting for a `Dispatch` of these commands."""
     return Rerouting(REROUTE, partial(_resend, commands, node))
+
+
+def read_rerouting_of(queries: Mapping[str, Function[Any, Any]], node: ServiceHandle) -> ReadRerouting:
+    """Return the rerouting for a `ReadDispatch` of these queries."""
+    return ReadRerouting(REROUTE, partial(_read_again, queries, node))
 
 
 async def reroute(node: ServiceHandle, ends_s: float, attempt: Callable[[float], Awaitable[T | None]]) -> T:
@@ -158,6 +152,21 @@ async def _resend(
         partition = partition_for(node, command, call)
         answers = await partition.submit([request], deadline_s=left_s, priority=priority)
         return None if answers.replies[0] == REROUTE else (partition, answers)
+
+    return await reroute(node, ends_s, attempt)
+
+
+async def _read_again(
+    queries: Mapping[str, Function[Any, Any]], node: ServiceHandle, encoded: bytes, ends_s: float
+) -> tuple[PartitionHandle, ReadAnswer]:
+    """Reroute a query. The read is strong, since a replica that lags may be dormant, or have the earlier map."""
+    sent = QUERY_CALLS.decode(encoded)
+    call = _with_key(query := queries[sent.name], sent)
+
+    async def attempt(left_s: float) -> tuple[PartitionHandle, ReadAnswer] | None:
+        partition = partition_for(node, query, call)
+        read = await partition.read(encode_query(call, sent.caller, left_s), level=STRONG, deadline_s=left_s)
+        return None if read.answer == REROUTE else (partition, read)
 
     return await reroute(node, ends_s, attempt)
 

@@ -55,7 +55,7 @@ from ropewalk.core.chain import Position
 from ropewalk.core.partitioning import PartitionId, log_name
 from ropewalk.errors import Failed, NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.suspendable import run_suspendable, wait_on_loop
-from ropewalk.runtime.handles import PartitionHandle, ReadAnswer
+from ropewalk.runtime.handles import PartitionHandle, ReadAnswer, UnfinishedRead
 from ropewalk.runtime.inspections import Inspection
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.runtime.placed_partition import level_at, replica_of
@@ -117,32 +117,56 @@ class QueryCoordinator:
         """Its number, when its snapshots expire, and those. The queries that began before it can share them."""
         self._left: list[_Snapshots] = []
 
-    async def __call__(self, query: bytes, level: ReadLevel, deadline_s: float) -> ReadAnswer:
-        """Answer an encoded query. Raises NotAccepted if a partition that it needs doesn't answer in time."""
-        answer, uncertain_ns = await self._answer(query, level, deadline_s)
+    async def __call__(
+        self, query: bytes, level: ReadLevel, deadline_s: float, missing: MissingPartitions | None = None
+    ) -> ReadAnswer:
+        """Answer an encoded query. Raises NotAccepted if a partition that it needs doesn't answer in time.
+
+        `missing` has ended its first run, if it has had one.
+        """
+        answer, uncertain_ns = await self._answer(query, level, deadline_s, missing)
         if not uncertain_ns or level != STRONG:
             return answer
+        return await self._when_certain(query, uncertain_ns, deadline_s)
+
+    def begin(self, level: ReadLevel, query: bytes) -> ReadAnswer | UnfinishedRead:
+        """Run a query on the replica, which has just reached `level`, as far as it can without waiting."""
+        try:
+            answer = self.home.replica.read_now(query)
+        except MissingPartitions as missing:
+            return partial(self, query, level, missing=missing.with_traceback(None))
+        if not (uncertain_ns := machine_of(self.home).queries.uncertain_ns) or level != STRONG:
+            return answer
+        return partial(self._when_certain, query, uncertain_ns)
+
+    async def _when_certain(self, query: bytes, uncertain_ns: int, deadline_s: float) -> ReadAnswer:
+        """Repeat a Strong query at the same time, until no row that it has found expired can be renewed."""
         query = msgspec.msgpack.encode(msgspec.structs.replace(QUERY_CALLS.decode(query), time_ns=uncertain_ns))
         now_s, pause_s = asyncio.get_running_loop().time, _FIRST_RETRY_S
         began_s = now_s()
-        # A log that can't be written must not stop its queries.
-        while uncertain_ns and now_s() - began_s < UNCERTAINTY_NS / 1e9:
+        while True:
             await asyncio.sleep(pause_s)
             if (left_s := began_s + deadline_s - now_s()) <= _RETRY_S:
                 raise NotAccepted("A row of this query has just expired, and its log is behind.", retry_after_s=0.1)
-            answer, uncertain_ns = await self._answer(query, level, left_s)
+            answer, uncertain_ns = await self._answer(query, STRONG, left_s)
+            # A log that can't be written must not stop its queries.
+            if not uncertain_ns or now_s() - began_s >= UNCERTAINTY_NS / 1e9:
+                return answer
             pause_s *= 2
-        return answer
 
-    async def _answer(self, query: bytes, level: ReadLevel, deadline_s: float) -> tuple[ReadAnswer, int]:
+    async def _answer(
+        self, query: bytes, level: ReadLevel, deadline_s: float, missing: MissingPartitions | None = None
+    ) -> tuple[ReadAnswer, int]:
         """Return a query's answer, and its `QueryRunner.uncertain_ns`."""
         # Its error must reach a caller on another node before that one gives up.
         ends_s = asyncio.get_running_loop().time() + deadline_s - min(deadline_s / 10, _RETRY_S)
-        try:
-            answer = await self.home.read_here(query, level=level_at(self.home, level), deadline_s=deadline_s)
-            return answer, machine_of(self.home).queries.uncertain_ns
-        except MissingPartitions as missing:
-            spanning = _SpanningQuery(self, query, ends_s, missing)
+        if missing is None:
+            try:
+                answer = await self.home.read_here(query, level=level_at(self.home, level), deadline_s=deadline_s)
+                return answer, machine_of(self.home).queries.uncertain_ns
+            except MissingPartitions as error:
+                missing = error.with_traceback(None)
+        spanning = _SpanningQuery(self, query, ends_s, missing)
         try:
             async with asyncio.timeout_at(ends_s):
                 return await spanning.answer(), spanning.uncertain_ns

@@ -22,10 +22,10 @@ from opentelemetry import trace
 from starlette.requests import Request as HttpRequest
 from starlette.responses import Response
 
-from ropewalk.app.calls.dispatcher import partition_for, read_again, read_once, rerouting_of
-from ropewalk.app.calls.functions import Function, Options
+from ropewalk.app.calls.dispatcher import partition_for, read_rerouting_of, rerouting_of
+from ropewalk.app.calls.functions import Function
 from ropewalk.app.errors import Refuse
-from ropewalk.app.messages import KEY_REUSED, Call, value_in
+from ropewalk.app.messages import KEY_REUSED, Call, encode_query, value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.serving.routes import path_of, problem_of
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
@@ -39,7 +39,6 @@ from ropewalk.http.budgets import hold_bytes
 from ropewalk.http.limits import UNCOUNTED_BYTES
 from ropewalk.http.problems import ERROR_RESPONSE, bad_request
 from ropewalk.http.requests import (
-    ENDS,
     body_of,
     deadline_s_of,
     header,
@@ -65,6 +64,7 @@ from ropewalk.runtime.operations import (
     Operation,
 )
 from ropewalk.runtime.placed_partition import replica_of
+from ropewalk.runtime.read_dispatch import ReadDispatch, ReadOutcomes
 
 COMMANDS_PATH: Final = "/commands/-/batch"
 QUERIES_PATH: Final = "/queries/-/batch"
@@ -171,9 +171,7 @@ class _CallBatch:
         self._caller, self._deadline_s = verified_caller(http), deadline_s_of(http)
         self._outcomes: dict[int, CallOutcome] = {}
         self._has_any, self._has_all = asyncio.Event(), asyncio.Event()
-        self._dispatches: list[Dispatch] = []
-        self._has_rerouted = False
-        self._reads: list[asyncio.Task[None]] = []
+        self._dispatches: list[Dispatch | ReadDispatch] = []
         self._answer_bytes = 0
 
     async def run(self, *, changes: bool) -> list[CallOutcome]:
@@ -189,13 +187,11 @@ class _CallBatch:
             await self._has_any.wait()
             wait_s = min(_STRAGGLER_S, deadline_s_of(self._http) / 2)
             is_complete = self._has_all.is_set() or await is_set_within(self._has_all, wait_s)
-            if not is_complete and (self._has_rerouted or any(each.has_rerouted for each in self._dispatches)):
+            if not is_complete and any(each.has_rerouted for each in self._dispatches):
                 is_complete = await is_set_within(self._has_all, deadline_s_of(self._http) / 2)
         finally:
             while self._dispatches:
                 self._dispatches.pop().cancel()
-            for read in self._reads:
-                read.cancel()
         places = range(len(self._calls))
         for place in () if is_complete else places - self._outcomes.keys():
             self._fail(place, OutcomeUnknown("The call took longer than the others of its batch."))
@@ -270,18 +266,31 @@ class _CallBatch:
         self._note_progress()
 
     def _start_queries(self, accepted: _Accepted) -> None:
-        options = Options(level=level_of(self._http), caller=self._caller)
-        self._reads += [_start_task(self._read(place, call, options)) for place, call, _ in accepted]
+        routed: dict[PartitionHandle, list[int]] = defaultdict(list)
+        queries, encoded = {}, list[bytes]()
+        for _, call, _ in accepted:
+            query = queries[call.name] = self._routes[call.name][0]
+            routed[partition_for(self._node, query, call)].append(len(encoded))
+            encoded.append(encode_query(call, self._caller, self._deadline_s))
+        settle, rerouting = partial(self._settle_queries, accepted), read_rerouting_of(queries, self._node)
+        dispatch = ReadDispatch(encoded, level_of(self._http), self._deadline_s, settle, _start_task, rerouting)
+        self._dispatches.append(dispatch)
+        dispatch.submit(routed)
 
-    async def _read(self, place: int, call: Call, options: Options) -> None:
-        try:
-            node, query = self._node, self._routes[call.name][0]
-            if (read := await read_once(node, query, call, options, options.level, self._deadline_s)) is None:
-                self._has_rerouted = True
-                read = await read_again(node, query, call, options, self._http.scope[ENDS])
-            self._keep_answer(place, value_in(read[0]), str(read[1]))
-        except Exception as error:  # noqa: BLE001 - it is this call's outcome
-            self._fail(place, error)
+    def _settle_queries(self, accepted: _Accepted, partition: PartitionHandle, outcomes: ReadOutcomes) -> None:
+        position, token = None, ""
+        for number, outcome in outcomes:
+            if (place := accepted[number][0]) in self._outcomes or not self._dispatches:
+                continue
+            if isinstance(outcome, Exception):
+                self._fail(place, outcome)
+                continue
+            try:
+                if outcome.position != position:
+                    position, token = outcome.position, str(partition.token(outcome.position))
+                self._keep_answer(place, value_in(outcome.answer), token)
+            except Exception as error:  # noqa: BLE001 - it is this call's outcome
+                self._fail(place, error)
         self._note_progress()
 
     def _keep_answer(self, place: int, answer: bytes, token: str) -> None:
@@ -294,8 +303,8 @@ class _CallBatch:
             if self._answer_bytes < _ANSWERS_BYTES:
                 return
         self._outcomes = dict.fromkeys(range(len(self._calls)), CallOutcome()) | self._outcomes
-        for task in self._reads:
-            task.cancel()
+        for dispatch in self._dispatches:
+            dispatch.cancel()
 
     def _hold(self, result: bytes, *, has_effect: bool) -> None:
         # Twice, for its copy in the response.

@@ -14,20 +14,21 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, cast
+from urllib.parse import quote
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from ropewalk.app.calls.dispatcher import rerouting_of, router_for, send
+from ropewalk.app.calls.dispatcher import read_rerouting_of, rerouting_of, router_for, send
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.watchers import Updates
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.errors import Refuse
 from ropewalk.app.jobs import QueuedFunction
 from ropewalk.app.live.event_stream import EVENT_STREAM, stream_response, until_revoked, wants_stream
-from ropewalk.app.messages import KEY_REUSED, RESULT, value_in
+from ropewalk.app.messages import KEY_REUSED, RESULT, Call, encode_query, value_in
 from ropewalk.app.registry import Registry
 from ropewalk.app.serving.schemas import (
     argument_schema,
@@ -36,16 +37,15 @@ from ropewalk.app.serving.schemas import (
     response_schema,
     result_member,
 )
-from ropewalk.app.serving.url_arguments import arguments_in_url, check_not_in_url
+from ropewalk.app.serving.url_arguments import ALL_AS_JSON, arguments_in_url, check_not_in_url
 from ropewalk.core.machine import NO_ID
 from ropewalk.errors import RopewalkError
 from ropewalk.http.authorization import verified_caller
-from ropewalk.http.direct_commands import CommandHandler
+from ropewalk.http.direct_commands import CommandHandler, QueryHandler
 from ropewalk.http.openapi import JsonSchema
 from ropewalk.http.problems import REFUSAL, Problem, problem_response
 from ropewalk.http.requests import EARLIER_ID, body_of, deadline_s_of, level_of, priority_of, request_id_of
 from ropewalk.http.responses import whole_response
-from ropewalk.runtime.dispatch import Rerouting
 from ropewalk.runtime.handles import ServiceHandle
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import (
@@ -61,13 +61,14 @@ from ropewalk.runtime.operations import (
 from ropewalk.storage.read_levels import STRONG, ReadLevel
 
 _TOKEN: Final = TOKEN.lower().encode()
+_LEVEL_NAMES: Final = frozenset(each.name for each in LEVEL_PARAMETERS if each.place == "query")
 
 
 def operations_of(code: Registry) -> list[Operation]:
     """Return the operations of each query, and of each command that callers may send."""
     commands = [command for command in code.commands.values() if not command.is_internal]
-    posts = [_operation(each, partial(rerouting_of, code.commands)) for each in commands]
-    return [*posts, *map(_operation, code.queries.values()), *map(_get_operation, code.queries.values())]
+    posts = [_operation(code, each) for each in (*commands, *code.queries.values())]
+    return [*posts, *(_get_operation(code, each) for each in code.queries.values())]
 
 
 def path_of(function: Function[Any, Any]) -> str:
@@ -134,9 +135,7 @@ def summary_of(function: Function[Any, Any]) -> str:
     return (inspect.getdoc(function.function) or function.name).partition("\n")[0]
 
 
-def _operation(
-    function: Function[Any, Any], rerouting: Callable[[ServiceHandle], Rerouting] | None = None
-) -> Operation:
+def _operation(code: Registry, function: Function[Any, Any]) -> Operation:
     is_command = isinstance(function, Command)
 
     async def handle(node: ServiceHandle, http: Request) -> Response:
@@ -159,29 +158,36 @@ def _operation(
         except Refuse as refusal:
             raise problem_of(refusal) from None
 
-    def result(reply: bytes | None, _: bytes) -> bytes:
-        try:
-            return value_in(reply or KEY_REUSED)
-        except Refuse as refusal:
-            raise problem_of(refusal) from None
-
-    direct = CommandHandler(
-        handle,
-        function.call_from,
-        partial(router_for, function),
-        msgspec.msgpack.encode,
-        result,
-        empty_body=b"{}",
-        json_prefix=RESULT,
-        rerouting=rerouting,
-        vets=True,
-        parse_stamped=function.call_from,
-    )
+    handler: CommandHandler | QueryHandler
+    if is_command:
+        handler = CommandHandler(
+            handle,
+            function.call_from,
+            partial(router_for, function),
+            msgspec.msgpack.encode,
+            _result_in,
+            empty_body=b"{}",
+            json_prefix=RESULT,
+            rerouting=partial(rerouting_of, code.commands),
+            vets=True,
+            parse_stamped=function.call_from,
+        )
+    else:
+        handler = QueryHandler(
+            handle,
+            partial(_plain_level, level_of, _LEVEL_NAMES),
+            function.call_from,
+            partial(router_for, function),
+            encode_query,
+            _result_in,
+            partial(response_of, function),
+            partial(read_rerouting_of, code.queries),
+        )
     return Operation(
         method="POST",
         path=path_of(function),
         summary=summary_of(function),
-        handler=direct if is_command else handle,
+        handler=handler,
         body={JSON: JsonSchema(partial(request_schema, function))},
         answer={JSON: JsonSchema(partial(response_schema, function))},
         problem=JsonSchema(partial(problem_schema, function)),
@@ -193,17 +199,37 @@ def _operation(
     )
 
 
-def _get_operation(query: Function[Any, Any]) -> Operation:
+def _result_in(reply: bytes | None, _request_id: bytes = NO_ID) -> bytes:
+    try:
+        return value_in(reply or KEY_REUSED)
+    except Refuse as refusal:
+        raise problem_of(refusal) from None
+
+
+def _plain_level(level_in: Callable[[Request], ReadLevel], known: frozenset[str], http: Request) -> ReadLevel:
+    """Return a request's read level. Raises LookupError for a stream, or if its URL has other than `known` names."""
+    if wants_stream(http) or not known.issuperset(http.query_params):
+        raise LookupError
+    return level_in(http)
+
+
+def _get_operation(code: Registry, query: Function[Any, Any]) -> Operation:
     names, levels = query.signature.parameters, level_parameters_of(query)
     others = ["api_key", *(each.name for each in levels if each.place == "query")]
+
+    def parse(query_string: bytes, stamp: str) -> Call:
+        return query.call_from(arguments_in_url(query, query_string, others=others), stamp)
+
+    def uncached_response(reply: bytes, token: str) -> Response:
+        response = response_of(query, reply, token)
+        response.headers["cache-control"] = "no-store"
+        return response
 
     async def handle(node: Node, http: Request) -> Response:
         caller, deadline_s = verified_caller(http), deadline_s_of(http)
         options = Options(level=level_in_url(query, http), deadline_s=deadline_s, caller=caller)
         try:
-            call = query.call_from(
-                arguments_in_url(query, http.scope["query_string"], others=others), http.headers.get(STAMP, "")
-            )
+            call = parse(http.scope["query_string"], http.headers.get(STAMP, ""))
             if caller is not None and caller.only:
                 query.check_caller(caller, call)
             if wants_stream(http):
@@ -214,13 +240,20 @@ def _get_operation(query: Function[Any, Any]) -> Operation:
                 identify = partial(node.guard.identify, is_public=True)
                 return await stream_response(http, bodies, partial(until_revoked, identify, http.scope))
             reply, token = await send(node, query, call, options, request_id=NO_ID, deadline_s=deadline_s)
-            response = response_of(query, reply, str(token))
+            return uncached_response(reply, str(token))
         except Refuse as refusal:
             raise problem_of(refusal) from None
-        response.headers["cache-control"] = "no-store"
-        return response
 
-    post = _operation(query)
+    post, in_url = _operation(code, query), {*names, ALL_AS_JSON}
+    handler = msgspec.structs.replace(
+        cast(QueryHandler, post.handler),
+        handle=handle,
+        level_of=partial(_plain_level, partial(level_in_url, query), _LEVEL_NAMES | in_url),
+        parse=parse,
+        response=uncached_response,
+        url_arguments=frozenset(each.encode() for each in (*in_url, *map(quote, in_url))),
+        headers=b"cache-control: no-store\r\n",
+    )
     arguments = [
         Parameter(name, "An argument.", JsonSchema(partial(argument_schema, query, name), each.default is each.empty))
         for name, each in names.items()
@@ -229,7 +262,7 @@ def _get_operation(query: Function[Any, Any]) -> Operation:
     return msgspec.structs.replace(
         post,
         method="GET",
-        handler=handle,
+        handler=handler,
         body={},
         answer={**post.answer, EVENT_STREAM: str},
         parameters=[*arguments, *levels, *key],

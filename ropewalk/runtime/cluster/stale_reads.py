@@ -23,7 +23,7 @@ from ropewalk.host.tasks import open_tasks
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.runtime.cluster.replica_calls import ReplicaCalls
 from ropewalk.runtime.cluster.replica_requests import Freshness, ListKeys, QueryResults, RunQueries
-from ropewalk.runtime.handles import ReadAnswer
+from ropewalk.runtime.handles import ReadAnswer, ReadOutcome, separate_reads
 from ropewalk.runtime.remote_partition import RemotePartition
 from ropewalk.runtime.remote_snapshots import read_remote_snapshot
 from ropewalk.storage.read_levels import ANY_STALENESS, AtLeast, Stale
@@ -58,6 +58,18 @@ class StaleReads:
         return await self._first(
             partial(self._leader.read, query, level=level, deadline_s=deadline_s), at, level, deadline_s
         )
+
+    async def read_each(
+        self, queries: Sequence[bytes], *, level: Stale | AtLeast, deadline_s: float
+    ) -> list[ReadOutcome]:
+        """Run independent queries together at the leader, or else separately, once a replica is found."""
+
+        async def at(name: str) -> list[ReadOutcome]:
+            await self._query(name, (), level)
+            return separate_reads(self.read, queries, level)
+
+        at_leader = partial(self._leader.read_each, queries, level=level, deadline_s=deadline_s)
+        return await self._first(at_leader, at, level, deadline_s)
 
     async def keys(
         self, *, after: str | None, limit: int, level: Stale | AtLeast, deadline_s: float

@@ -15,7 +15,9 @@ from contextlib import (
     suppress,
 )
 from copy import copy
-from typing import Any, Final, TypeVar
+from functools import partial
+from time import monotonic
+from typing import Any, Final, Protocol, TypeVar
 
 from ropewalk.core.attention import Finding
 from ropewalk.core.chain import START, Position
@@ -28,11 +30,20 @@ from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.tasks import open_tasks
 from ropewalk.net.disconnects import ClientConnection
+from ropewalk.net.request_batcher import BATCH_BYTES_MAX
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
 from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.net.transport import Transport
 from ropewalk.runtime.arguments import as_delivery, as_numbers, as_priority, as_requests, as_text, check_deadline
-from ropewalk.runtime.handles import Answers, EventWatch, FeedPage, ReadAnswer
+from ropewalk.runtime.handles import (
+    Answers,
+    EventWatch,
+    FeedPage,
+    ReadAnswer,
+    ReadOutcome,
+    UnfinishedRead,
+    separate_reads,
+)
 from ropewalk.runtime.partition import election
 from ropewalk.runtime.partition.calls import Bounds, ReadOnlyPartition
 from ropewalk.runtime.partition.event_waiters import LocalEventWatch
@@ -49,6 +60,21 @@ T = TypeVar("T")
 
 _RECENT_RECORDS: Final = 256
 """Maximum number of records in a backup after its snapshot. A restore appends each again."""
+
+_READ_BATCH_S: Final = 0.05
+"""How long a batch runs further queries before it returns the answers that it has."""
+
+
+class SpanningReader(Protocol):
+    """The reader of a replica whose queries may need other partitions, or later records."""
+
+    def __call__(self, query: bytes, level: ReadLevel, deadline_s: float) -> Coroutine[Any, Any, ReadAnswer]:
+        """Answer an encoded query from a state that satisfies `level`."""
+        ...
+
+    def begin(self, level: ReadLevel, query: bytes) -> ReadAnswer | UnfinishedRead:
+        """Run a query on the replica, which has just reached `level`, as far as it can without waiting."""
+        ...
 
 
 @asynccontextmanager
@@ -94,7 +120,7 @@ class LocalPartition(PartitionLifecycle):
     While there is no leader, it answers reads as well as it can.
     """
 
-    run_query: Callable[[bytes, ReadLevel, float], Coroutine[Any, Any, ReadAnswer]] | None = None
+    run_query: SpanningReader | None = None
     """The function for a service whose queries may read other partitions: see `extensions.QUERY_RUNNER`."""
 
     async def submit(
@@ -209,6 +235,37 @@ class LocalPartition(PartitionLifecycle):
         if self.run_query is not None:
             return self.run_query(query, level, deadline_s)
         return self.replica.read(query, level=level, deadline_s=deadline_s, newest=self._newest)
+
+    async def read_each(self, queries: Sequence[bytes], *, level: ReadLevel, deadline_s: float) -> list[ReadOutcome]:
+        """Wait once for `level`, and run independent queries. Raises NotAccepted if it is not reached in time.
+
+        A query that must wait for more stays unfinished. So do those behind slow queries or large answers.
+        """
+        if self._lacks is not None:
+            return separate_reads(self.read, queries, level)
+        await self.replica.reach(level, deadline_s=deadline_s, newest=self._newest)
+        begin, room, ends_s = self._reader_at(level), BATCH_BYTES_MAX, monotonic() + _READ_BATCH_S
+        outcomes: list[ReadOutcome] = []
+        for query in queries:
+            if room < 0 or monotonic() > ends_s:
+                outcomes.append(partial(self._read_later, query, level, self.partition.applied.position))
+                continue
+            try:
+                outcomes.append(outcome := begin(query))
+                if isinstance(outcome, ReadAnswer):
+                    room -= len(outcome.answer)
+            except Exception as error:  # noqa: BLE001 - it is this query's outcome
+                outcomes.append(error)
+        return outcomes
+
+    def _reader_at(self, level: ReadLevel) -> Callable[[bytes], ReadAnswer | UnfinishedRead]:
+        return self.replica.read_now if self.run_query is None else partial(self.run_query.begin, level)
+
+    async def _read_later(self, query: bytes, level: ReadLevel, reached: Position, left_s: float) -> ReadAnswer:
+        """Answer a query whose batch has waited for its level already."""
+        await self.replica.reach(AtLeast(self.token(reached)), deadline_s=left_s, newest=self._newest)
+        outcome = self._reader_at(level)(query)
+        return await outcome(left_s) if callable(outcome) else outcome
 
     def read_here(self, query: bytes, *, level: ReadLevel, deadline_s: float) -> Coroutine[Any, Any, ReadAnswer]:
         """Have this replica's machine answer a query."""

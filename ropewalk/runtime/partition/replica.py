@@ -246,13 +246,21 @@ class Replica:
         `newest` returns the position for a Strong read.
         """
         if level is STRONG or not self._satisfies(level):
-            try:
-                async with asyncio.timeout(deadline_s):
-                    await self._wait_for(level, newest)
-            except TimeoutError:
-                log_name, missing = self.identity.log_name, self._missing(level)
-                lacks = f"receive what the token includes of {' and '.join(missing)}" if missing else f"reach {level}"
-                raise NotAccepted(f"{log_name} did not {lacks} within {deadline_s:.3g} s.") from None
+            await self.reach(level, deadline_s=deadline_s, newest=newest)
+        return ReadAnswer(self._answer(query), self.partition.applied.position)
+
+    async def reach(self, level: ReadLevel, *, deadline_s: float, newest: Callable[[], Awaitable[Position]]) -> None:
+        """Wait until the state satisfies `level`. The caller may then `read_now`, until it awaits anything else."""
+        try:
+            async with asyncio.timeout(deadline_s):
+                await self._wait_for(level, newest)
+        except TimeoutError:
+            log_name, missing = self.identity.log_name, self._missing(level)
+            lacks = f"receive what the token includes of {' and '.join(missing)}" if missing else f"reach {level}"
+            raise NotAccepted(f"{log_name} did not {lacks} within {deadline_s:.3g} s.") from None
+
+    def read_now(self, query: bytes) -> ReadAnswer:
+        """Answer a query from the applied state."""
         return ReadAnswer(self._answer(query), self.partition.applied.position)
 
     async def read_snapshot(

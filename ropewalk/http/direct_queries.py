@@ -1,0 +1,143 @@
+"""Queries on the direct path (`ropewalk.http.direct_commands`), by GET and POST.
+
+    the queries that were gathered ──► a batch for each service and terms ──► `ReadDispatch` ──► responses
+
+No queue bounds the queries that wait, so a batch counts in its caller's budget. A large answer counts until the
+client has read it, so the application sends that one.
+
+Promise:    the response is the one that the application would send; no query runs on both paths.
+Checked by: tests/http/test_direct_queries.py
+"""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import chain
+from typing import Final, cast
+
+import msgspec
+from starlette.requests import Request as HttpRequest
+from starlette.types import Scope
+
+from ropewalk.http.budgets import Claim, admit, admit_together
+from ropewalk.http.direct_requests import (
+    OK,
+    STAMP_HEADER,
+    TERM_HEADERS,
+    TOKEN_HEADER,
+    BatchOwner,
+    DirectBatch,
+    DirectRequest,
+    DirectResponse,
+    DirectTerms,
+    QueryHandler,
+    response_template,
+    terms_of,
+)
+from ropewalk.http.limits import UNCOUNTED_BYTES
+from ropewalk.runtime.handles import PartitionHandle
+from ropewalk.runtime.read_dispatch import ReadDispatch, ReadOutcomes
+from ropewalk.storage.read_levels import STRONG, ReadLevel
+
+_TERM_HEADERS: Final = (*TERM_HEADERS, TOKEN_HEADER, b"accept")
+
+
+def query_batches(owner: BatchOwner, arrived: Sequence[DirectRequest]) -> list["QueryBatch"]:
+    """Group queries by their service and terms. Decline those that are unusual, invalid or beyond a budget."""
+    groups = defaultdict(list)
+    for each in arrived:
+        stated = tuple(map(each.headers.get, _TERM_HEADERS))
+        if each.query_string:
+            arguments = cast(QueryHandler, each.route.handler).url_arguments
+            stated += tuple(
+                [part for part in each.query_string.split(b"&") if part.partition(b"=")[0] not in arguments]
+            )
+        groups[each.route, stated].append(each)
+    alike: dict[object, tuple[DirectTerms, Scope, ReadLevel, list[list[DirectRequest]]]] = {}
+    for (route, stated), requests in groups.items():
+        try:
+            terms = terms_of(requests[0])
+            scope = terms.scope or requests[0].scope()
+            level = cast(QueryHandler, route.handler).level_of(HttpRequest(scope))
+        except Exception:  # noqa: BLE001 - the application decides on each request
+            _decline(requests)
+            continue
+        key = route.node, route.guard is None, stated, level is STRONG
+        alike.setdefault(key, (terms, scope, level, []))[-1].append(requests)
+    batches = []
+    for terms, scope, level, by_route in alike.values():
+        if (claim := admit_together(scope, terms.caller, sum(map(len, by_route)))) is None:
+            _decline(chain(*by_route))
+            continue
+        batches.append(batch := QueryBatch(owner, terms, defaultdict(list), level=level, claim=claim))
+        for requests in by_route:
+            batch.add(requests)
+        claim.keep_requests(len(batch.received))
+    return batches
+
+
+def _decline(requests: Iterable[DirectRequest]) -> None:
+    for each in requests:
+        each.responder.decline(each)
+
+
+class QueryBatch(DirectBatch, msgspec.Struct, kw_only=True):
+    """Queries that share a wait for their read level at each partition."""
+
+    level: ReadLevel
+    claim: Claim
+    queries: list[bytes] = []
+
+    def add(self, requests: Sequence[DirectRequest]) -> None:
+        """Parse and route requests for one route."""
+        node, handler = requests[0].route.node, cast(QueryHandler, requests[0].route.handler)
+        partitions, home_of, terms = node.partitions, handler.router(node), self.terms
+        is_get = requests[0].route.method == "GET"
+        for each in requests:
+            try:
+                stamp = each.headers.get(STAMP_HEADER, b"").decode("latin-1")
+                query = handler.parse(each.query_string if is_get else each.body or b"{}", stamp)
+                partition = partitions[0 if home_of is None else home_of(query)]
+                self.queries.append(handler.encode(query, terms.caller, terms.deadline_s))
+            except BaseException:  # noqa: BLE001 - the application finds the same fault, and reports it
+                each.responder.decline(each)
+                continue
+            self.routed[partition].append(len(self.received))
+            self.received.append(each)
+
+    def _dispatch(self) -> ReadDispatch:
+        route = self.received[0].route
+        rerouting = cast(QueryHandler, route.handler).rerouting(route.node)
+        return ReadDispatch(
+            self.queries, self.level, self.terms.deadline_s, self._respond, self.owner.start_task, rerouting
+        )
+
+    def _responses(self, partition: PartitionHandle, outcomes: ReadOutcomes) -> list[DirectResponse]:
+        self.claim.keep_requests(len(self.received) - self.responded)
+        responses, templates = [], {}
+        for number, outcome in outcomes:
+            each = self.received[number]
+            if isinstance(outcome, Exception):
+                responses.append(self._failure(each, outcome))
+                continue
+            handler: QueryHandler = each.route.handler  # type: ignore[assignment]
+            try:
+                result = handler.result(outcome.answer)
+                if (key := (outcome.position, handler.headers)) not in templates:
+                    templates[key] = response_template(b"answer", partition.token(outcome.position), handler.headers)
+                template, envelope_bytes = templates[key]
+                if (size := len(result) + envelope_bytes) <= UNCOUNTED_BYTES:
+                    responses.append((each, OK, template % (size, result)))
+                else:
+                    self._hold_for_application(each, size)
+                    each.prepared = handler.response(outcome.answer, str(partition.token(outcome.position)))
+                    each.responder.decline(each)
+            except Exception as error:  # noqa: BLE001 - `error_response` logs it
+                responses.append(self._failure(each, error))
+        return responses
+
+    def _hold_for_application(self, request: DirectRequest, size: int) -> None:
+        """Count an answer until the application does, in the next turn. Raises if the budget is used up."""
+        claim = admit(request.scope(), self.terms.caller)
+        asyncio.get_running_loop().call_soon(claim.close)
+        claim.reserve(size)
