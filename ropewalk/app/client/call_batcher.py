@@ -123,6 +123,7 @@ class CallBatcher(msgspec.Struct, dict=True):
     def _receive(self, items: Sequence[_Item]) -> None:
         now_s, leaders, partitioning, touched = self._loop.time(), self.leaders.leaders, self.leaders.partitioning, {}
         self.leaders.count_calls(len(items))
+        is_searching = self.leaders.is_searching
         for item in items:
             work, options = item.work, item.work.options
             work.ends_s = now_s + options.deadline_s
@@ -134,18 +135,21 @@ class CallBatcher(msgspec.Struct, dict=True):
                 or options.deadline_s < DEADLINE_LEAST_S
                 or len(work.call.arguments) + len(work.key) > _CALL_BYTES_MAX
             ):
-                self._start_alone(item, self._leader_of_unshared(work))
+                self._start_alone(item)
                 continue
-            leader = leaders[work.function.home_of(work.call, partitioning)] if leaders else ANYWHERE
-            terms = leader, work.changes, options.priority, options.deadline_s, options.is_step
+            home = work.function.home_of(work.call, partitioning) if leaders else 0
+            leader = leaders[home] if leaders else ANYWHERE
+            # Partitions search side by side, and one whose worker is down then delays no other.
+            target = home if is_searching and leader is ANYWHERE else leader
+            terms = target, work.changes, options.priority, options.deadline_s, options.is_step
             touched[terms] = lane = self._lanes.get(terms) or self._lanes.setdefault(terms, _Lane(leader))
             lane.waiting.append(item)
             self._in_progress += 1
         for terms, lane in touched.items():
             self._flush_or_wait(terms, lane)
 
-    def _leader_of_unshared(self, work: RemoteCall) -> Destination:
-        """Return the leader of an unshared call. A job has other partitions, and any node serves weak reads."""
+    def _leader_of(self, work: RemoteCall) -> Destination:
+        """Return the leader of a single call. A job has other partitions, and any node serves weak reads."""
         known, is_weak = self.leaders, not (work.changes or isinstance(work.options.level, Strong))
         if not known.leaders or isinstance(work.function, QueuedFunction) or (is_weak and known.has_several_urls):
             return ANYWHERE
@@ -181,7 +185,7 @@ class CallBatcher(msgspec.Struct, dict=True):
         for start in range(0, len(items), size):
             batch = items[start : start + size]
             if (destination := self.leaders.batch_destination(lane.leader, len(batch))) is None:
-                task = self._start_alone(batch[0], lane.leader)
+                task = self._start_alone(batch[0])
             else:
                 task = self.tasks.create_task(self._send_batch(batch, destination), context=batch[0].context.copy())
             lane.in_flight += 1
@@ -267,19 +271,14 @@ class CallBatcher(msgspec.Struct, dict=True):
             decoded = None
         if decoded is None or len(decoded.outcomes) != len(calls):
             raise ForeignAnswer(f"{request.path} was answered, but not as Ropewalk does. Check the URL.")
-        if len(sent_to) > 1:
-            self.leaders.forget(leader)
         if len({*sent_to}) == 1:
-            self.leaders.learn(sent_to[0], response, decoded)
+            self.leaders.learn(sent_to[0], response, decoded, leader if len(sent_to) > 1 else None)
+        else:
+            self.leaders.forget(leader)
         return decoded
 
     def _start_alone(
-        self,
-        item: _Item,
-        leader: Destination = ANYWHERE,
-        *,
-        failure: Exception | None = None,
-        was_hedged: bool = False,
+        self, item: _Item, *, failure: Exception | None = None, was_hedged: bool = False
     ) -> "asyncio.Task[None]":
         """Send a call on its own route. If its batch `was_hedged`, another copy of that may have taken effect."""
 
@@ -291,6 +290,8 @@ class CallBatcher(msgspec.Struct, dict=True):
                     await self._pause_after(failure, work)
                 if item.future.done():
                     return
+                # After a failure, the load balancer chooses among several URLs.
+                leader = ANYWHERE if failure and self.leaders.has_several_urls else self._leader_of(work)
                 outcome = await self.send_alone(work, work.ends_s - self._loop.time(), leader)
             except NotAccepted as error:
                 is_unknown = work.changes and (was_hedged or isinstance(failure, OutcomeUnknown))

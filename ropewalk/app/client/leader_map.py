@@ -70,6 +70,11 @@ class LeaderMap:
                 self._busy_until_s = now_s + _BUSY_S
             self._calls, self._counted_since_s = 0, now_s
 
+    @property
+    def is_searching(self) -> bool:
+        """True if a worker that is yet to be found may be an unknown leader."""
+        return ANYWHERE in self.leaders and self._now_s() < self._busy_until_s and self._undiscovered() is not None
+
     def batch_destination(self, leader: Destination, calls: int) -> Destination | None:
         """Return where to send a batch for a leader, or None if its one call should take its own route."""
         now_s, chosen, is_batch = self._now_s(), leader, calls > 1
@@ -86,13 +91,16 @@ class LeaderMap:
         self._last_batch_s = now_s
         return chosen
 
-    def learn(self, url: str, response: httpx.Response, outcomes: CallOutcomes) -> None:
-        """Note which partitions the process that has answered a batch leads."""
+    def learn(self, url: str, response: httpx.Response, outcomes: CallOutcomes, silent: Destination | None) -> None:
+        """Note which partitions the process that has answered a batch leads. Its first attempt may be `silent`."""
         worker, now_s = self._pools[url].note_worker(response), self._now_s()
+        source, leads = Destination(url, worker), outcomes.leads
+        # A slow leader stays known, and a search that finds leaders goes on: forwarding would add to their load.
+        if silent is not None and silent.worker != worker and (source in self.leaders or not any(leads)):
+            self.forget(silent)
         if worker is None and not self.has_several_urls:
             self._replace([])
             return
-        source, leads = Destination(url, worker), outcomes.leads
         self._asked_s[source] = now_s
         leaders = [
             ANYWHERE if each.url == url and bool(each.worker) != bool(worker) else each for each in self.leaders
@@ -121,14 +129,18 @@ class LeaderMap:
         """Return a process that may be an unknown leader: one that was not asked lately, or a worker yet to find."""
         if not any(each.workers for each in self._pools.values()):
             return None
-        undiscovered = None
         for url, pool in self._pools.items():
             idle = pool.idle_workers()
             for each in [Destination(url, worker) for worker in idle] if pool.workers else [Destination(url)]:
                 if self._asked_s.get(each, -inf) < now_s - _FRESH_S:
                     self._asked_s[each] = now_s
                     return each
-            known = idle.union(each.worker for each in self.leaders if each.url == url and each.worker)
-            if len(known) < pool.workers and pool.may_discover():
-                undiscovered = Destination(url, discovers=True)
-        return undiscovered
+        return self._undiscovered()
+
+    def _undiscovered(self) -> Destination | None:
+        for url, pool in self._pools.items():
+            if pool.may_discover():
+                leading = {each.worker for each in self.leaders if each.url == url and each.worker}
+                if len(leading | pool.idle_workers()) < pool.workers:
+                    return Destination(url, discovers=True)
+        return None
