@@ -104,16 +104,18 @@ class ConnectionPool:
     def take(self, *, may_repeat: bool, worker: WorkerId | None = None, discovers: bool = False) -> Http:
         """Return an idle connection to `worker`. Failing that, a request that `discovers` may get a new one.
 
-        Others get the most recently used, or a new one if none can be trusted with the request.
+        Others get the most recently used spare one, or a new one if none can be trusted with the request.
         """
         place = None if worker is None else self._place_of(worker)
         if place is None and discovers and self.may_discover():
             self._discoveries += 1
-        elif self._idle:
-            if place is None:
-                place = self._spare_places()[-1] if self._nodes else -1
-            if may_repeat or self._now_s() - self._idle[place].answered_at_s <= _TRUSTED_S:
-                return self._idle.pop(place).http
+        elif place is None and self._idle:
+            spare = self._spare_places() if self._nodes else [-1]
+            # Taking a worker's last connection would make its own requests miss too.
+            if not self._nodes or len(spare) > 1 or self._idle[spare[-1]].worker is None:
+                place = spare[-1]
+        if place is not None and (may_repeat or self._now_s() - self._idle[place].answered_at_s <= _TRUSTED_S):
+            return self._idle.pop(place).http
         return self.open()
 
     def open(self) -> Http:

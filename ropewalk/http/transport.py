@@ -249,6 +249,9 @@ class HttpTarget:
         finally:
             if has_answered:
                 await connections.put_back(http)
+            elif is_again and connections.workers:
+                # A hedge that has lost is no reason to find all workers again.
+                await http.aclose()
             else:
                 await connections.give_up(http, asked_at_s=asked_at_s, wait_s=request.wait_s)
 

@@ -7,17 +7,19 @@ A batch is never retried, so a call that harms it can't harm the others' retries
 the process leads (`client.leader_map`).
 
 Promise:    a call has one key on both routes, and its own deadline; it raises NotAccepted only if no attempt can
-            have taken effect; it waits for other calls only behind a request to its leader, and for a bounded time.
+            have taken effect; it waits for other calls only behind other requests, and for a bounded time.
 Checked by: tests/app/test_call_batches.py
 """
 
 import asyncio
 import os
 import random
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Any, Final
 
 import httpx
@@ -32,6 +34,7 @@ from ropewalk.app.messages import RESULT, Call, refusal
 from ropewalk.app.serving.call_batch_routes import CALLS_MAX, COMMANDS_PATH, QUERIES_PATH, BatchedCall, CallOutcomes
 from ropewalk.errors import NotAccepted, OutcomeUnknown, Rejected, RopewalkError
 from ropewalk.host.handoff import Handed, Handoff
+from ropewalk.host.linger import Linger
 from ropewalk.host.tasks import Tasks
 from ropewalk.http.problems import REFUSAL, Problem
 from ropewalk.http.request_coalescing import DEADLINE_LEAST_S, GATHER_S
@@ -58,6 +61,15 @@ _UNBATCHED_S: Final = 30.0
 
 _GATHER_MAX_S: Final = 5 * GATHER_S
 """Calls wait behind requests for `GATHER_S` times the number of leaders, which divide them, up to this time."""
+
+_CONGESTED_S: Final = 0.25
+"""If all recent requests took longer, calls wait as long as the fastest, up to a tenth of their deadline.
+
+With a fixed wait, a slow server would get ever more and smaller batches, and never recover.
+"""
+
+_LINGERS: Final = 2
+"""An idle lane's longest wait, in multiples of a record's. A saturated client gathers a share in about that time."""
 
 _OUTCOMES: Final = msgspec.json.Decoder(CallOutcomes)
 
@@ -88,6 +100,7 @@ class _Lane(msgspec.Struct):
     waiting: list[_Item] = []
     in_flight: int = 0
     timer: asyncio.TimerHandle | None = None
+    due_s: float = inf
 
 
 class CallBatcher(msgspec.Struct, dict=True):
@@ -108,6 +121,8 @@ class CallBatcher(msgspec.Struct, dict=True):
         self._loop = asyncio.get_running_loop()
         self._keys = map(f"{os.urandom(16).hex()}-{{}}".format, count())
         self._lanes: dict[object, _Lane] = {}
+        self._linger = Linger()
+        self._latencies_s = deque([0.0], maxlen=4)
         self._in_progress = 0
         """The calls that wait in the lanes or are in their requests."""
         self._unbatched_until_s = {True: 0.0, False: 0.0}
@@ -123,7 +138,7 @@ class CallBatcher(msgspec.Struct, dict=True):
     def _receive(self, items: Sequence[_Item]) -> None:
         now_s, leaders, partitioning, touched = self._loop.time(), self.leaders.leaders, self.leaders.partitioning, {}
         self.leaders.count_calls(len(items))
-        is_searching = self.leaders.is_searching
+        is_searching, was_idle = self.leaders.is_searching, not self._in_progress
         for item in items:
             work, options = item.work, item.work.options
             work.ends_s = now_s + options.deadline_s
@@ -146,7 +161,10 @@ class CallBatcher(msgspec.Struct, dict=True):
             lane.waiting.append(item)
             self._in_progress += 1
         for terms, lane in touched.items():
-            self._flush_or_wait(terms, lane)
+            if was_idle:
+                self._flush(terms)
+            else:
+                self._flush_or_wait(terms, lane)
 
     def _leader_of(self, work: RemoteCall) -> Destination:
         """Return the leader of a single call. A job has other partitions, and any node serves weak reads."""
@@ -156,21 +174,35 @@ class CallBatcher(msgspec.Struct, dict=True):
         return known.leaders[work.function.home_of(work.call, known.partitioning)]
 
     def _flush_or_wait(self, terms: object, lane: _Lane) -> None:
-        # Several leaders keep the client busy anyway, so a second request must be worth its cost.
+        """Send a lane's calls if it has room, and its even share of all calls. Otherwise set its timer."""
         leaders = self.leaders.count
-        enough = 0 if leaders == 1 else min(self._in_progress // leaders, _SPLIT_LEAST)
-        if not lane.in_flight or (lane.in_flight < _IN_FLIGHT and len(lane.waiting) >= enough):
+        is_enough = leaders == 1 or len(lane.waiting) >= min(self._in_progress // leaders, _SPLIT_LEAST)
+        if not lane.waiting or (is_enough and lane.in_flight < _IN_FLIGHT):
+            wait_s = 0.0
+        elif lane.in_flight:
+            fastest_s = min(self._latencies_s)
+            wait_s = fastest_s if fastest_s > _CONGESTED_S else min(GATHER_S * leaders, _GATHER_MAX_S)
+        else:
+            # A request costs as much as 30 calls, which matters only if this process is short of processor time.
+            wait_s = _LINGERS * self._linger.seconds(self._in_progress)
+        if not wait_s:
             self._flush(terms)
-        elif lane.waiting and lane.timer is None:
-            share_s = lane.waiting[0].work.options.deadline_s * GATHER_S / DEADLINE_LEAST_S
-            lane.timer = self._loop.call_later(min(GATHER_S * leaders, _GATHER_MAX_S, share_s), self._flush, terms)
+            return
+        wait_s = min(wait_s, lane.waiting[0].work.options.deadline_s * GATHER_S / DEADLINE_LEAST_S)
+        if (due_s := self._loop.time() + wait_s) < lane.due_s:
+            if lane.timer is not None:
+                lane.timer.cancel()
+            lane.timer, lane.due_s = self._loop.call_later(wait_s, self._flush, terms), due_s
 
     def _flush(self, terms: object) -> None:
         """Send a lane's calls, or remove it if it is idle."""
         if (lane := self._lanes.get(terms)) is None:
             return
 
+        began_s = self._loop.time()
+
         def ended(calls: int, _: object) -> None:
+            self._latencies_s.append(self._loop.time() - began_s)
             lane.in_flight -= 1
             self._flush_or_wait(terms, lane)
             self._in_progress -= calls
@@ -179,7 +211,7 @@ class CallBatcher(msgspec.Struct, dict=True):
             lane.timer.cancel()
         items = [each for each in lane.waiting if not each.future.done()]
         self._in_progress -= len(lane.waiting) - len(items)
-        lane.waiting, lane.timer = [], None
+        lane.waiting, lane.timer, lane.due_s = [], None, inf
         is_split = not lane.in_flight and len(items) >= _SPLIT_LEAST and 1 in (self.leaders.count, len(self._lanes))
         size = min(CALLS_MAX, (len(items) + 1) // 2) if is_split else CALLS_MAX
         for start in range(0, len(items), size):
