@@ -9,6 +9,8 @@ import time
 from collections import Counter
 from contextlib import suppress
 
+import click
+
 from benchmarks import commits
 from ropewalk.host.ports import claim_ports
 from ropewalk.host.system import end_with_parent
@@ -18,6 +20,7 @@ from tests.waiting import Wait, pause_up_to
 
 NODES = range(3)
 TIMEOUT_S = 240
+STOP_S = 90
 RETRYABLE = (429, 503, 504)
 
 
@@ -60,8 +63,16 @@ class Cluster:
         return process
 
     async def restart(self, node, release, stop_signal=signal.SIGTERM):
-        self.processes[node].send_signal(stop_signal)
-        await asyncio.to_thread(self.processes[node].wait, TIMEOUT_S)
+        (process := self.processes[node]).send_signal(stop_signal)
+        try:
+            await asyncio.to_thread(process.wait, STOP_S)
+        except subprocess.TimeoutExpired:
+            # Up to 0.5.0, a request can hang at a replica that has met a newer record. See the guide to upgrading.
+            if self.trees[self.releases[node]] == commits.ROOT:
+                raise
+            click.echo(f"The old node-{node} has not stopped in {STOP_S} s, and gets SIGKILL.")
+            process.kill()
+            process.wait()
         self.start(node, release)
 
     async def drain(self, node, *options):

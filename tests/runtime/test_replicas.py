@@ -68,6 +68,23 @@ def test_the_second_process_follows_and_passes_calls_on() -> None:
     run(body)
 
 
+def test_a_reader_is_refused_if_its_replica_stops_while_it_asks_for_the_leader_s_position(monkeypatch) -> None:
+    async def scenario() -> None:
+        async with asyncio.timeout(30), two_nodes() as (first, second):
+            leader, follower = (each.replicas[each.partition_of("visits")] for each in (first, second))
+
+            async def late_position() -> Position:
+                await follower.stop()
+                await add(first)
+                return await leader.position()
+
+            monkeypatch.setattr(follower, "position", late_position)
+            with pytest.raises(NotAccepted, match="has stopped"):
+                await follower.read_snapshot(lambda _, last: last, level=STRONG)
+
+    run_virtual(scenario())
+
+
 def test_a_node_that_starts_while_the_log_s_servers_hold_an_election_leads_afterwards(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -15,6 +15,7 @@ class ReadWaiters:
     def __init__(self, *, arrived: asyncio.Event) -> None:
         self._arrived = arrived
         self._waiting: list[tuple[Position, asyncio.Future[None]]] = []
+        self._failure: RopewalkError | None = None
 
     @property
     def waiting(self) -> int:
@@ -23,6 +24,8 @@ class ReadWaiters:
 
     async def wait_until(self, position: Position) -> None:
         """Wait until the log is applied up to `position`."""
+        if self._failure is not None:
+            raise self._failure.with_traceback(None)
         reached: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append((position, reached))
         self._arrived.set()
@@ -41,7 +44,8 @@ class ReadWaiters:
         self._waiting = waiting
 
     def fail(self, error: RopewalkError) -> None:
-        """Fail all waiting readers with `error`."""
+        """Fail all current and future readers with `error`."""
+        self._failure = error
         for _, reached in self._waiting:
             if not reached.done():
                 reached.set_exception(error)
