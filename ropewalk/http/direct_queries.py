@@ -55,10 +55,15 @@ def query_batches(owner: BatchOwner, arrived: Sequence[DirectRequest]) -> list["
         groups[each.route, stated].append(each)
     alike: dict[object, tuple[DirectTerms, Scope, ReadLevel, list[list[DirectRequest]]]] = {}
     for (route, stated), requests in groups.items():
+        first = requests[0]
+        if b"text/event-stream" in first.headers.get(b"accept", b"").lower():
+            _decline(requests)
+            continue
+        is_plain = len(stated) == len(_TERM_HEADERS) and TOKEN_HEADER not in first.headers
         try:
-            terms = terms_of(requests[0])
-            scope = terms.scope or requests[0].scope()
-            level = cast(QueryHandler, route.handler).level_of(HttpRequest(scope))
+            terms = terms_of(first)
+            scope = terms.scope or first.scope()
+            level = STRONG if is_plain else cast(QueryHandler, route.handler).level_of(HttpRequest(scope))
         except Exception:  # noqa: BLE001 - the application decides on each request
             _decline(requests)
             continue
@@ -97,6 +102,8 @@ class QueryBatch(DirectBatch, msgspec.Struct, kw_only=True):
             try:
                 stamp = each.headers.get(STAMP_HEADER, b"").decode("latin-1")
                 query = handler.parse(each.query_string if is_get else each.body or b"{}", stamp)
+                if terms.caller is not None and terms.caller.only:
+                    handler.check_owner(terms.caller, query)
                 partition = partitions[0 if home_of is None else home_of(query)]
                 self.queries.append(handler.encode(query, terms.caller, terms.deadline_s))
             except BaseException:  # noqa: BLE001 - the application finds the same fault, and reports it

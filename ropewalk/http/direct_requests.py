@@ -88,9 +88,10 @@ class CommandHandler(msgspec.Struct, frozen=True):
 class QueryHandler(msgspec.Struct, frozen=True):
     """The handler of an operation that runs one query, with steps like those of a `CommandHandler`.
 
-    - `level_of` returns a request's read level. It raises if the headers, or the URL's parameters other than the
-      `url_arguments`, ask for more than a plain answer.
+    - `level_of` returns the read level of a request that has a token, or other parameters than the `url_arguments`.
+      It raises if only the application knows one of those.
     - `parse` gets the body of a POST or the query string of a GET, and the header `STAMP`.
+    - `check_owner` raises unless a caller with limits may run the parsed query.
     - `encode` also gets the caller and the deadline.
     - `response` returns the whole response for an answer and its token. `headers` are its last header lines.
     """
@@ -98,6 +99,7 @@ class QueryHandler(msgspec.Struct, frozen=True):
     handle: Callable[[Any, HttpRequest], Awaitable[Response]]
     level_of: Callable[[HttpRequest], ReadLevel]
     parse: Callable[[bytes, str], Any]
+    check_owner: Callable[[Caller, Any], None]
     router: Callable[[ServiceHandle], Callable[[Any], int] | None]
     encode: Callable[[Any, Caller | None, float], bytes]
     result: Callable[[bytes], bytes]

@@ -18,10 +18,11 @@ from ropewalk.errors import OutcomeUnknown, RopewalkError
 from ropewalk.http.authorization import RESPONDING, VERIFIED, WITHHELD
 from ropewalk.http.connections import FastPath
 from ropewalk.http.cors import add_cors_headers
+from ropewalk.http.direct_requests import QueryHandler
 from ropewalk.http.problems import problem_response
 from ropewalk.http.responses import send_response
 from ropewalk.runtime.guard import Guard
-from ropewalk.runtime.operations import Operation
+from ropewalk.runtime.operations import IN_HANDLER, Operation
 
 
 class _Abort(msgspec.Struct):
@@ -52,12 +53,18 @@ def guarded_fast_path(guard: Guard, fast_paths: Sequence[tuple[FastPath, Permiss
 
 
 def admitted_at_once(guard: Guard, operation: Operation, scope: Scope) -> bool:
-    """Admit a cached credential that has the permission and no limits. Return False if the full check must decide."""
+    """Admit a cached credential that has the permission. Return False if the full check must decide.
+
+    A caller with limits is admitted only to a query, whose handler checks them on the direct path too.
+    """
     caller, needs = guard.identify_at_once(scope["headers"]), operation.needs
-    if caller is None or caller.only or caller.name == ANONYMOUS or operation.credential is not None:
+    if caller is None or caller.name == ANONYMOUS or operation.credential is not None:
         return False
     if needs is None or not caller.may(needs):
         return False
+    for kind in caller.only:
+        if not isinstance(operation.handler, QueryHandler) or operation.owner.get(kind) != IN_HANDLER:
+            return False
     scope[VERIFIED] = caller
     return True
 

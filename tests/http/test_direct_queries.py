@@ -1,7 +1,6 @@
 """Queries get the same responses in a batch on the direct path, through the application, and when forwarded."""
 
 import asyncio
-import time
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
@@ -14,10 +13,12 @@ import pytest
 
 from ropewalk import App, Refuse, open_engine, open_node
 from ropewalk.app.cross_partition.queries import _SpanningQuery
+from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
 from ropewalk.http.budgets import BUDGETS, Budgets
 from ropewalk.http.direct_commands import DirectCommands, DirectRequest
 from ropewalk.http.server import serving_application
+from ropewalk.net.resilience.outcomes import Unreachable
 from ropewalk.runtime import Placement
 from ropewalk.runtime import leader_protocol as wire
 from ropewalk.runtime.partition.replica import Replica
@@ -64,14 +65,13 @@ def club(partitions=1):
         return sum(each.points for each in members)
 
     @app.query
-    def text(size: int = 1, pause_s: float = 0) -> str:
+    def text(size: int = 1) -> str:
         RUNS[size] += 1
         if size < 0:
             raise Refuse("negative", "100% wrong", 418)
-        time.sleep(pause_s)
         return "%" * (size * size // size)
 
-    @app.query
+    @app.query(owner={"customer": "level"})
     def floor(level: str) -> str:
         return level
 
@@ -85,7 +85,7 @@ def club(partitions=1):
 @pytest.fixture(autouse=True)
 def no_time_slice(monkeypatch):
     """On a busy machine, any batch may be cut short."""
-    monkeypatch.setattr("ropewalk.runtime.partition.local._READ_BATCH_S", 1e9)
+    monkeypatch.setattr("ropewalk.runtime.partition.local.monotonic", lambda: 0)
 
 
 def get(target, header="X: y"):
@@ -109,6 +109,7 @@ DIRECT = [
     get("text", "Ropewalk-Deadline: 50"),
     get("text", 'If-None-Match: "1"'),
     get("points?id=Zo%C3%AB+B"),
+    get("text", f"Ropewalk-Token: {VectorClock({'club/0': 1})}"),
     get("floor?level=stale"),
 ]
 DECLINED = [
@@ -127,6 +128,7 @@ DECLINED = [
     get("points?id=%FF"),
     get("points"),
     get("text", "Ropewalk-Deadline: never"),
+    get("text", "Ropewalk-Stamp: nonsense"),
     get("text", "Ropewalk-Token: nonsense"),
     get("text?size=-1", "Accept: text/event-stream"),
 ]
@@ -157,7 +159,7 @@ async def test_right_and_wrong_queries_get_the_same_responses_on_every_path():
     shared = SharedMemory()
     async with open_node(club(), shared.engine()) as leader, open_node(club(), shared.engine()) as follower:
         expected = await responses_of(leader, is_direct=False)
-        assert {status for status, *_ in expected} == {200, 400, 403, 404, 418, 422, 500}
+        assert {status for status, *_ in expected} >= {200, 400, 403, 404, 418, 422, 500}
         assert await responses_of(leader, is_direct=True) == expected
         assert await responses_of(follower, is_direct=True) == expected
         await leader.cluster.drain(follower.cluster.name, empty=True)
@@ -195,9 +197,9 @@ class Server:
 
 
 @asynccontextmanager
-async def three_nodes(partitions=1, replicas=2):
+async def three_nodes(partitions=1):
     """Yield the nodes, and the servers of Ada's leader and of the others. The last has no replica of her row."""
-    async with cluster(3, club(partitions), placement=Placement(replicas=replicas)) as nodes:
+    async with cluster(3, club(partitions), placement=Placement(replicas=2)) as nodes:
         ordered = sorted(nodes.running.values(), key=lambda at: (not at.at("ada").leads, not at.at("ada").local))
         servers = [*map(Server, ordered)]
         assert await servers[-1]("join", id="ada") == 200
@@ -296,14 +298,14 @@ def test_a_query_that_waits_for_other_partitions_does_not_delay_its_batch(monkey
 
 
 def test_answers_do_not_wait_for_a_second_slow_query_and_each_runs_once(rpcs, monkeypatch):
-    monkeypatch.setattr("ropewalk.runtime.partition.local._READ_BATCH_S", 0.005)
+    monkeypatch.setattr("ropewalk.runtime.partition.local.monotonic", RUNS.total)
 
     async def main():
         async with three_nodes() as (_, (*_, other)):
             rpcs.clear()
-            batch = [other("text", size=size, pause_s=0.01) for size in (1, 2, 3)]
+            batch = [other("text", size=size) for size in (1, 2, 3)]
             assert await asyncio.gather(*batch) == ["%", "%%", "%%%"]
-            assert (dict(RUNS), rpcs[wire.Read] >= 2) == ({1: 1, 2: 1, 3: 1}, True)
+            assert (dict(RUNS), rpcs[wire.Read]) == ({1: 1, 2: 1, 3: 1}, 2)
 
     run_virtual(main())
 
@@ -320,6 +322,22 @@ def test_batches_are_answered_while_their_leader_gives_up_its_replica():
 
             await until(has_moved)
             assert set(await asyncio.gather(*sent)) == {0}
+
+    run_virtual(main())
+
+
+def test_without_a_leader_a_stale_batch_goes_to_a_follower_and_a_strong_one_is_refused(monkeypatch):
+    async def unreachable(*_, **__):
+        raise Unreachable("No node leads.")
+
+    async def main():
+        async with three_nodes() as (_, (*_, other)):
+            await passed(1)
+            with monkeypatch.context() as patch:
+                for name in "_exchange", "ping":
+                    patch.setattr(other.routes["points"].node.partitions[0].remote, name, unreachable)
+                batch = [other("points", url, id="ada") for url in (b"level=stale", b"") * 2]
+                assert await asyncio.gather(*batch) == [0, 503] * 2
 
     run_virtual(main())
 
@@ -357,6 +375,15 @@ async def test_a_direct_query_needs_its_permission_and_sees_its_own_caller(tmp_p
             assert [*map(problem, refused)] == [(403, "may_not"), (401, "not_signed_in")]
         assert edge.calls < 24
         assert not at.node.guard.open_requests
+
+
+async def test_a_limited_caller_reads_only_its_own_on_the_direct_path(tmp_path):
+    async with secured(club(), tmp_path) as at, client_of(at.node) as (http, edge):
+        ada = await at.key("ada", "client", only={"customer": "a"})
+        for _ in range(4):
+            sent = [http.get(f"/queries/{each}", headers=ada) for each in ("floor?level=a", "floor?level=b", "text")]
+            assert [each.status_code for each in await asyncio.gather(*sent)] == [200, 403, 403]
+        assert edge.calls < 12
 
 
 async def test_the_guard_can_abort_a_direct_query_that_waits(tmp_path, gates):

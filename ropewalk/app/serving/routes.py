@@ -177,6 +177,7 @@ def _operation(code: Registry, function: Function[Any, Any]) -> Operation:
             handle,
             partial(_plain_level, level_of, _LEVEL_NAMES),
             function.call_from,
+            function.check_caller,
             partial(router_for, function),
             encode_query,
             _result_in,
@@ -207,8 +208,8 @@ def _result_in(reply: bytes | None, _request_id: bytes = NO_ID) -> bytes:
 
 
 def _plain_level(level_in: Callable[[Request], ReadLevel], known: frozenset[str], http: Request) -> ReadLevel:
-    """Return a request's read level. Raises LookupError for a stream, or if its URL has other than `known` names."""
-    if wants_stream(http) or not known.issuperset(http.query_params):
+    """Return a request's read level. Raises LookupError if its URL has other than `known` names."""
+    if not known.issuperset(http.query_params):
         raise LookupError
     return level_in(http)
 

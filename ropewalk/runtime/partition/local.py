@@ -29,6 +29,7 @@ from ropewalk.core.mailbox import Delivery
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import NotAccepted, OutcomeUnknown, RopewalkError
 from ropewalk.host.tasks import open_tasks
+from ropewalk.host.watchdog import WatchSeries
 from ropewalk.net.disconnects import ClientConnection
 from ropewalk.net.request_batcher import BATCH_BYTES_MAX
 from ropewalk.net.resilience.admission import DEFAULT_PRIORITY, Priority
@@ -246,16 +247,17 @@ class LocalPartition(PartitionLifecycle):
         await self.replica.reach(level, deadline_s=deadline_s, newest=self._newest)
         begin, room, ends_s = self._reader_at(level), BATCH_BYTES_MAX, monotonic() + _READ_BATCH_S
         outcomes: list[ReadOutcome] = []
-        for query in queries:
-            if room < 0 or monotonic() > ends_s:
-                outcomes.append(partial(self._read_later, query, level, self.partition.applied.position))
-                continue
-            try:
-                outcomes.append(outcome := begin(query))
-                if isinstance(outcome, ReadAnswer):
-                    room -= len(outcome.answer)
-            except Exception as error:  # noqa: BLE001 - it is this query's outcome
-                outcomes.append(error)
+        with WatchSeries():
+            for query in queries:
+                if room < 0 or monotonic() > ends_s:
+                    outcomes.append(partial(self._read_later, query, level, self.partition.applied.position))
+                    continue
+                try:
+                    outcomes.append(outcome := begin(query))
+                    if isinstance(outcome, ReadAnswer):
+                        room -= len(outcome.answer)
+                except Exception as error:  # noqa: BLE001 - it is this query's outcome
+                    outcomes.append(error)
         return outcomes
 
     def _reader_at(self, level: ReadLevel) -> Callable[[bytes], ReadAnswer | UnfinishedRead]:

@@ -60,7 +60,10 @@ def shop(*migrations, fields="x"):
 def connected(client, server, folder):
     @asynccontextmanager
     async def serving():
-        async with server.app.open(f"sqlite:{folder}") as node, serving_application(Edge(node), port=0) as url:
+        async with (
+            server.app.open(f"sqlite:{folder}") as node,
+            serving_application(edge := Edge(node), port=0, direct_routes=edge.direct_routes) as url,
+        ):
             yield url
 
     with closing(BackgroundLoop(serving, name="server")) as loop, client.app.connect(url := loop.resource()):

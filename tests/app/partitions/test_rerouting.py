@@ -34,6 +34,7 @@ from ropewalk.storage.shared_memory import MemoryRpcTransport, SharedMemory
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests import patient_httpx as httpx
 from tests.http.test_direct_commands import Counted
+from tests.http.test_direct_queries import Server
 from tests.runtime.test_replicas import passed
 from tests.splitting import split
 
@@ -405,3 +406,12 @@ async def test_the_direct_path_reroutes_a_command():
             batch = await http.post("/queries/-/batch", json=[{"name": "visits", "arguments": {"id": 0}}])
         assert (replies, edge.calls) == ([1] * len(IDS), 1)
         assert msgspec.json.decode(batch.content, type=CallOutcomes).partition_map == node.partitioning
+
+
+@pytest.mark.anyio
+async def test_the_direct_path_reroutes_the_queries_of_a_batch():
+    async with (b := bank()).app.open("memory:", check=False) as node:
+        await b.register.call()
+        await split(node, partitions=2)
+        server = Server(uninformed(node))
+        assert await asyncio.gather(*(server("scanned", id=id_) for id_ in IDS)) == [[0]] * len(IDS)

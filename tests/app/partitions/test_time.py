@@ -17,6 +17,7 @@ from ropewalk.host.tasks import background_tasks
 from ropewalk.runtime.partition.local import LocalPartition
 from ropewalk.testing.virtual_time import run_virtual, seeded, virtual_loop
 from tests.app.partitions.test_faults import A, B, C
+from tests.http.test_direct_queries import Server
 from tests.runtime.partition.test_leader import seconds_pass
 
 app = App("times")
@@ -123,16 +124,19 @@ def tell(monkeypatch):
         create(self, machine, storage, identity, **options)
 
     async def main(story, partitions):
-        async with app.open("memory:", partitions=partitions, clock_ns=virtual_loop().now_ns):
+        async with app.open("memory:", partitions=partitions, clock_ns=virtual_loop().now_ns) as run.node:
             await scan.call(A[0])
             await seconds_pass(1)
             await story(delays_s, leads_s)
+
+    def run(story, partitions=3):
+        run_virtual(main(story, partitions))
 
     monkeypatch.setattr(LocalPartition, "deliver", deliver_late)
     monkeypatch.setattr(LocalPartition, "__init__", create_skewed)
     monkeypatch.setattr("ropewalk.app.application.now_ns", lambda: virtual_loop().now_ns())
     with seeded(0):
-        yield lambda story, partitions=3: run_virtual(main(story, partitions))
+        yield run
 
 
 @pytest.mark.parametrize("way", ["key", "range", "len"])
@@ -193,10 +197,13 @@ def test_a_query_waits_until_no_leader_with_a_slow_clock_can_renew_a_row(tell, p
         await hold.call(B[0], B[0], 0.3)
         async with asyncio.TaskGroup() as tasks:
             asking = tasks.create_task(is_held.call(C[0], key))
+            server = Server(tell.node)
+            batch = asyncio.gather(*(server("is_held", home=C[0], key=key) for _ in range(2)))
             await seconds_pass(0.1)
             if is_renewed:
                 await keep.call(A[0], B[0], "holds", C[1])
             assert await asyncio.wait_for(asking, 1) == is_renewed
+            assert await batch == [is_renewed] * 2
 
     tell(story, partitions)
 
