@@ -30,7 +30,7 @@ from tests.http.test_connections import connected
 from tests.http.test_direct_commands import Counted, client_of
 from tests.runtime.test_placement import cluster
 from tests.runtime.test_replicas import passed
-from tests.waiting import until
+from tests.waiting import Wait, until
 
 pytestmark = pytest.mark.anyio
 
@@ -364,26 +364,36 @@ async def test_large_answers_beyond_the_budget_are_dropped_at_once():
         await until(lambda: not server.budgets.accounts)
 
 
-async def test_a_direct_query_needs_its_permission_and_sees_its_own_caller(tmp_path):
+async def rounds_until_direct(edge, *, declined):
+    """Yield until only so many requests of a round reach the application. A new key soon empties the cache."""
+    wait = Wait()
+    while True:
+        edge.calls = 0
+        yield
+        if edge.calls == declined:
+            return
+        await wait.pause(0.02)
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_a_direct_query_needs_its_permission_and_sees_its_own_caller(tmp_path, method):
     async with secured(club(), tmp_path) as at, client_of(at.node) as (http, edge):
         keys = {name: await at.key(name, "client") for name in ("ada", "ben")}
         guest = await at.key("eve", "guest")
-        for method in ("GET", "POST") * 3:
+        async for _ in rounds_until_direct(edge, declined=2):
             sent = [http.request(method, "/queries/who", headers=each) for each in (*keys.values(), guest, {})]
             ada, ben, *refused = await asyncio.gather(*sent)
             assert [each.json()["answer"][-3:] for each in (ada, ben)] == [*keys]
             assert [*map(problem, refused)] == [(403, "may_not"), (401, "not_signed_in")]
-        assert edge.calls < 24
         assert not at.node.guard.open_requests
 
 
 async def test_a_limited_caller_reads_only_its_own_on_the_direct_path(tmp_path):
     async with secured(club(), tmp_path) as at, client_of(at.node) as (http, edge):
         ada = await at.key("ada", "client", only={"customer": "a"})
-        for _ in range(4):
+        async for _ in rounds_until_direct(edge, declined=2):
             sent = [http.get(f"/queries/{each}", headers=ada) for each in ("floor?level=a", "floor?level=b", "text")]
             assert [each.status_code for each in await asyncio.gather(*sent)] == [200, 403, 403]
-        assert edge.calls < 12
 
 
 async def test_the_guard_can_abort_a_direct_query_that_waits(tmp_path, gates):
