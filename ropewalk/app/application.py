@@ -950,7 +950,7 @@ class App:
 
     def _machine(self, shelf: SegmentStore, place: PartitionId) -> AppMachine:
         # Apps mostly read single rows, and each that isn't cached costs the checksum of a whole block.
-        store = open_store(shelf, "app", StoreSizes(block_bytes=4_096, caches_rows=True))
+        store = open_store(shelf, "app", StoreSizes(block_bytes=4_096, recent_blocks=128, caches_rows=True))
         return AppMachine(self.code, store, place, now_ns=now_ns)
 
     async def _check_start(

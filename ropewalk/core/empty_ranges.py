@@ -41,6 +41,10 @@ class EmptyRanges:
     def __init__(self) -> None:
         self.bounds: list[bytes] = []
 
+    def add(self, start: bytes, stop: bytes) -> None:
+        """Note an empty range."""
+        self._mark(start, stop, is_empty=True)
+
     def note_writes(self, keys: Iterable[bytes]) -> None:
         """Split the ranges around keys that now have a value."""
         bounds = self.bounds

@@ -1,6 +1,6 @@
 """The innermost loops of the ordered store: binary search, the reading of a block, and the merge of sorted rows.
 
-This is the only module that exists twice. `kernel.pyx` replaces it in a compiled install, and works on raw memory.
+This module exists twice. `kernel.pyx` replaces it in a compiled install, and works on raw memory.
 
 Promise:    both versions return equal results, and both raise ValueError for a malformed block.
 Checked by: tests/core/test_kernel.py

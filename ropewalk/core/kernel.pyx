@@ -2,10 +2,14 @@
 
 cimport cython
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_Check, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
+from cpython.list cimport PyList_GET_ITEM, PyList_GET_SIZE
 from cpython.mem cimport PyMem_Free, PyMem_Malloc
 from cpython.object cimport Py_GT, Py_LT, PyObject_RichCompareBool
 from libc.limits cimport UINT_MAX
 from libc.string cimport memcmp
+
+cdef extern from *:
+    void __builtin_prefetch(const void*)
 
 
 cdef inline int _compare_memory(const char* memory, Py_ssize_t size, key) noexcept:
@@ -22,10 +26,19 @@ cdef inline int _compare(one, other) except -2:
     return 1 if PyObject_RichCompareBool(one, other, Py_GT) else -PyObject_RichCompareBool(one, other, Py_LT)
 
 
+cdef inline void _prefetch(list keys, Py_ssize_t at) noexcept:
+    if at < PyList_GET_SIZE(keys):
+        __builtin_prefetch(PyList_GET_ITEM(keys, at))
+        __builtin_prefetch(<char*>PyList_GET_ITEM(keys, at) + 56)
+
+
 cdef inline Py_ssize_t _bisect(list keys, key, int below) except -1:
     cdef Py_ssize_t low = 0, high = len(keys), middle
     while low < high:
         middle = (low + high) >> 1
+        # The keys are scattered in memory. Both that may be next are loaded while this one is awaited.
+        _prefetch(keys, (low + middle) >> 1)
+        _prefetch(keys, (middle + 1 + high) >> 1)
         if _compare(keys[middle], key) < below:
             low = middle + 1
         else:

@@ -6,7 +6,7 @@ cdef Py_ssize_t _CHUNK_KEYS
 
 @cython.final
 cdef class Memtable:
-    cdef readonly object rows
+    cdef readonly dict rows
     cdef list _chunks, _bounds
     cdef Py_ssize_t _sorted_count
 

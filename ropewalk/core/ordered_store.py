@@ -33,9 +33,10 @@ from ropewalk.core.empty_ranges import EmptyRanges
 from ropewalk.core.kernel import bisect_left, bisect_right, total_bytes
 from ropewalk.core.machine import Saved
 from ropewalk.core.memtable import ROW_OVERHEAD_BYTES, Memtable, merged
-from ropewalk.core.read_cache import CacheTable, ReadCache
-from ropewalk.core.sorted_run import SortedRun, find, short_scan
+from ropewalk.core.read_cache import ReadCache
+from ropewalk.core.sorted_run import SortedRun, find
 from ropewalk.core.sstable import FileInfo, Files, RecentBlocks, Rows, Sstable, SstableWriter, file_number
+from ropewalk.core.store_reader import StoreReader
 from ropewalk.errors import Damaged, NotAccepted, RopewalkError, invariant
 
 _MIB: Final = 1_048_576
@@ -51,9 +52,6 @@ _UNFLUSHED_MAX: Final = 3
 
 _OWN_CACHE_BYTES: Final = 64 * _MIB
 """The cache of a store that shares none, and whose sizes name none."""
-
-_SHORT_PAGE_ROWS: Final = 256
-"""Up to this limit, a page takes that many rows from each run at once. Longer ones are merged as they are read."""
 
 _PAGE_ROWS: Final = 1_024
 
@@ -107,7 +105,7 @@ class _Flush:
         self.run: _SavedRun | None = None
 
 
-class OrderedStore:
+class OrderedStore(StoreReader):
     """A sorted map from bytes to non-empty bytes. Without `files`, all of it stays in memory.
 
     `name` begins the names of its files. Values that sort at or below `expired` count as deleted, and compaction
@@ -116,6 +114,8 @@ class OrderedStore:
 
     `read_error` is the last error that a read has raised. With it, a caller notices that a user's code caught one.
     """
+
+    _flushes: list[_Flush]
 
     def __init__(
         self,
@@ -127,20 +127,14 @@ class OrderedStore:
         self._files, self._name, self._sizes = files, name, sizes or StoreSizes()
         if cache is None or self._sizes.cache_bytes or self._sizes.row_cache_bytes:
             cache = ReadCache((self._sizes.cache_bytes or _OWN_CACHE_BYTES) + self._sizes.row_cache_bytes)
-        self._cache, self._caches_rows = cache, self._sizes.caches_rows or self._sizes.row_cache_bytes > 0
-        self.expired = b""
-        self.redact: Callable[[bytes], bytes] | None = None
-        self.read_error: RopewalkError | None = None
-        self._hides: Callable[[bytes, bytes], bool] | None = None
+        self._cache = cache
+        super().__init__(self._sizes.caches_rows or self._sizes.row_cache_bytes > 0)
         self.clear()
 
     def clear(self) -> None:
         """Delete all rows."""
-        self._memtable = Memtable()
-        self._flushes: list[_Flush] = []
-        self._runs: list[SortedRun] = []
-        self._empty, self._empty_under = EmptyRanges(), self.expired
-        self._cached_rows, self._recent = CacheTable(self._cache), RecentBlocks(self._sizes.recent_blocks)
+        self._reset(self._cache)
+        self._recent = RecentBlocks(self._sizes.recent_blocks)
         self._memtable_bytes = self._unpaid_bytes = 0
         self._dropped_tombstones = 0
         """Deletions since the last full compaction that left no tombstone. They count towards the next one."""
@@ -151,19 +145,6 @@ class OrderedStore:
     def is_worth_saving(self) -> bool:
         """True if a memtable was full since the last snapshot, and the store has not become empty since."""
         return self._has_frozen and bool(self._runs or self._flushes)
-
-    def get(self, key: bytes) -> bytes | None:
-        """Return the value of a key, or None. Raises Damaged if a file is corrupt."""
-        value = self._memtable.rows.get(key)
-        if value is None and (self._runs or self._flushes):
-            try:
-                value = self._get_older(key)
-            except RopewalkError as error:
-                self.read_error = error
-                raise
-        if value is None or value <= self.expired:
-            return None
-        return value if self._hides is None or not self._hides(key, value) else None
 
     def get_all(self, keys: Collection[bytes]) -> dict[bytes, bytes]:
         """Return the values of the keys that exist. Keys beyond all files, like a counter's, cost almost nothing."""
@@ -178,19 +159,6 @@ class OrderedStore:
             if number >= 0 and low <= run.lasts[number]:
                 return True
         return False
-
-    def _get_older(self, key: bytes) -> bytes | None:
-        for flush in reversed(self._flushes) if self._flushes else ():
-            if (value := flush.memtable.rows.get(key)) is not None:
-                return value
-        if not self._caches_rows:
-            return find(self._runs, key, True)
-        value = self._cached_rows.get(key)
-        if value is None:
-            value = find(self._runs, key, True)
-            if value is not None and self.redact is None:
-                self._cached_rows.add(key, value, len(value), True)
-        return value
 
     def put(self, key: bytes, value: bytes) -> None:
         """Write a value; an empty one deletes the key. Raises NotAccepted if the disk has long been full."""
@@ -238,35 +206,13 @@ class OrderedStore:
             # A tombstone is always right. A read that needs this file will report it.
             return True
 
-    def page(
-        self, start: bytes = b"", stop: bytes | None = None, *, limit: int, reverse: bool = False
-    ) -> list[tuple[bytes, bytes]]:
-        """Return the first `limit` rows with `start <= key < stop`; with `reverse` the last, descending."""
-        if self.expired < self._empty_under:
-            # Rows that had expired are live again.
-            self._empty = EmptyRanges()
-        self._empty_under = self.expired
-        rows: list[tuple[bytes, bytes]] = []
-        try:
-            if 0 < limit <= _SHORT_PAGE_ROWS and self._hides is None:
-                start, stop = self._empty.trimmed(start, stop)
-                if stop is not None and start >= stop:
-                    return rows
-                memtables = self._memtables() if self._flushes else [self._memtable]
-                keys, values, may_have_more = short_scan(memtables, self._runs, start, stop, limit, reverse)
-                if keys:
-                    rows = self._empty.live_rows(keys, values, start, stop, reverse, self.expired)
-                if not may_have_more or len(rows) >= limit:
-                    return rows[:limit]
-                # Too many were tombstones.
-                if rows:
-                    start, stop = (start, rows[-1][0]) if reverse else (rows[-1][0] + b"\0", stop)
-                    limit -= len(rows)
-            scan = self._scan if self._hides is None else partial(self._scan_without, self._hides)
-            return rows + self._empty.page(scan, start, stop, limit=limit, reverse=reverse, expired=self.expired)
-        except RopewalkError as error:
-            self.read_error = error
-            raise
+    def _long_page(self, start: bytes, stop: bytes | None, limit: int, reverse: bool) -> list[tuple[bytes, bytes]]:
+        scan = self._scan if self._hides is None else partial(self._scan_without, self._hides)
+        return self._empty.page(scan, start, stop, limit=limit, reverse=reverse, expired=self.expired)
+
+    def _is_hidden(self, key: bytes, value: bytes) -> bool:
+        # This frame keeps a time limit from interrupting the function.
+        return self._hides is not None and self._hides(key, value)
 
     def items(
         self, start: bytes = b"", stop: bytes | None = None, *, reverse: bool = False
@@ -341,9 +287,6 @@ class OrderedStore:
         sources = [each for memtable in self._memtables() for each in memtable.sources(start, stop, reverse=reverse)]
         sources += [run.source(start, stop, reverse=reverse) for run in self._runs]
         return merged(sources, reverse=reverse)
-
-    def _memtables(self) -> list[Memtable]:
-        return [self._memtable, *(flush.memtable for flush in reversed(self._flushes))]
 
     def _live(self, rows: Rows) -> Rows:
         """Return the rows that are neither deleted nor expired."""
@@ -422,7 +365,7 @@ class OrderedStore:
 
     def _forget_deleted_keys(self) -> None:
         self._cached_rows.clear()
-        self._empty = EmptyRanges()
+        self._empty, self._gaps = EmptyRanges(), EmptyRanges()
 
     def _work(self) -> None:
         """Advance the flush and the compactions in proportion to the bytes written since the last call."""
@@ -496,6 +439,7 @@ class OrderedStore:
         if flush in self._flushes:
             self._flushes.remove(flush)
             self._runs[:0] = [run] if files else []
+            self._gaps = EmptyRanges()
             self._plan_compactions()
 
     def _compact(self, output: SortedRun) -> Iterator[int]:

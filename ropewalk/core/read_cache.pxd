@@ -30,6 +30,7 @@ cdef class CacheTable:
     cdef _KeyIndex _index
 
     cpdef get(self, key)
+    cpdef bint has(self, key) except -1
     @cython.locals(cache=ReadCache, queue=_Queue, units=Py_ssize_t)
     cpdef add(self, key, value, Py_ssize_t size, bint trusts_ghost)
     @cython.locals(queue=_Queue, at=Py_ssize_t, units=Py_ssize_t)

@@ -145,6 +145,10 @@ class CacheTable:
         entry.is_used = True
         return entry.value
 
+    def has(self, key: bytes) -> bool:
+        """Return True if a key is cached. That counts as neither a hit nor a miss."""
+        return key in self._index.entries
+
     def add(self, key: bytes, value: object, size: int, trusts_ghost: bool) -> None:
         """Cache a value of `size` bytes for a key that `get` has missed, if room can be made."""
         cache, units = self.cache, (len(key) + size + _ENTRY_BYTES) // _UNIT_BYTES

@@ -44,6 +44,9 @@ _MASK_SHIFT: Final = 20
 _RECENT_BLOCK_BYTES_MAX: Final = 131_072
 """The memory of the largest block that is kept outside the cache's budget."""
 
+_RECENT_BYTES: Final = 24 * _RECENT_BLOCK_BYTES_MAX
+"""The memory of all those blocks, if they are as large as the newest."""
+
 _GROUP_BYTES: Final = 32_768
 """A long scan joins blocks into groups that grow to this size, since a merge pays for each group."""
 
@@ -104,7 +107,8 @@ class SstableWriter:
 
     def __init__(self, *, section_bytes: int, block_bytes: int) -> None:
         self._section_bytes, self._block_bytes = section_bytes, block_bytes
-        self._content = bytearray()
+        self._parts: list[bytes] = []
+        self._written_bytes = 0
         self._keys: list[bytes] = []
         self._values: list[bytes] = []
         self._pending_bytes = 0
@@ -116,7 +120,7 @@ class SstableWriter:
     @property
     def size(self) -> int:
         """The approximate size of the file so far."""
-        return len(self._content) + self._pending_bytes
+        return self._written_bytes + self._pending_bytes
 
     def add(self, keys: Sequence[bytes], values: Sequence[bytes]) -> None:
         """Append rows."""
@@ -136,7 +140,7 @@ class SstableWriter:
             self._end_section()
         index = self._append((self._firsts, self._extents))
         name = f"{store}-{number:08}-{_EXTENT.unpack(index)[2]:08x}.sst"
-        return FileInfo(name, self._firsts[0], self._last, self.rows, self.size, index), bytes(self._content)
+        return FileInfo(name, self._firsts[0], self._last, self.rows, self.size, index), b"".join(self._parts)
 
     def _end_section(self) -> None:
         keys, values = self._keys, self._values
@@ -153,8 +157,9 @@ class SstableWriter:
 
     def _append(self, part: object) -> bytes:
         """Append an encoded block or index to the file, and return its location."""
-        encoded, offset = msgspec.msgpack.encode(part), len(self._content)
-        self._content += encoded
+        encoded, offset = msgspec.msgpack.encode(part), self._written_bytes
+        self._parts.append(encoded)
+        self._written_bytes += len(encoded)
         return _EXTENT.pack(offset, len(encoded), crc32(encoded))
 
 
@@ -217,7 +222,9 @@ class Sstable:
         Without `reads_blocks`, a key that passes the Bloom filter has an empty value.
         """
         number = bisect_right(self._firsts or self._read_index(), key) - 1
-        section = self._cached.get(self._extents[number]) or self._read_section(self._extents[number])
+        section = self._cached.get(self._extents[number])
+        if section is None:
+            section = self._read_section(self._extents[number])
         word, mask = section.words[hashed % len(section.words)], self._masks[hashed >> _MASK_SHIFT]
         if word & mask != mask:
             return None
@@ -284,7 +291,7 @@ class Sstable:
         # A recent block doesn't count as used again: consecutive pages of one scan share their blocks.
         recent, place = self._recent.blocks, (self.info.name, extent)
         block = recent.get(place)
-        if block is None and may_cache:
+        if block is None and (may_cache or self._cached.has(extent)):
             block = self._cached.get(extent)
         if block is not None:
             return block
@@ -294,7 +301,7 @@ class Sstable:
             self._cached.add(extent, block, block.memory_bytes, False)
         if block.memory_bytes <= _RECENT_BLOCK_BYTES_MAX:
             recent[place] = block
-            if len(recent) > self._recent.count_max:
+            while len(recent) > min(self._recent.count_max, _RECENT_BYTES // block.memory_bytes):
                 del recent[next(iter(recent))]
         return block
 

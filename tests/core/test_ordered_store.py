@@ -381,3 +381,32 @@ def test_a_batch_of_lookups_finds_exactly_the_stored_keys(count):
         for numbers in range(first, first + 1), range(first, first + 40, 13):
             expected = {b"%05d" % n: b"value %d" % n for n in numbers if n < count and n != 3}
             assert store.get_all([b"%05d" % n for n in numbers]) == expected
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_remembered_gaps_between_the_keys_in_files_hide_no_row(seed):
+    chance, store, model, most_bounds = random.Random(seed), OrderedStore(Disk(), "rows", TINY), {}, 0
+    keys = [first + b"%02d" % number for first in (b"a", b"b", b"\xff" * 8) for number in range(60)]
+    for turn in range(150):
+        for key in chance.sample(keys, 2):
+            model[key] = chance.choice([b"", b"%d" % turn])
+            store.put(key, model[key])
+        for _ in range(3):
+            assert [store.get(key) for key in keys] == [model.get(key) or None for key in keys]
+        most_bounds = max(most_bounds, len(store._gaps.bounds))
+        for start in store._gaps.bounds:
+            for stop in None, *[key + end for key in store._gaps.bounds for end in (b"", b"\0")]:
+                live = [row for row in model.items() if row[1] and start <= row[0] and (not stop or row[0] < stop)]
+                assert store.page(start, stop, limit=2) == sorted(live)[:2]
+    assert most_bounds > 2
+
+
+def test_lookups_and_pages_of_ascending_new_keys_soon_read_no_file():
+    disk, sizes = Disk(), StoreSizes(inline_bytes=0, recent_blocks=0, caches_rows=True, cache_bytes=1)
+    store = restarted(filled(disk, sizes=sizes), disk, sizes)
+    assert not any(store.get(b"00007/%03d" % number) for number in range(300))
+    assert disk.bytes_read
+    disk.bytes_read = 0
+    assert store.get(b"00007/500") is None
+    assert store.page(b"00007/5", b"00007/6", limit=9) == []
+    assert disk.bytes_read == 0

@@ -46,6 +46,22 @@ def test_a_scan_leaves_the_rows_in_use_cached(limit):
     assert bytes_read(store, disk, KEYS[::20]) == 0
 
 
+def test_a_lookup_uses_the_blocks_that_scans_have_cached():
+    store, disk = stored(ReadCache(10**7))
+    for _ in range(2):
+        store.page(KEYS[50], limit=1)
+        store._recent.blocks.clear()
+    assert bytes_read(store, disk, [KEYS[50]]) == 0
+
+
+def test_fewer_recent_blocks_are_kept_if_they_are_large():
+    store = OrderedStore(Disk(), "rows", StoreSizes(inline_bytes=0, recent_blocks=128))
+    store.put_all([each for key in KEYS[:60] for each in (key, bytes(100_000))])
+    store.save("rows").finished()
+    assert all(map(store.get, KEYS[:60]))
+    assert 24 <= len(store._recent.blocks) <= 32
+
+
 def test_a_busy_store_takes_the_memory_of_an_idle_one():
     cache = ReadCache(200_000)
     idle, busy = stored(cache), stored(cache)

@@ -17,6 +17,7 @@ from typing import Any, Final
 from sphinx.application import Sphinx
 from sphinx.pycode import ModuleAnalyzer
 
+from ropewalk.core.store_reader import StoreReader
 from ropewalk.exports import export_sources
 from tools.reference.public_api import PUBLIC_MODULES, public_packages
 
@@ -154,7 +155,9 @@ def _class_entry(full_name: str, kind: type) -> str:
         # A struct evaluates its annotations, of which some may be imported only for type checkers.
         fields = ", ".join(getattr(kind, "__struct_fields__", ()))
         return _entry(f"py:class:: {kind.__name__}({fields})", (inspect.getdoc(kind) or "").splitlines())
-    return f".. autoclass:: {full_name}\n   :members:\n"
+    # A base class that exists only to be compiled has no entry of its own.
+    inherited = "   :inherited-members:\n" if issubclass(kind, StoreReader) else ""
+    return f".. autoclass:: {full_name}\n   :members:\n{inherited}"
 
 
 def _entry(directive: str, docstring: list[str]) -> str:
