@@ -15,6 +15,7 @@ from ropewalk import App, Refuse
 from ropewalk.app.rows.codec import RowCodec
 from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.forms import same
+from ropewalk.app.rows.plan import TablePlan
 from tests.app import seeded_calls
 from tests.app.bank import KINDS, row_type
 
@@ -40,6 +41,7 @@ TYPES = [
     Annotated[int, Field(gt=0, le=2)] | None,
     Annotated[int | None, Field(ge=1, lt=2)],
     Annotated[int, Field(multiple_of=2)],
+    Annotated[int, msgspec.Meta(gt=1)] | None,
     Annotated[float, Field(ge=0, lt=1.5)],
     Annotated[str, Field(min_length=1, max_length=2)],
     Annotated[str, Field(pattern="^a")],
@@ -85,8 +87,10 @@ def test_generated_code_encodes_reads_and_accepts_as_the_general_code_does(kind)
         except TypeError:
             assert hint in (UUID4, AwareDatetime)
             continue
+        plan = TablePlan(prepared, ["value"], None, prefix=b"", generation=b"", is_migrating=False)
         for value in VALUES:
             row = getattr(cls, "model_construct", cls)(value=value)
+            assert plan.dump_valid(row) == (prepared.dump_valid and prepared.dump_valid(row)), (hint, value)
             json = outcome(prepared.dump, row)
             assert json == outcome(general.dump, row), (hint, value)
             if isinstance(json, bytes):

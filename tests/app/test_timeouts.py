@@ -1,17 +1,20 @@
 """`timeout_s` interrupts commands and queries."""
 
+import _thread
 import asyncio
 import gc
 import re
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from itertools import repeat
+from itertools import chain, repeat
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from ropewalk import App, Refuse
@@ -110,6 +113,30 @@ def test_a_timeout_changes_nothing_names_the_line_and_is_not_retried(work):
 def test_a_function_is_interrupted_in_another_thread_too(work):
     with ThreadPoolExecutor(1) as thread:
         thread.submit(check_interrupted, work).result()
+
+
+def test_one_long_scan_without_bytecode_runs_signal_handlers():
+    app, seen, seen_at_signal = App("shop"), [], []
+    rows = app.table(msgspec.defstruct("Plain", [("id", int)]))
+
+    @app.command
+    def fill() -> None:
+        for number in range(300):
+            rows.add(rows.definition.row_type(number))
+
+    @app.query
+    def read() -> None:
+        next(rest := iter(rows))
+        seen.extend(chain(map(_thread.interrupt_main, [signal.SIGUSR2]), rest))
+
+    before = signal.signal(signal.SIGUSR2, lambda *_: seen_at_signal.append(len(seen)))
+    try:
+        with app.test():
+            fill.call_sync()
+            read.call_sync()
+    finally:
+        signal.signal(signal.SIGUSR2, before)
+    assert seen_at_signal[0] < 100 < len(seen)
 
 
 @pytest.mark.parametrize("is_in_thread", [False, True])

@@ -22,7 +22,7 @@ from ropewalk.app.rows.fingerprints import FieldTypes, field_types, moved_fields
 from ropewalk.app.rows.index_code import entries_encoder, key_encoder
 from ropewalk.app.rows.index_inputs import fields_read
 from ropewalk.app.rows.legacy import CONVERTS, collected_differences
-from ropewalk.app.rows.plan import TablePlan
+from ropewalk.app.rows.plan import PlannedTable, TablePlan
 from ropewalk.app.rows.unknown_fields import UnknownMember, has_unknown_member, split_fields, with_fields
 from ropewalk.app.store.keys import ENCODERS, InvalidKey, bounded, descending, encode_key, field_names
 from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, Backfill, IndexSchema, TableSchema, prefix_of
@@ -307,11 +307,11 @@ class StoredIndex(msgspec.Struct, frozen=True):
         return sorted(entries)
 
 
-class StoredTable:
+class StoredTable(PlannedTable):
     """A table under a schema that fits its definition. It also has the unique indexes of newer code."""
 
     def __init__(self, definition: TableDefinition, schema: TableSchema) -> None:
-        self.own_indexes = len(definition.indexes)
+        own_indexes = len(definition.indexes)
         if inherited := [
             IndexDefinition(name, each.fields, None, None, True, 0, definition.line)
             for name, each in schema.indexes.items()
@@ -321,14 +321,13 @@ class StoredTable:
         self.definition, self.schema = definition, schema
         self.prefix = prefix_of(schema.number)
         self.history = None if schema.history is None else VersionStore(schema.history)
-        self.count_key = COUNTS + self.prefix
         self.generation = schema.generation.to_bytes(GENERATION_BYTES)
         stored = [(each, schema.indexes[each.name]) for each in definition.indexes]
         self.indexes = [StoredIndex(each, prefix_of(there.number), there.is_ready) for each, there in stored]
         self.element_encoders = [each.entries_of for each in self.indexes if each.definition.each]
         prefixes = [each.prefix for each in self.indexes]
         self.entries_of = entries_encoder(definition.indexes, prefixes, self.element_encoders)
-        self.plan = TablePlan(
+        plan = TablePlan(
             definition.codec,
             definition.key,
             definition.indexed_fields(),
@@ -336,6 +335,7 @@ class StoredTable:
             generation=self.generation,
             is_migrating=schema.backfill is not None or schema.unknown is not None,
         )
+        super().__init__(plan, own_indexes, COUNTS + self.prefix)
         self.key_of, self.codec, self.open_fields = definition.key_of, definition.codec, definition.open_fields
 
     def varies(self, stored: bytes, json: bytes) -> bool:

@@ -4,12 +4,14 @@ Promise:    the entries are those of `StoredIndex.entries_of`.
 Checked by: tests/app/test_properties.py, since `app.test` checks the indexes after each command
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from itertools import groupby
 from typing import Any, Protocol
 
 from ropewalk.app.limits import KEY_BYTES_MAX
 from ropewalk.app.rows.generated_code import define, field_of_row
-from ropewalk.app.store.keys import ENCODERS, bounded, descending, encode_key
+from ropewalk.app.store.key_kernel import encode_values
+from ropewalk.app.store.keys import bounded, descending, encode_key
 
 
 class _Index(Protocol):
@@ -25,7 +27,7 @@ class _Index(Protocol):
 
 def key_encoder(key: Sequence[str]) -> Callable[[Any], bytes]:
     """Return the function that encodes a row's key. It raises InvalidKey."""
-    encoded = " + ".join(_encoded(field_of_row(name)) for name in key)
+    encoded = _encoded(map(field_of_row, key))
     return define(f"def key_of(row):\n return {_bounded(encoded)}", _names([]))
 
 
@@ -47,18 +49,19 @@ def entries_encoder(
         if index.key is not None:
             lines.append(f"  computed = v if isinstance(v := key_{number}(row), tuple) else (v,)")
             parts, present = ["b''.join(map(encode_key, computed))"], ["None not in computed"]
-        for at, (name, is_descending) in enumerate(index.fields):
+        for at, (name, _) in enumerate(index.fields):
             lines.append(f"  v{at} = {field_of_row(name)}")
-            parts.append(f"{'descending' * is_descending}({_encoded(f'v{at}')})")
             present.append(f"v{at} is not None")
+        for is_descending, group in groupby(enumerate(index.fields), lambda each: each[1][1]):
+            parts.append(f"{'descending' * is_descending}({_encoded(f'v{at}' for at, _ in group)})")
         entry = f"entries[{number}] = {prefix!r} + {_bounded(' + '.join(parts))}{' + key' * (not index.is_unique)}"
         lines.append(f"  if {' and '.join(present)}: {entry}" if index.omits_none else f"  {entry}")
     lines += [f" entries += element_encoders[{at}](row, key)" for at in range(len(element_encoders))]
     return define("\n".join([*lines, " return entries"]), _names(indexes) | {"element_encoders": element_encoders})
 
 
-def _encoded(value: str) -> str:
-    return f"(encode_integer(v) if type(v := {value}) is int else ENCODERS[type(v)](v))"
+def _encoded(values: Iterable[str]) -> str:
+    return f"encode_values(({', '.join(values)},))"
 
 
 def _bounded(encoded: str) -> str:
@@ -66,7 +69,7 @@ def _bounded(encoded: str) -> str:
 
 
 def _names(indexes: Sequence[_Index]) -> dict[str, object]:
-    names: dict[str, object] = {each.__name__: each for each in (bounded, descending, encode_key)}
+    names: dict[str, object] = {each.__name__: each for each in (bounded, descending, encode_key, encode_values)}
     for number, index in enumerate(indexes):
         names |= {f"where_{number}": index.where, f"key_{number}": index.key}
-    return names | {"ENCODERS": ENCODERS, "encode_integer": ENCODERS[int]}
+    return names

@@ -13,15 +13,19 @@ Checked by: tests/app/test_plan.py
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence
+from datetime import UTC, datetime
 from enum import Enum
 from typing import Any, Final
 
 import msgspec
 
 from ropewalk.app.limits import NESTING_MAX
-from ropewalk.app.rows.codec import RowCodec
+from ropewalk.app.rows.codec import MARK, RowCodec
+from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX
+from ropewalk.app.rows.prepared import PlainTypes, plain_types_of
 from ropewalk.app.rows.records import RecordForm
 from ropewalk.app.store.keys import IMMUTABLE
+from ropewalk.extensions import is_compiled
 
 Snapshot = tuple[Any, ...]
 
@@ -31,6 +35,7 @@ SAME_ENTRIES: Final = 1
 CHANGED: Final = 2
 
 _UNKNOWN: Final = object()
+_encode: Final = msgspec.json.Encoder().encode
 
 
 class TablePlan:
@@ -50,7 +55,9 @@ class TablePlan:
         self.row_type, self.key_fields = records[0].cls, len(key)
         self.prefix, self.generation = prefix, generation
         self.read = None if is_migrating or codec.encoding else codec.read_untagged
-        self.dump_valid, self.encoding = codec.dump_valid, codec.encoding
+        self._dump_valid, self.encoding = codec.dump_valid, codec.encoding
+        # As source, the generated encoder is faster than a loop.
+        self._plain_types = plain_types_of(records[0]) if codec.dump_valid and is_compiled(__name__) else None
         self.tracks_origins, self.is_flat = codec.tracks_origins, codec.is_flat
         self._getters: dict[type, Callable[[Any], tuple[Any, ...]]] = {each.cls: each.values_of for each in records}
         self.values_of = self._getters[self.row_type]
@@ -59,6 +66,18 @@ class TablePlan:
         self._indexed = None
         if indexed is not None:
             self._indexed = {at for at, name in enumerate(records[0].fields) if name in indexed}
+
+    def dump_valid(self, row: Any) -> bytes | None:
+        """Return the JSON of most valid rows, and None for any other row: see `RowCodec.dump_valid`."""
+        if self._plain_types is not None and type(row) is self.row_type:
+            try:
+                if _have_types(self.values_of(row), self._plain_types):
+                    json = _encode(row) + MARK
+                    if len(json) <= INTEGER_LENGTH_MAX:
+                        return json
+            except (AttributeError, ValueError):
+                return None
+        return None if self._dump_valid is None else self._dump_valid(row)
 
     def snapshot(self, row: Any) -> Snapshot | None:
         """Return the snapshot of any row, or None if it lacks a field or has a cycle.
@@ -114,3 +133,21 @@ class TablePlan:
         if kind is list or kind is tuple or kind is set or kind is frozenset:
             return tuple(value)
         return (*value, *value.values()) if kind is dict else None
+
+
+class PlannedTable:
+    """The base class of `StoredTable`. Compiled code reads these attributes without looking them up."""
+
+    def __init__(self, plan: TablePlan, own_indexes: int, count_key: bytes) -> None:
+        self.plan, self.own_indexes, self.count_key = plan, own_indexes, count_key
+
+
+def _have_types(values: tuple[Any, ...], types: PlainTypes) -> bool:
+    for at, value in enumerate(values):
+        kind, is_optional = types[at]
+        if type(value) is not kind:
+            if value is not None or not is_optional:
+                return False
+        elif kind is datetime and value.tzinfo is not UTC:
+            return False
+    return True

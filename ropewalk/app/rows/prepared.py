@@ -22,6 +22,9 @@ from ropewalk.app.rows.forms import INTEGER_LENGTH_MAX, NATIVE, SCALARS, ChoiceF
 from ropewalk.app.rows.generated_code import define, field_of_row
 from ropewalk.app.rows.records import RecordForm
 
+PlainTypes = list[tuple[type, bool]]
+"""The type of each field, and whether it may be None."""
+
 _USUAL: Final[dict[type, str]] = {
     **dict.fromkeys((*NATIVE, date, timedelta, UUID), ""),
     float: " and isfinite(v)",
@@ -106,6 +109,21 @@ def checking_encoder_of(form: RecordForm, mark: bytes) -> Callable[[Any], bytes 
     except _Unchecked:
         return None
     return define(_CHECKING_ENCODER.format(test, _data(form, "row", names)), names)
+
+
+def plain_types_of(form: RecordForm) -> PlainTypes | None:
+    """Return the types of a struct whose checking encoder tests only those, and the zones of datetimes. Else None."""
+    if not form.row_class.is_struct or form.cls.__struct_config__.omit_defaults or form.cls.__dictoffset__:
+        return None
+    types = []
+    for name in form.cls.__struct_fields__:
+        field = form.fields[name]
+        inner = field.inner[0] if isinstance(field, OptionalForm) else field
+        is_plain = type(inner) in (Form, ClockForm) and (_USUAL.get(inner.cls) == "" or inner.cls is datetime)
+        if not is_plain or form.rules.bounds_of(name) != {}:
+            return None
+        types.append((inner.cls, inner is not field))
+    return types
 
 
 def _record_test(form: RecordForm, names: dict[str, Any], depth: int) -> str:

@@ -4,7 +4,8 @@
     by_email = customers.unique("email")                by_email.get("ada@example.org")
     newest = bookings.index("customer", order="-made")  newest.find("ada").page(limit=20)
 
-This module is not compiled, so each lookup and each row of a scan is a point where a time limit can interrupt.
+The work is done by `row_reader` and `transaction`, which are compiled. This module is not, so its classes are
+ordinary generic ones, and a time limit can interrupt at each lookup and after each page of a scan.
 
 Checked by: tests/app/test_properties.py
 """
@@ -31,18 +32,17 @@ from ropewalk.app.rows.ranges import (
     unconverted_prefix,
 )
 from ropewalk.app.rows.sql_constraints import update_implied_indexes
-from ropewalk.app.store.keys import ENCODERS, END, InvalidKey, field_names
-from ropewalk.app.store.overlay import CommandOverlay, pages
+from ropewalk.app.store.key_kernel import encode_values
+from ropewalk.app.store.keys import END, InvalidKey, field_names
+from ropewalk.app.store.overlay import pages
 from ropewalk.app.transactions.expired_rows import expired_keys, is_expired
 from ropewalk.app.transactions.history import Version, read_versions
 from ropewalk.app.transactions.references import cascade
-from ropewalk.app.transactions.transaction import Transaction, current, look_up, ready_index, refuse_key
+from ropewalk.app.transactions.row_reader import Keys, RowReader, look_up, open_rows
+from ropewalk.app.transactions.transaction import Transaction, current, ready_index, refuse_key
 from ropewalk.core.pagination import ROWS_DEFAULT
 
 R = TypeVar("R")
-
-_Keys = tuple[bytes, bytes, tuple[bytes, ...]]
-"""The fields of a `KeyRange`."""
 
 
 @dataclass(frozen=True)
@@ -103,10 +103,8 @@ class Table(Generic[R]):
         definition = self.definition
         if len(prefix) > self._key_fields:
             _check_count(prefix, self._key_fields, f"The key of {definition.name}")
-        start = b""
         try:
-            for each in prefix:
-                start += ENCODERS[type(each)](each)
+            start = encode_values(prefix)
         except InvalidKey as error:
             refuse_key(definition, error)
         bounds = None if self._types.include(prefix) else lambda _: _range_of(self._prefix(prefix))
@@ -396,7 +394,7 @@ class Rows(Generic[R]):
 
     def count(self) -> int:
         """Return the number of rows. Unless the range is a whole table, it reads their keys, or rows that expire."""
-        transaction, table, prefix = self._opened()
+        transaction, table, prefix = open_rows(self._table, self._index)
         if self._index is None and (self._start, self._stop) == (b"", END):
             return _row_count(transaction, table)
         if self._table.expires_by:
@@ -425,7 +423,7 @@ class Rows(Generic[R]):
         cursor = base64.urlsafe_b64encode(positions[limit - 1]).decode().rstrip("=") if len(found) > limit else None
         return Page(found[:limit], cursor)
 
-    def _range(self) -> _Keys:
+    def _range(self) -> Keys:
         return (self._start, self._stop, ()) if self._bounds is None else self._bounds(self._first_key)
 
     def _prefix(self, values: Sequence[object], fields: Sequence[RangeField]) -> bytes:
@@ -434,45 +432,17 @@ class Rows(Generic[R]):
         return lookup_prefix(values, fields, self._first_key, partial(self._first_key, is_local=True))
 
     def _first_key(self, start: bytes, stop: bytes, *, is_local: bool = False) -> bytes | None:
-        transaction, _, prefix = self._opened()
+        transaction, _, prefix = open_rows(self._table, self._index)
         store = transaction.view.local if is_local and transaction.view is not None else transaction.store
         found = pages(store, prefix + start, prefix + stop, first=1)
         return next((key[len(prefix) :] for page in found for key, _ in page), None)
 
-    def _opened(self) -> tuple[Transaction, StoredTable, bytes]:
-        transaction = current(f"Rows of {self._table.name} are read")
-        table = transaction.table(self._table)
-        if self._index is None:
-            return transaction, table, table.prefix
-        transaction.flush(table)
-        return transaction, table, ready_index(table, self._index).prefix
-
     def _rows(
-        self, keys: _Keys, *, first: int = 16, is_loop: bool = False, positions: list[bytes] | None = None
+        self, keys: Keys, *, first: int = 16, is_loop: bool = False, positions: list[bytes] | None = None
     ) -> Iterator[R]:
         """Yield each row, and append to `positions`. In a loop, the function may add, change and delete rows."""
-        transaction, table, prefix = self._opened()
-        start, stop, gaps = keys
-        track, skipped = transaction.track, len(prefix)
-        is_index, expires = self._index is not None, self._table.expires_by
-        read = CommandOverlay.frozen_pages if is_loop and transaction.id is not None else pages
-        for page in read(transaction.store, prefix + start, prefix + stop, first=first, reverse=self._reverse):
-            for stored_key, value in page:
-                if gaps and stored_key.startswith(gaps, skipped):
-                    continue
-                tracked = track(table, value) if is_index else track(table, stored_key[skipped:], value)
-                if (row := tracked.row) is None or (expires and is_expired(transaction, table, tracked.key)):
-                    continue
-                if positions is not None:
-                    positions.append(stored_key[skipped:])
-                try:
-                    yield row
-                except GeneratorExit:
-                    if transaction.view is not None:
-                        transaction.view.note_unread(page, stored_key)
-                    raise
-                if transaction.has_ended:
-                    raise AppUsageError("These rows belong to an earlier command or query. Look them up again.")
+        reader = RowReader(self._table, self._index, positions)
+        return reader.rows(keys, first, self._reverse, is_loop, _allow_interrupt)
 
 
 class _DistinctRows(Rows[R]):
@@ -480,9 +450,9 @@ class _DistinctRows(Rows[R]):
         return sum(1 for _ in self._rows(self._range()))
 
     def _rows(
-        self, keys: _Keys, *, first: int = 16, is_loop: bool = False, positions: list[bytes] | None = None
+        self, keys: Keys, *, first: int = 16, is_loop: bool = False, positions: list[bytes] | None = None
     ) -> Iterator[R]:
-        _, table, prefix = self._opened()
+        _, table, prefix = open_rows(self._table, self._index)
         index, seen = ready_index(table, cast(IndexDefinition, self._index)), set[bytes]()
         start, stop, gaps = self._range()
         # The part of the range that earlier pages have covered.
@@ -503,6 +473,10 @@ def check_fields(row_type: type, names: Sequence[Any]) -> None:
     for name in names:
         if name not in fields:
             raise AppUsageError(f"{row_type.__name__} has no field {name!r}. Its fields are {', '.join(fields)}.")
+
+
+def _allow_interrupt() -> None:
+    """Enter the interpreter, which runs signal handlers and lets other threads run. Compiled code does neither."""
 
 
 def _range_of(prefix: bytes) -> KeyRange:

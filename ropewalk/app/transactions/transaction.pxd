@@ -1,12 +1,12 @@
 cimport cython
 
-from ropewalk.app.rows.plan cimport TablePlan
+from ropewalk.app.rows.plan cimport PlannedTable, TablePlan
 from ropewalk.app.rows.row_tracking cimport TrackedRow
+from ropewalk.app.store.key_kernel cimport encode_values
 from ropewalk.app.store.overlay cimport CommandOverlay
 
 cdef Py_ssize_t _ROW_OVERHEAD_BYTES, _JSON_AT
 cdef unsigned char _MARK_BYTE, _TAG_START
-cdef object _encode_integer
 cdef int _FLUSH, _PUT, _COMMIT
 
 
@@ -21,45 +21,46 @@ cdef class Transaction:
     cdef object _failure
     cdef public list before_commit
 
-    cpdef table(self, definition)
+    @cython.locals(table=PlannedTable)
+    cpdef PlannedTable table(self, definition)
     cpdef check_writable(self, action)
 
     @cython.locals(plan=TablePlan, encoded=bytes)
-    cpdef bytes encode_key(self, table, key)
+    cpdef bytes encode_key(self, PlannedTable table, key)
 
     @cython.locals(rows=dict, tracked=TrackedRow)
-    cpdef TrackedRow track(self, table, bytes key, bytes stored=*)
+    cpdef TrackedRow track(self, PlannedTable table, bytes key, bytes stored=*)
 
-    @cython.locals(tracked=TrackedRow)
+    @cython.locals(table=PlannedTable, tracked=TrackedRow)
     cpdef add(self, definition, row, bint replaces)
 
     @cython.locals(plan=TablePlan)
-    cpdef put(self, table, TrackedRow tracked, row)
+    cpdef put(self, PlannedTable table, TrackedRow tracked, row)
 
     @cython.locals(tracked=TrackedRow, rows=dict)
     cpdef bint has_row(self, row) except -1
 
+    @cython.locals(table=PlannedTable, rows=dict)
+    cpdef commit(self)
+
     @cython.locals(plan=TablePlan, tracked=TrackedRow)
-    cdef _check_unchanged(self, table, rows)
+    cdef _check_unchanged(self, PlannedTable table, rows)
 
     @cython.locals(plan=TablePlan, json=bytes)
-    cpdef TrackedRow _read(self, table, bytes key, bytes stored)
+    cpdef TrackedRow _read(self, PlannedTable table, bytes key, bytes stored)
 
     @cython.locals(
         plan=TablePlan, tracked=TrackedRow, changes=list, json=bytes, is_valid=bint, is_settled=bint, keeps_entries=bint
     )
-    cdef _write(self, table, rows, int stage)
+    cdef _write(self, PlannedTable table, rows, int stage)
 
     @cython.locals(plan=TablePlan, tracked=TrackedRow, writes=dict, json=bytes, entries=list, added=Py_ssize_t)
-    cdef _write_changes(self, table, list changes, bint is_final)
+    cdef _write_changes(self, PlannedTable table, list changes, bint is_final)
 
-    cdef _delete_entries(self, table, TrackedRow tracked, list entries, dict writes)
-    cdef _add_entries(self, table, TrackedRow tracked, list entries, dict writes)
-    cdef list _entries(self, table, row, bytes key, bint checks_key)
+    cdef _delete_entries(self, PlannedTable table, TrackedRow tracked, list entries, dict writes)
+    cdef _add_entries(self, PlannedTable table, TrackedRow tracked, list entries, dict writes)
+    cdef list _entries(self, PlannedTable table, row, bytes key, bint checks_key)
 
-
-@cython.locals(transaction=Transaction)
-cpdef current(action)
 
 @cython.locals(transaction=Transaction)
-cpdef look_up(definition, key)
+cpdef Transaction current(action)

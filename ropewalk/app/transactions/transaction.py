@@ -25,6 +25,7 @@ from ropewalk.app.rows.plan import CHANGED, SAME_ENTRIES, UNCHANGED, Snapshot
 from ropewalk.app.rows.row_tracking import FEW_ROWS, ChangeDetector, TrackedRow, held_rows
 from ropewalk.app.rows.unknown_fields import UnknownMember, with_fields
 from ropewalk.app.sharding.view import View
+from ropewalk.app.store.key_kernel import encode_values
 from ropewalk.app.store.keys import ENCODERS, END, InvalidKey
 from ropewalk.app.store.open_transaction import open_transaction
 from ropewalk.app.store.overlay import CommandOverlay, scan
@@ -48,7 +49,6 @@ _ROW_OVERHEAD_BYTES: Final = 200
 _JSON_AT: Final = GENERATION_BYTES
 _MARK_BYTE: Final = MARK[0]
 _TAG_START: Final = TAG_START
-_encode_integer: Final = ENCODERS[int]
 
 _FLUSH, _PUT, _COMMIT = range(3)
 """The stages at which rows are written."""
@@ -200,10 +200,8 @@ class Transaction:
         elif not isinstance(key, (tuple, list)) or len(key) != plan.key_fields:
             definition = table.definition
             raise AppUsageError(f"The key of {definition.name} is a tuple of {', '.join(definition.key)}.")
-        encoded = b""
         try:
-            for each in key:
-                encoded += _encode_integer(each) if type(each) is int else ENCODERS[type(each)](each)
+            encoded = encode_values(key if type(key) is tuple else tuple(key))
         except InvalidKey as error:
             refuse_key(table.definition, error)
         return encoded
@@ -218,7 +216,7 @@ class Transaction:
             if self._read_bytes >= self._check_at_bytes:
                 self._check_read_rows()
             if not stored:
-                stored = self.store.get(table.prefix + key)
+                stored = self.store.get(table.plan.prefix + key)
             tracked = self._read(table, key, stored) if stored else TrackedRow(key, None, None)
             rows[key] = tracked
             self._read_bytes += _ROW_OVERHEAD_BYTES
@@ -507,7 +505,7 @@ class Transaction:
             if outcome == UNCHANGED and is_settled:
                 continue
             keeps_entries = outcome == SAME_ENTRIES and tracked.is_valid and not tracked.legacy
-            json = None if plan.dump_valid is None else plan.dump_valid(row)
+            json = plan.dump_valid(row)
             is_valid = json is not None and len(json) <= ROW_BYTES_MAX
             if json is None:
                 json = tracked.json if outcome == UNCHANGED and tracked.json else self._dumped(table, row)
@@ -670,15 +668,6 @@ def current(action: str) -> Transaction:
             "call that with `await function.call(…)` or `function.call_sync(…)`."
         )
     return transaction
-
-
-def look_up(definition: TableDefinition, key: object) -> Any:
-    """Return the running function's row with exactly this key, even if it has expired, or None."""
-    transaction = CURRENT.get()
-    if transaction is None or transaction.has_ended:
-        transaction = current(f"The table {definition.name} is used")
-    table = transaction.table(definition)
-    return transaction.track(table, transaction.encode_key(table, key)).row
 
 
 def ready_index(table: StoredTable, definition: IndexDefinition) -> StoredIndex:

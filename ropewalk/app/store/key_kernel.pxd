@@ -1,0 +1,1 @@
+cpdef bytes encode_values(tuple values)
