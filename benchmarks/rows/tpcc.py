@@ -4,7 +4,8 @@ Both have the same two warehouses at the specification's size: 1.1 million rows.
 without think times, to each server in turn. The specification has ten terminals for each warehouse, so rows are more
 contended here, which costs only the peer. Every write is synced. The faster of one and two workers counts.
 
-The checkout and release 0.4.0 each load the rows once, and their servers get copies. Caches are warmed.
+Releases 0.4.0 and 0.5.0 each load the rows once, and their servers get copies. The checkout gets those of 0.5.0, so
+both begin with the same files. Caches are warmed.
 """
 
 import os
@@ -23,7 +24,7 @@ from typing import NamedTuple
 import msgspec
 import psycopg
 
-from benchmarks.commits import baseline_tree, compile_tree
+from benchmarks.commits import BASELINE, baseline_tree, compile_tree
 from benchmarks.debian import program
 from benchmarks.measures import Measure, Result, Setting
 from benchmarks.rows import postgresql
@@ -51,22 +52,25 @@ class _Variant(NamedTuple):
     """A way to run our server."""
 
     env: dict[str, str]
-    is_baseline: bool = False
+    commit: str = ""
 
 
 _OURS, _UNCOMPILED, _DEFAULT = "two warehouses", "uncompiled", "with the default cache"
 _BASELINE, _AS_RELEASED = "release 0.4.0", "release 0.4.0 with its own small cache"
+_PREVIOUS, _PREVIOUS_COMMIT = "release 0.5.0", "efd6c58d"
 _POSTGRESQL = "FastAPI, asyncpg and PostgreSQL 15"
 _VARIANTS = {
-    _BASELINE: _Variant({"BENCH_BASELINE_CACHE_MB": _CACHE_MB}, is_baseline=True),
-    _AS_RELEASED: _Variant({}, is_baseline=True),
+    _BASELINE: _Variant({"BENCH_BASELINE_CACHE_MB": _CACHE_MB}, BASELINE),
+    _AS_RELEASED: _Variant({}, BASELINE),
     _UNCOMPILED: _Variant({"ROPEWALK_COMPILED": "0", "ROPEWALK_CACHE_MB": _CACHE_MB}),
     _DEFAULT: _Variant({"ROPEWALK_COMPILED": "1"}),
+    _PREVIOUS: _Variant({"ROPEWALK_COMPILED": "1", "ROPEWALK_CACHE_MB": _CACHE_MB}, _PREVIOUS_COMMIT),
     _OURS: _Variant({"ROPEWALK_COMPILED": "1", "ROPEWALK_CACHE_MB": _CACHE_MB}),
 }
 _RATIOS = (
     (_OURS, _POSTGRESQL, 1, 2),
     (_DEFAULT, _POSTGRESQL, None, None),
+    (_OURS, _PREVIOUS, 1.15, 1.4),
     (_OURS, _BASELINE, 2.5, 4),
     (_UNCOMPILED, _BASELINE, 1.6, 2),
     (_OURS, _AS_RELEASED, 2.5, 4),
@@ -83,17 +87,17 @@ def run(setting: Setting) -> Result:
     programs = program("pgbench", package="postgresql-15", folder=postgresql.PROGRAMS).parent
     compile_tree(ROOT)
     with ExitStack() as stack, ThreadPoolExecutor(2) as pool:
-        baseline = baseline_tree()
-        loaded = {baseline: setting.folder / "baseline", ROOT: setting.folder / "current"}
-        with serving(loaded[baseline], baseline) as old, serving(loaded[ROOT]) as new:
+        trees = {commit: baseline_tree(commit) for commit in (BASELINE, _PREVIOUS_COMMIT)}
+        old_server, new_server = (serving(setting.folder / commit, tree) for commit, tree in trees.items())
+        with old_server as old, new_server as new:
             loading = pool.map(partial(populate, size=size), [old, new])
             peers, database = stack.enter_context(populated_peers(setting, size, programs, workers=(1, 2)))
             list(loading)
         setting.tell("copying and warming")
         servers, warming = {}, []
         for number, (name, variant) in enumerate(_VARIANTS.items()):
-            tree = baseline if variant.is_baseline else ROOT
-            copy = shutil.copytree(loaded[tree], setting.folder / str(number))
+            tree, loaded = trees.get(variant.commit, ROOT), setting.folder / (variant.commit or _PREVIOUS_COMMIT)
+            copy = shutil.copytree(loaded, setting.folder / str(number))
             servers[name] = stack.enter_context(serving(copy, tree, variant.env))
             # The first round fills a small cache.
             if name != _AS_RELEASED:
