@@ -63,7 +63,7 @@ class StoreReader:
 
     def _get_older(self, key: bytes) -> bytes | None:
         for flush in reversed(self._flushes) if self._flushes else ():
-            memtable = flush.memtable
+            memtable: Memtable = flush.memtable
             if (value := memtable.rows.get(key)) is not None:
                 return value
         if not self._caches_rows:

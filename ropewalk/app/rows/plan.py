@@ -145,9 +145,8 @@ class PlannedTable:
 def _have_types(values: tuple[Any, ...], types: PlainTypes) -> bool:
     for at, value in enumerate(values):
         kind, is_optional = types[at]
-        if type(value) is not kind:
-            if value is not None or not is_optional:
-                return False
-        elif kind is datetime and value.tzinfo is not UTC:
+        if value is None and is_optional:
+            continue
+        if type(value) is not kind or (kind is datetime and values[at].tzinfo is not UTC):
             return False
     return True
