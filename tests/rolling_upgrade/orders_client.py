@@ -5,7 +5,6 @@ Its arguments are its port, the database's URL, and the nodes' URLs. A connectio
 
 import asyncio
 import sys
-import traceback
 from decimal import Decimal
 from importlib import import_module
 
@@ -70,13 +69,11 @@ async def main(port, database_url, *urls):
     async def answer(reader, writer):
         node, action, number = msgspec.json.decode(await reader.readline())
         try:
-            reply = {"result": await perform(copies[node], database, action, number)}
+            writer.write(msgspec.json.encode({"result": await perform(copies[node], database, action, number)}))
         except (NotAccepted, OutcomeUnknown) as error:
-            reply = {"retry": str(error)}
-        except Exception:  # noqa: BLE001
-            reply = {"error": traceback.format_exc()}
-        writer.write(msgspec.json.encode(reply))
-        writer.close()
+            writer.write(msgspec.json.encode({"retry": str(error)}))
+        finally:
+            writer.close()
 
     with psycopg.connect(database_url, autocommit=True) as database:
         await (await asyncio.start_server(answer, "127.0.0.1", port)).serve_forever()

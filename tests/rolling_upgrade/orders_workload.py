@@ -106,10 +106,10 @@ class Orders(Workload):
                 await wait.pause(0.2)
                 continue
             writer.write(f"{json.dumps([ANY_NODE if chooses else node % len(NODES), action, number])}\n".encode())
-            reply = json.loads(await reader.read())
+            line = await reader.read()
             writer.close()
-            assert "error" not in reply, f"The {release} client, with {self.cluster.releases}: {reply['error']}"
-            if "result" in reply:
+            assert line, f"{action} {number} has failed with {self.cluster.releases}. See {release}-client.log."
+            if "result" in (reply := json.loads(line)):
                 return reply["result"]
             node += 1
             await wait.pause(0.05)
