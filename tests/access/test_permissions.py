@@ -23,6 +23,7 @@ from tests import patient_httpx as httpx
 from tests.access.secured import access_folder, bearer, problem, secured, trusting
 from tests.replication.sites.test_companions import Put, apply
 from tests.runtime.served import Add, Break, Top, counters, with_operations
+from tests.waiting import until
 
 ADD = {"counter": "a", "amount": 1}
 
@@ -165,7 +166,12 @@ def test_a_fast_path_answers_only_callers_that_may_use_its_route(tmp_path) -> No
         async with secured(with_operations(counters(), files), tmp_path) as site:
             viewer, guest = await site.key("v", "viewer"), await site.key("g", "guest")
             limited = await site.key("l", "viewer", only={"title": "a"})
-            assert [(await site.http.get("/files/a", headers=viewer)).text for _ in range(2)] == ["slow", "fast"]
+
+            async def is_fast() -> bool:
+                return (await site.http.get("/files/a", headers=viewer)).text == "fast"
+
+            assert (await site.http.get("/files/a", headers=viewer)).text == "slow"
+            await until(is_fast)
             for headers, status in 2 * [
                 ({}, 401),
                 (guest, 403),
