@@ -1,0 +1,1 @@
+"""Histories of commands and strong queries on real processes, under faults, checked for linearizability."""

@@ -1,0 +1,108 @@
+"""Workers on SQLite and nodes on NATS, and the faults of each. Their output goes to one log."""
+
+import asyncio
+import os
+import signal
+
+from ropewalk.cli.launcher import node_engine
+from ropewalk.host.ports import claim_ports
+from ropewalk.http.transport import HttpRequest, service_at
+from ropewalk.storage.nats.local_servers import LocalServers, Ports
+from tests.cli.running import ROOT
+from tests.linearizable.callers import patiently, send
+from tests.preloaded import Forked
+from tests.soak.nodes import kill, workers_of
+from tests.waiting import Wait, until
+
+PARTITIONS = 3
+SERVE = "serve", "tests.linearizable.counters:app", "--partitions", str(PARTITIONS)
+
+
+class Server:
+    """A command that listens on the same port after each restart."""
+
+    def __init__(self, folder, stack, *words):
+        [port] = claim_ports(1)
+        self.url, self.words, self.log = f"http://127.0.0.1:{port}", [*words, "--port", str(port)], folder / "log"
+        self.start()
+        stack.callback(self.kill)
+
+    def start(self):
+        with self.log.open("ab") as log:
+            self.process = Forked(self.words, ROOT, [0, log.fileno(), log.fileno()])
+
+    async def wait_healthy(self):
+        async with service_at(self.url) as target:
+            await patiently(send, target, HttpRequest("GET", "/health"))
+
+    def kill(self):
+        # Or it would restart its workers.
+        self.process.send_signal(signal.SIGSTOP)
+        for worker in workers_of(self.process):
+            kill(worker)
+        self.process.kill()
+        assert self.process.wait() == -signal.SIGKILL, self.log.read_text()[-3_000:]
+
+
+class Workers:
+    """Each worker leads a partition, and no other can take it over."""
+
+    async def start(self, folder, stack):
+        options = ["--engine", f"sqlite:{folder / 'data'}", "--workers", "3"]
+        self.server = Server(folder, stack, *SERVE, *options)
+        await self.server.wait_healthy()
+        self.pids = workers_of(self.server.process)
+        assert len(self.pids) == 3
+        return [self.server.url]
+
+    async def kill_leader(self, callers):
+        kill(self.pids[number := callers.random.randrange(3)])
+        [self.pids[number]] = await until(lambda: {*workers_of(self.server.process)} - {*self.pids})
+
+    async def freeze_leader(self, callers):
+        pid, failures = callers.random.choice(self.pids), callers.failures
+        os.kill(pid, signal.SIGSTOP)
+        await until(lambda: callers.failures >= failures + 5)
+        os.kill(pid, signal.SIGCONT)
+
+
+class Nodes:
+    """Three nodes that take over from each other. Callers use each of them."""
+
+    async def start(self, folder, stack):
+        nats = LocalServers(folder / "nats", [Ports(*claim_ports(3))])
+        stack.callback(nats.stop_all)
+        await nats.start_all()
+        engines = [node_engine(nats, number, folder / f"node-{number}") for number in range(3)]
+        self.servers = [Server(folder, stack, *SERVE, "--engine", engine) for engine in engines]
+        for server in self.servers:
+            await server.wait_healthy()
+        return [each.url for each in self.servers]
+
+    async def kill_leader(self, callers):
+        server = self.servers[await self._leader(callers)]
+        server.kill()
+        await callers.wait_for_writes()
+        server.start()
+
+    async def freeze_leader(self, callers):
+        """Wake a deposed leader with queries in its sockets that began after its successor's first writes."""
+        number = await self._leader(callers)
+        target, process = callers.targets[number], self.servers[number].process
+        async with service_at(target.name) as own, asyncio.TaskGroup() as tasks:
+            # It reads open connections at once, before it can learn of its successor.
+            await callers.read_all(own)
+            process.send_signal(signal.SIGSTOP)
+            await callers.wait_for_writes()
+            tasks.create_task(callers.read_all(own))
+            await callers.wait_for_writes()
+            process.send_signal(signal.SIGCONT)
+
+    async def _leader(self, callers):
+        wait = Wait("a node that leads")
+        while True:
+            number = callers.random.randrange(3)
+            health = await patiently(send, callers.targets[number], HttpRequest("GET", "/health"))
+            if any(each["leads"] for each in health["partitions"]):
+                return number
+            await wait.pause()

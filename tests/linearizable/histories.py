@@ -1,0 +1,54 @@
+"""One run: callers go on through rounds of faults, and their history is checked at the end."""
+
+import asyncio
+import json
+import time
+from contextlib import AsyncExitStack
+from random import Random
+
+from ropewalk.http.transport import HttpRequest, service_at
+from tests.linearizable.callers import Callers, patiently, send
+from tests.linearizable.counters import app
+from tests.linearizable.deployments import PARTITIONS, Nodes, Workers
+from tests.waiting import Wait
+
+SHAPES = {"workers": Workers, "nodes": Nodes}
+PARTITIONS_MAX = 12
+
+
+async def record_and_check(folder, shape, *, seed, for_s=0, period_s=0.4, report=print):
+    """Run at least one round, with a burst of calls every `period_s`. Return the number of answered calls."""
+    deployment, random, partitions = SHAPES[shape](), Random(seed), PARTITIONS
+
+    async def split(_):
+        nonlocal partitions
+        partitions, wait = partitions + PARTITIONS, Wait("the split")
+        body = json.dumps({"partitions": partitions}).encode()
+        while (await patiently(send, targets[0], HttpRequest("POST", "/cluster/split", body=body)))[
+            "state"
+        ] != "done":
+            await wait.pause(0.3)
+
+    async with AsyncExitStack() as stack:
+        urls = await deployment.start(folder, stack)
+        targets = [await stack.enter_async_context(service_at(url)) for url in urls]
+        await stack.enter_async_context(app.connect(*urls))
+        callers, ends_s = Callers(targets, Random(seed), period_s), time.monotonic() + for_s
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(callers.run())
+            await callers.wait_for_all_paths()
+            while not callers.is_stopping:
+                faults = [deployment.kill_leader, deployment.freeze_leader]
+                faults += [split] * (partitions < PARTITIONS_MAX)
+                for fault in random.sample(faults, len(faults)):
+                    await callers.wait_for_burst()
+                    await fault(callers)
+                    await callers.wait_for_all_paths()
+                    report(f"{fault.__name__}: {callers.answered.total()} calls answered, {callers.failures} failed")
+                callers.is_stopping = time.monotonic() >= ends_s
+        await callers.read_all(targets[0])
+        await callers.check()
+    log = (folder / "log").read_text()
+    for sign in "Bug:", ") exited with code":
+        assert (at := log.find(sign)) < 0, log[max(0, at - 2_000) : at + 2_000]
+    return callers.answered.total()
