@@ -25,7 +25,7 @@ class Migration:
 
     `target` is the name that the class or function had before. Its `dropped` fields are deleted, the `renamed` ones
     or enum members get their new names, and `upgrade` then converts each object, as a dict of JSON values. It must
-    be deterministic. `name` is the class's new name.
+    be deterministic. A Decimal or a date is text there. `name` is the class's new name.
     """
 
     number: int

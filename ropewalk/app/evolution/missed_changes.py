@@ -8,6 +8,7 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from ropewalk.app.evolution.chain import Migration, Unconvertible, inverse_renames, name_after
+from ropewalk.app.evolution.decimal_misuse import check_decimal_use
 from ropewalk.app.evolution.labels import renamed_shape
 from ropewalk.app.evolution.parts import (
     Entries,
@@ -244,6 +245,7 @@ def apply_migration(root: Part, migration: Migration) -> bool:
             rename_fields(part, migration.renamed, migration.dropped)
             part.names, is_met = [name_after(each, [migration]) for each in part.names], True
             if migration.upgrade is not None:
+                check_decimal_use(migration.upgrade, part, title)
                 data = _upgraded(migration.upgrade, plain(part, origins := Origins(), by_name=True), title)
                 merge_fields(data, part, origins, by_name=True)
                 part.names[0], part.is_upgraded = data.get(TAG, part.names[0]), True

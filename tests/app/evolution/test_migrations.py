@@ -8,6 +8,7 @@ from decimal import Decimal
 from types import SimpleNamespace
 from typing import Annotated, Any
 
+import msgspec
 import pytest
 from pydantic import AfterValidator, PlainSerializer
 
@@ -264,3 +265,42 @@ def test_a_first_migration_waits_for_nodes_that_keep_stamps(companion, old):
     start_beside(old + 1, CENTS)
     with pytest.raises(Rejected, match=r"b runs Ropewalk 0\.5"):
         start_beside(old, CENTS)
+
+
+def converting(convert, *before):
+    upgrades = [lambda row, each=each: {**row, "x": each(row["x"])} for each in (*before, convert)]
+    return migrating(("x", int), *(Migration(at, "Row", upgrade=each) for at, each in enumerate(upgrades, 1)))
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "steps"),
+    [
+        (Decimal, Decimal(5), [lambda x: int(x * 100)]),
+        (Decimal | None, Decimal("5.50"), [lambda x: int(100 * x)]),
+        (Decimal | str, Decimal(5), [lambda x: int(x + x)]),
+        (Any, Decimal(5), [lambda x: int(x * 10)]),
+        (dict[str, list[Decimal]], {"a": [Decimal(5)]}, [lambda x: int(x["a"][0] + x["a"][0])]),
+        (int, 5, [lambda x: int(x * 100), Decimal]),
+    ],
+)
+def test_arithmetic_on_the_text_of_a_decimal_is_refused(kind, value, steps):
+    with pytest.raises(Rejected, match=r"`x` as text.*Decimal"):
+        after(migrating(("x", kind)), [value], converting(*steps))
+
+
+@pytest.mark.parametrize(
+    ("value", "convert", "expected"),
+    [
+        (Decimal(5), lambda x: int(Decimal(x) * 100), 500),
+        (Decimal(5), lambda x: int(x + "00") * (type(x) is str), 500),
+        (Decimal(5), lambda x: len(msgspec.json.encode(x)), 3),
+        ("5", lambda x: int(x * 2 + x), 555),
+    ],
+)
+def test_an_upgrade_still_gets_plain_text(value, convert, expected):
+    assert after(migrating(("x", type(value))), [value], converting(convert)).x == expected
+
+
+def test_a_comparison_that_text_gets_wrong_is_logged(caplog):
+    after(migrating(("x", list[Decimal])), [[Decimal(9), Decimal(10)]], converting(lambda x: int(max(x))))
+    assert "Migration 1 compares `x` as text" in caplog.text
