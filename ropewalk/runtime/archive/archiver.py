@@ -31,7 +31,7 @@ from ropewalk.observability.metrics import REGISTRY
 from ropewalk.runtime.archive import limits
 from ropewalk.runtime.archive.layout import IDENTITY, BaseId, Moment, moment_of
 from ropewalk.runtime.archive.log_hold import ArchiveHold
-from ropewalk.runtime.archive.other_writers import OtherWriters
+from ropewalk.runtime.archive.other_writers import OtherWriters, replacement_warning
 from ropewalk.runtime.archive.probes import check_deletion, try_operations
 from ropewalk.runtime.archive.pruning import prune
 from ropewalk.runtime.archive.store import ArchiveStore
@@ -109,10 +109,11 @@ class Archiver:
                 async with asyncio.timeout(limits.ARCHIVE_WAIT_MAX_S):
                     yield
         except BucketUnusable:
-            if not self._has_worked():
+            if not self.has_worked():
                 raise
 
-    def _has_worked(self) -> bool:
+    def has_worked(self) -> bool:
+        """Return True if this data folder has been archived to this place."""
         with suppress(OSError):
             return self._marker is not None and self._marker.read_bytes() == os.fsencode(self.bucket.where)
         return False
@@ -121,7 +122,7 @@ class Archiver:
         """Remember for later starts that this archive has had the node's data."""
         if self._marker is not None and not self._is_marked:
             with suppress(OSError):
-                if not self._has_worked():
+                if not self.has_worked():
                     self._marker.touch(0o600)
                     self._marker.write_bytes(os.fsencode(self.bucket.where))
                 self._is_marked = True
@@ -167,7 +168,7 @@ class Archiving:
         self._archived_s = self._restorable_s = self._now_s()
         self._failures: dict[str, Exception] = {}
         self._findings: dict[str, str] = {}
-        """Problems that don't delay the archive, by topic: pruning and writers."""
+        """Problems that don't delay the archive, by topic: pruning, writers and replaced."""
 
     @property
     def leads(self) -> bool:
@@ -356,6 +357,9 @@ class Archiving:
             self._node, store, now, keep_ns=self._settings.keep_ns, was_archived=bool(self._settings.hold.archived)
         )
         try:
+            is_start = not self._settings.hold.archived
+            if is_start and (warning := await replacement_warning(writer, was_archived=self._settings.has_worked())):
+                self._note("replaced", warning)
             async with background_tasks(self._maintain(writer), self._watch(writer)):
                 while True:
                     if not self._pending:

@@ -11,6 +11,28 @@ from ropewalk.runtime.archive.store import Timeline
 from ropewalk.runtime.archive.timeline_writer import TimelineWriter
 
 
+async def replacement_warning(writer: TimelineWriter, *, was_archived: bool) -> str:
+    """Return a warning if other data took over the archive while that of a just-opened writer was stopped.
+
+    Data that `was_archived` is in a folder that has written to this archive before, unlike freshly restored data.
+    """
+    own, evidence = writer.timeline, ""
+    if was_archived and writer.number == 0 and writer.last.cause == "diverged":
+        evidence = "other data has continued its timeline"
+    for other in await own.store.timelines():
+        if (
+            other.number > own.number
+            and (bases := await other.bases())
+            and bases[0].time_ns > writer.last.head.time_ns
+        ):
+            evidence = f"timeline {other.number} of the archive has begun"
+    return evidence and (
+        f"A restore may have replaced this data: since it last ran, {evidence}. Its jobs and workflows run, and may "
+        "repeat payments. If this is the old data, stop it, and start the restored data. If it is the right data, "
+        "stop all its nodes and start them again to end this warning."
+    )
+
+
 class OtherWriters:
     """A watch on the ends of an archive's timelines. `active` has the other timelines that have grown lately."""
 

@@ -69,9 +69,11 @@ def now():
 
 
 @asynccontextmanager
-async def archived(bucket, engine=None, *, service=TOWN, key=None, keep_s=86_400, held=10**9, skew_s=0):
+async def archived(bucket, engine=None, *, service=TOWN, key=None, keep_s=86_400, held=10**9, skew_s=0, folder=None):
     archiver, engine = Archiver("unused", timedelta(seconds=keep_s), key), engine or MemoryEngine()
     archiver.bucket, archiver.hold.bytes_max = bucket, held
+    if folder:
+        await archiver.check([service.name], folder)
     bounds = Bounds(log_hold=archiver.hold, snapshot_log_bytes=500)
     async with (
         open_node(service, engine, check=False, bounds=bounds, clock_ns=lambda: now() + skew_s * 10**9) as node,
@@ -230,6 +232,34 @@ async def test_a_copy_that_replaces_a_lost_node_is_the_latest_state(bucket):
         await fill(node, 1, every_s=10, purse="b")
         assert not health_of(node).warnings
     assert await purses(bucket) == Counter(a=2, b=1)
+
+
+@pytest.mark.parametrize("is_latest", [False, True])
+def test_data_that_a_restore_has_replaced_warns_until_its_next_start(is_latest, tmp_path, caplog):
+    async def body(bucket):
+        async with archived(bucket, old := MemoryEngine(), folder=tmp_path) as node:
+            times = await fill(node, 5)
+        await passed(1)
+        async with archived(bucket, await restored(bucket, None if is_latest else times[1])) as node:
+            await fill(node, 1, every_s=3)
+        assert "may have replaced" not in caplog.text
+        for expected in ["replaced"], []:
+            async with archived(bucket, old, folder=tmp_path) as node:
+                await passed(100)
+                assert [each.subject for each in health_of(node).attention] == expected
+        assert caplog.text.count("may have replaced") == 1
+
+    run_virtual(body(Bucket()))
+
+
+@scenario
+async def test_a_finished_drill_beside_the_original_is_no_replacement(bucket):
+    async with archived(bucket, engine := MemoryEngine()) as node:
+        times = await fill(node, 5, every_s=1)
+        async with archived(bucket, await restored(bucket, times[1])):
+            await passed(5)
+    async with archived(bucket, engine) as node:
+        assert not health_of(node).warnings
 
 
 @scenario
