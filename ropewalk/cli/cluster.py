@@ -107,8 +107,15 @@ _COPIES: Final = {"copies": "copies in"}
 @click.command()
 @click.option("--all", "has_rows", is_flag=True, help="Show a row for each partition, however many there are.")
 @click.option("--check", is_flag=True, help="Exit with 1 if anything needs attention.")
+@click.option(
+    "--ignore",
+    "ignored",
+    metavar="KIND",
+    multiple=True,
+    help="With --check: pass despite warnings of this kind, such as workflow_incidents. May be repeated.",
+)
 @client_options
-def status(*, has_rows: bool, check: bool, url: str, as_json: bool) -> None:
+def status(*, has_rows: bool, check: bool, ignored: Sequence[str], url: str, as_json: bool) -> None:
     """Show the nodes of a cluster, who leads each partition, and how far replicas are behind.
 
     If nodes have different partitions, it also shows where the replicas are, and which are moving. It says
@@ -121,9 +128,10 @@ def status(*, has_rows: bool, check: bool, url: str, as_json: bool) -> None:
     with open_command_client(url) as client:
         found = client.get("/cluster", _Cluster)
     _print(found, as_json=as_json, has_rows=has_rows)
-    if check and (
-        found.get("silent") or _warnings(found["members"]) or _unled(found) or any(_replica_warnings(found))
-    ):
+    entries = [each for member in found["members"] for each in member.get("attention", ())]
+    accepted = tuple(each["problem"] for each in entries if each["kind"] in ignored)
+    warnings = [each for each in _warnings(found["members"]) if not each.startswith(accepted)]
+    if check and (found.get("silent") or warnings or _unled(found) or any(_replica_warnings(found))):
         raise click.exceptions.Exit(1)
 
 

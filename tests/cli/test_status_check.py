@@ -3,7 +3,7 @@
 import asyncio
 import json
 
-from ropewalk import App
+from ropewalk import App, Flow
 from ropewalk.errors import Bug
 from tests.console.consoles import consoled
 from tests.coordination.jobs.test_operating import command
@@ -28,5 +28,29 @@ def test_a_stopped_partition_is_explained_and_fails_the_check():
             [member] = json.loads(await command(*status, "--check", "--json", code=1))["members"]
             assert [each["kind"] for each in member["attention"]] == ["partition"]
             assert len((await console.until("", lambda data: data["needs"]))["needs"]) == 1
+
+    asyncio.run(main())
+
+
+def test_only_the_ignored_kind_of_warning_passes_the_check():
+    app = App("late")
+
+    @app.workflow
+    async def order(flow: Flow) -> None:
+        await flow.wait("approve", timeout_s=3_600)
+
+    @app.command
+    def place() -> None:
+        order.using(key="a").enqueue()
+        order.answer("a", "unread", 1)
+        order.answer("a", "approve", 1)
+
+    async def main():
+        async with consoled(app.service()) as console:
+            await console.http.post("/commands/place", json={})
+            await until(console.nodes["late"].cluster.attention.entries)
+            for kind, code in ("archive", 1), ("workflow_incidents", 0):
+                words = "status", "--url", console.url, "--check", "--ignore", kind
+                assert "Recent incidents" in await command(*words, code=code)
 
     asyncio.run(main())

@@ -573,7 +573,9 @@ class _Run:
                     return What.REFUSED, b"", self._why_not_begun()
                 if self._replay.is_over or ask.is_cancelled:
                     return None
-                ask.is_doubtful = self._workflow.sticks and ask.is_attempted
+                # A cancellation between two tries needs no operator if an undo follows.
+                is_routine = what.undo is not None and tried <= what.tries
+                ask.is_doubtful = self._workflow.sticks and ask.is_attempted and not is_routine
                 # An earlier try may have done it, also one before a restart. So it will be undone.
                 why = f"{self._replay.cancelled}. {failure}" if failure else self._replay.cancelled
                 return What.GAVE_UP, b"", why[:WORDS_CHARS_MAX]

@@ -45,7 +45,7 @@ _S: Final = 10**9
 _KINDS: Final = {
     "dropped_answer": "an answer that no run has read",
     "refused_step": "a step that was refused after a failed attempt",
-    "failed_step": "a step that has used up its tries",
+    "failed_step": "a step that was given up after a failed attempt",
     "cancelled_step": "a step that may have taken effect although its task was cancelled",
     "changed_undo": "an undo with other arguments than its step",
 }
@@ -56,6 +56,12 @@ _STEP_REASONS: Final = {
     "cancelled_step": "The step's task was cancelled, but an attempt had begun, and may have taken effect.",
     "changed_undo": "Since a migration, the undo has other arguments than its step had.",
 }
+
+_SHOWN_REASONS: Final = {
+    "failed_step": "The step was given up after a failed attempt, which may have taken effect. "
+    "Only an `undo` reverses that."
+}
+"""Corrections of stored reasons, which replicas must keep equal. A cancellation ends a step before its last try."""
 
 _EVENT: Final = Publish("workflow_incident", SUBJECT, None)
 """A change has it once, and first, so that it doesn't displace the run's end from the retained events."""
@@ -141,7 +147,16 @@ def listed(
     keys = keys_after(state, prefix + after, limit=max(1, min(limit, PAGE_MAX))) if INCIDENT_COUNT in state else ()
     stored = {key.removeprefix(INCIDENT_KEYS): cast(Incident, state[key]) for key in keys if key.startswith(prefix)}
     return [
-        ListedIncident(each.id, each.kind, each.step, plain(each.value), each.why, each.who, each.time_ns, cursor)
+        ListedIncident(
+            each.id,
+            each.kind,
+            each.step,
+            plain(each.value),
+            _SHOWN_REASONS.get(each.kind, each.why),
+            each.who,
+            each.time_ns,
+            cursor,
+        )
         for cursor, each in stored.items()
     ]
 
@@ -150,7 +165,10 @@ def findings(counted: Value | None, log: str, now_ns: int) -> Iterator[Finding]:
     """Yield a finding if a partition's last incident is recent. Ids and values may be private, and are left out."""
     if isinstance(counted, IncidentCount) and _is_recent(counted, now_ns):
         problem = f"Recent incidents in {log}: {counted.count:,}."
-        action = "See `ropewalk workflow incidents`, and settle any that matter."
+        action = (
+            "See in `ropewalk workflow incidents` whether one needs a refund or another correction. This warning "
+            "ends an hour after the last. A deploy script can skip it: `status --check --ignore workflow_incidents`."
+        )
         yield Finding("workflow_incidents", log, problem, f"The last is {_KINDS[counted.kind]}.", action)
 
 

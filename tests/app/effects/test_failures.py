@@ -90,6 +90,17 @@ def test_each_retry_gives_the_step_fresh_tries_under_the_same_key(as_job, state,
         assert not [key for key in test._partitions[test._journal_at].machine._state if id_ in key]
 
 
+@pytest.mark.parametrize("has_undo", [False, True])
+def test_a_cancellation_between_tries_is_an_incident_only_without_an_undo(has_undo):
+    s = shop(lambda flow, s: flow.do(s.step, undo=s.refund if has_undo else None, pause_s=50), on_failure="stuck")
+    with s.app.test() as test:
+        id_ = s.order.start_sync().id
+        test.advance(seconds=1)
+        operate(test, id_, What.CANCELLED)
+        assert (len(s.tries), s.effects) == (1, ["refund"] * has_undo)
+        assert ["after a failed attempt" in each.why for each in view(test, id_).incidents] == [True] * (not has_undo)
+
+
 @both_forms
 def test_cancelling_a_stuck_run_compensates_it(as_job):
     with failed(paid, as_job=as_job, on_failure="stuck") as (s, test, id_):
