@@ -96,7 +96,13 @@ class _Query(ExitStack):
     def answer(self, files: Mapping[str, Path], *, with_zones: bool) -> SqlAnswer:
         files = {"main": next(iter(files.values()))} if len(files) == 1 else files
         mirror = database = self._connect(files)
-        mirror.execute(_explained(self._statement)).close()
+        try:
+            mirror.execute(_explained(self._statement)).close()
+        except sqlite3.OperationalError as error:
+            if name := _unquoted_keyword(mirror, [*files], error):
+                advice = f'If you mean the table or column, write "{name}" in double quotes: it is a keyword of SQL.'
+                raise Rejected(f"SQLite: {sentence(error)} {advice}") from error
+            raise
         if parse(self._statement)[0].word in ("select", "with", "values"):
             # Cells and their originals must be of one moment.
             mirror.execute("BEGIN")
@@ -207,6 +213,19 @@ def tables_query(apps: Sequence[str]) -> str:
         f"FROM {_literal(app)}.sqlite_master WHERE type = 'table' AND name NOT GLOB '_ropewalk_*'"
         for app, prefix in prefixes.items()
     )
+
+
+def _unquoted_keyword(database: sqlite3.Connection, schemas: Sequence[str], error: sqlite3.Error) -> str:
+    """Return the word of a syntax error if it is both a keyword and the name of a table or column."""
+    if near := re.fullmatch(r'near "(\w+)": syntax error', str(error)):
+        try:
+            database.execute(f"SELECT 1 AS {near[1]}").close()
+        except sqlite3.OperationalError:
+            for schema in schemas:
+                query = f"SELECT 1 FROM {_literal(schema)}.sqlite_master WHERE instr(lower(sql), lower(?))"
+                if database.execute(query, [f'"{near[1]}"']).fetchall():
+                    return near[1]
+    return ""
 
 
 def _quoting_warning(database: sqlite3.Connection, statement: str) -> str:
