@@ -23,7 +23,7 @@ from ropewalk.app.exports.rehearsal import rehearse
 from ropewalk.cli.serve import found_app
 from ropewalk.cli_toolkit.client import client_options, open_command_client, print_result
 from ropewalk.cli_toolkit.groups import Group
-from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.options import samples_option, stacked
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import error_console, reporting
 from ropewalk.errors import reason_of, sentence
@@ -120,8 +120,11 @@ def schema() -> None:
 @click.option(
     "--together", metavar="MODULE:APP", multiple=True, help="The new code of another app on the same nodes."
 )
+@samples_option
 @_source_options
-def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str, as_json: bool) -> None:
+def check(
+    *, code: str, together: tuple[str, ...], with_samples: bool, backup: Path | None, url: str, as_json: bool
+) -> None:
     """Tell whether new code would start, and what it would change.
 
     It tries the code on a copy of all rows and waiting work, in the system's temporary folder. The app is not
@@ -134,7 +137,7 @@ def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str
     for each in codes.values():
         each.colocated = codes
     tried = _on_copy(
-        lambda copy, _: rehearse(copy, app.code, partitions=app.partitions),
+        lambda copy, _: rehearse(copy, app.code, partitions=app.partitions, with_samples=with_samples),
         app.name,
         backup=backup,
         url=url,
@@ -147,6 +150,7 @@ def check(*, code: str, together: tuple[str, ...], backup: Path | None, url: str
         lines = [f"{code} would start, but the data doesn't fit it:", *tried.problems]
     else:
         lines = [f"{code} would start.", *(tried.changes or ["No table changes."])]
+    lines += tried.samples
     if tried.can_roll_back:
         lines.append("It can be rolled back: the running release would start again unchanged.")
     elif tried.would_start:

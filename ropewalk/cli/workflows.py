@@ -32,10 +32,11 @@ from ropewalk.cli_toolkit.client import (
     with_client,
 )
 from ropewalk.cli_toolkit.groups import Group
-from ropewalk.cli_toolkit.options import actor_options, signed
+from ropewalk.cli_toolkit.options import actor_options, samples_option, signed
 from ropewalk.cli_toolkit.run_commands import Runs, Summary, text_of, value_of
 from ropewalk.cli_toolkit.tables import moment, print_rows, print_table
 from ropewalk.cli_toolkit.terminal import say
+from ropewalk.console.masking import masked_text
 from ropewalk.coordination.workflows.messages import JournalPage, Listed, ListedIncident, View
 from ropewalk.coordination.workflows.misfits import misfit_of, replay_warnings
 from ropewalk.coordination.workflows.replay import missing, workflow_of
@@ -229,8 +230,11 @@ abandon = _WORKFLOWS.action(
     help="The same as URL, in the form that other commands take.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print JSON, one object per line.")
+@samples_option
 @click.pass_context
-def check(context: click.Context, *, service: str, url: str, named_url: str | None, as_json: bool) -> None:
+def check(
+    context: click.Context, *, service: str, url: str, named_url: str | None, as_json: bool, with_samples: bool
+) -> None:
     """List the runs of a live service that this code can't replay.
 
     The functions of MODULE:SERVICE go through the journals of all runs that have not ended. No step is called, and
@@ -243,18 +247,21 @@ def check(context: click.Context, *, service: str, url: str, named_url: str | No
         url = named_url
     code = found_service(service)
     count, rows, changed, varying = 0, [], Counter[str](), Counter[str]()
+    samples: dict[str, str] | None = {} if with_samples else None
     with open_command_client(_service_url(url, code.name)) as client:
         for run in unended(client):
             count += 1
-            why = misfit(code, run["id"], run["workflow"], list(_journal(client, run["id"])), changed, varying)
+            why = misfit(
+                code, run["id"], run["workflow"], list(_journal(client, run["id"])), changed, varying, samples
+            )
             if why:
                 rows.append({"id": run["id"], "workflow": run["workflow"], "misfit": why})
     if as_json or rows:
         print_rows(_MISFIT_TITLES, rows, as_json=as_json)
     else:
         say("1 run fits." if count == 1 else f"{count} runs fit.")
-    for warning in replay_warnings(changed, varying):
-        say(warning, err=True)
+    for warning in replay_warnings(changed, varying, samples):
+        say(masked_text(warning), err=True)
     context.exit(1 if rows else 0)
 
 
@@ -291,10 +298,15 @@ def misfit(
     journal: Sequence[Entry],
     changed: Counter[str] | None = None,
     varying: Counter[str] | None = None,
+    samples: dict[str, str] | None = None,
 ) -> str:
     """Return why a service's code doesn't match a journal: see `misfit_of`."""
     function = next((each for each in WORKFLOWS.of(service) if each.__name__ == name), None)
-    return missing(name) if function is None else misfit_of(workflow_of(function), id_, journal, changed, varying)
+    return (
+        missing(name)
+        if function is None
+        else misfit_of(workflow_of(function), id_, journal, changed, varying, samples=samples)
+    )
 
 
 add_app_option(*workflow.commands.values())

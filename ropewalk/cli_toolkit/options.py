@@ -7,6 +7,7 @@ import getpass
 import math
 import os
 import re
+import sys
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
@@ -100,3 +101,12 @@ class SecretText(click.types.StringParamType):
     def split_envvar_value(self, rv: str) -> list[str]:
         """Return the variable's lines that are not blank."""
         return [line.strip() for line in rv.splitlines() if line.strip()]
+
+
+samples_option = click.option(
+    "--samples/--no-samples",
+    "with_samples",
+    default=None,
+    callback=lambda _, __, given: sys.stdout.isatty() if given is None else given,
+    help="Show some migrated values. By default only a terminal gets them, so that they stay out of logs.",
+)

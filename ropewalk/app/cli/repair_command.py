@@ -34,8 +34,10 @@ from ropewalk.app.imports.row_files import Row, RowReader
 from ropewalk.app.limits import REPAIR_UNDO_DAYS
 from ropewalk.app.repairs.messages import (
     DescribeTable,
+    FindCopies,
     ListRepairs,
     RepairStep,
+    RowCopies,
     SkippedRow,
     StepReply,
     TableDescription,
@@ -147,6 +149,7 @@ def repair(
             _list(send, as_json=as_json)
             return
         if undone is not None:
+            _warn_of_copies(send, find_repair(send, undone).table, None)
             raise click.exceptions.Exit(not _undo(send, undone, dry_run=dry_run, as_json=as_json))
         request, described = _Request(**options), cast(TableDescription, send(DescribeTable(table or "")).table)
         source = request.checksum(described)
@@ -164,6 +167,8 @@ def repair(
                 _fill(plan, request, url, app)
                 preview = plan.preview()
                 report.preview(plan, preview, is_final=dry_run or not preview.rows, asks=not yes)
+                if preview.rows:
+                    _warn_of_copies(send, described.name, plan)
                 if dry_run or not preview.rows:
                     raise click.exceptions.Exit(bool(preview.skipped or preview.conflicts))
                 if not yes:
@@ -206,7 +211,7 @@ def _locate(client: CommandClient, url: str, app: str | None) -> tuple[str, str 
     return _PATH, app
 
 
-def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairStep) -> StepReply:
+def _send(client: CommandClient, path: str, app: str, reason: str, step: RepairStep | FindCopies) -> StepReply:
     body = msgspec.json.encode({"app": app, "reason": reason, "step": msgspec.json.encode(step).decode()})
     ends_s, failure = time.monotonic() + _PATIENCE_S, ""
     while True:
@@ -333,6 +338,26 @@ def _selected(request: _Request, reader: RowReader, url: str, app: str | None) -
             raise click.ClickException(f"{answer.warning} Nothing was changed. Correct the query, or use --file.")
         is_doubtful = rounding_check(request.statement or "")
         yield from reader.selected(answer.columns, answer.rows, check_float)
+
+
+def _warn_of_copies(send: Callable[[FindCopies], StepReply], table: str, plan: RepairPlan | None) -> None:
+    """Warn of unfinished work, and name that which holds a plan's rows, or without a plan any row of the table."""
+    copies = RowCopies()
+    # A node of an earlier release refuses the step.
+    with suppress(Refuse):
+        copies = send(FindCopies(table)).copies or copies
+    if copies.is_complete and not copies.has_work:
+        return
+    warn("Warning: unfinished runs and jobs keep the values that they have already read or were given.")
+    if ids := [id_ for id_, keys in copies.keys.items() if not plan or b"" in keys or any(map(plan.writes, keys))]:
+        warn(f"These hold a copy of {'an affected' if plan else 'a'} row of {table} ({len(ids):,}):")
+        warn("\n".join(f"  {each}" for each in ids))
+    if not copies.is_complete:
+        warn("Not all runs and jobs could be searched for copies.")
+    warn(
+        "Single values from a row can't be traced. If a run or job would use a wrong value, end it with "
+        "`ropewalk workflow cancel ID` or `ropewalk job cancel ID`, and start it again afterwards."
+    )
 
 
 def _confirm() -> None:

@@ -20,12 +20,14 @@ import msgspec
 from starlette.responses import Response
 
 from ropewalk.app.admin.repair_calls import send_step
+from ropewalk.app.admin.row_copies import find_copies
 from ropewalk.app.errors import Refuse
 from ropewalk.app.limits import CONSOLE_REPAIR_ROWS_MAX, REPAIR_UNDO_DAYS
 from ropewalk.app.registry import apps_among
 from ropewalk.app.repairs.messages import (
     ApplyStep,
     DescribeTable,
+    FindCopies,
     RepairRecord,
     RepairStep,
     StepReply,
@@ -49,7 +51,7 @@ from ropewalk.http.problems import bad_request, not_found
 from ropewalk.runtime.node import Node
 from ropewalk.runtime.operations import JSON
 
-_STEP: Final[msgspec.json.Decoder[RepairStep]] = msgspec.json.Decoder(RepairStep)
+_STEP: Final[msgspec.json.Decoder[RepairStep | FindCopies]] = msgspec.json.Decoder(RepairStep | FindCopies)
 
 
 def sender(node: Node, asked: Asked, who: str, reason: str = "") -> SendStep:
@@ -98,6 +100,10 @@ async def forward_step(desk: Desk, asked: Asked, sent: Fields, who: str) -> Resp
         raise bad_request(f"This is no step of a repair: {error}") from error
     if len(reason := masked_text(reason)) > WHY_CHARS_MAX:
         raise bad_request(f"The reason has {len(reason)} characters, over the limit of {WHY_CHARS_MAX}.")
+    if isinstance(step, FindCopies):
+        code = apps_among(desk.sources.services)[node.name]
+        copies = await find_copies(node, code, code.tables[step.table]) if step.table in code.tables else None
+        return Response(msgspec.json.encode(StepReply(copies=copies)), media_type=JSON)
     if isinstance(step, ApplyStep) and not step.number:
         await _record_action(desk, "repair-rows", f"{step.id} of {step.table}", who, reason)
     elif isinstance(step, UndoStep) and not (step.is_dry_run or step.is_rollback):

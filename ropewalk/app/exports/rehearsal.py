@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from heapq import merge
 from itertools import islice, pairwise
+from typing import Any, Final
 
 import msgspec
 
@@ -20,13 +21,19 @@ from ropewalk.app.limits import CONFLICTS_MAX
 from ropewalk.app.preflight.check import StoredApp, refusals, unchecked
 from ropewalk.app.preflight.replays import replay_findings
 from ropewalk.app.registry import Registry
+from ropewalk.app.repairs.stored_rows import shown_fields, title_of
 from ropewalk.app.rows.definitions import StoredIndex, StoredTable, TableDefinition
 from ropewalk.app.sharding.placement import owner_of
 from ropewalk.app.state import AppState
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.overlay import Overlay, Readable
-from ropewalk.app.store.schema import COUNTS, PREFIX_BYTES, Schema, prefix_of
+from ropewalk.app.store.schema import COUNTS, GENERATION_BYTES, PREFIX_BYTES, Schema, prefix_of
 from ropewalk.app.store.version_store import VersionStore, decode_version
+from ropewalk.console.masking import masked
+
+_SAMPLES: Final = 3
+_SAMPLED_ROWS: Final = 1_000
+_VALUE_CHARS: Final = 80
 
 
 class Rehearsal(msgspec.Struct, frozen=True):
@@ -41,9 +48,11 @@ class Rehearsal(msgspec.Struct, frozen=True):
     can_roll_back: bool | None = None
     """Whether the release that runs now could start again unchanged. None if the code would not start."""
     rollback_obstacles: list[str] = []
+    samples: list[str] = []
+    """Some rows before and after their migration, if they were asked for."""
 
 
-def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
+def rehearse(copy: AppCopy, code: Registry, *, partitions: int, with_samples: bool = False) -> Rehearsal:
     """Try code on a copy, which it changes."""
     code.compat.note_data(0, is_from_04=copy.machines[0].is_from_04)
     stored = StoredApp(copy.machines, copy.partitions, copy.queue, copy.journal, copy.others)
@@ -55,6 +64,12 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
     schemas = [migrations.reconciled(each.schema, code, each.store) for each in copy.machines]
     obstacles: list[str] = []
     overwritten = [each for table in code.tables.values() for each in _overwritten_fields(copy, table, schemas)]
+    samples = [
+        each
+        for table in code.tables.values()
+        if with_samples
+        for each in islice(_samples(copy, table, schemas), _SAMPLES)
+    ]
     for machine, needed in zip(copy.machines, schemas, strict=True):
         changes += (f"Warning: {each}" for each in deploy_checks.upgrade_warnings(machine.schema, code))
         changes += _changes(machine, needed)
@@ -77,10 +92,13 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int) -> Rehearsal:
         would_start=True,
         problems=list(dict.fromkeys(problems)),
         changes=list(dict.fromkeys(changes)),
-        workflows=[] if copy.journal is None else list(replay_findings(code, copy.journal, schemas[0])),
+        workflows=[]
+        if copy.journal is None
+        else list(replay_findings(code, copy.journal, schemas[0], with_samples=with_samples)),
         unchecked=omitted,
         can_roll_back=not obstacles,
         rollback_obstacles=list(dict.fromkeys(obstacles)),
+        samples=samples,
     )
 
 
@@ -158,6 +176,27 @@ def _rows(
         for key, stored in machine.store.items(table.prefix, table.prefix + END):
             if owner_of(key[PREFIX_BYTES:], machine.place.partitioning) == machine.place.partition:
                 yield table, stored
+
+
+def _samples(copy: AppCopy, definition: TableDefinition, schemas: Sequence[Schema]) -> Iterator[str]:
+    """Yield the fields that a migration changes in a table's first rows. The secrets of both releases are masked."""
+
+    def text(fields: Any, names: set[str]) -> str:
+        values = {name: msgspec.json.encode(each).decode() for name, each in fields.items() if name in names}
+        listed = (f"{name} {each[:_VALUE_CHARS]}{'…' * (len(each) > _VALUE_CHARS)}" for name, each in values.items())
+        return ", ".join(listed) or "nothing"
+
+    if (earlier := copy.machines[0].schema.tables.get(definition.name)) is None:
+        return
+    private = {earlier.stored_names.get(each, each) for each in earlier.private or ()}
+    for table, stored in islice(_rows(copy, definition, schemas), _SAMPLED_ROWS):
+        # `_problems` reports a row on which the migration fails.
+        with suppress(Exception):
+            versions = table.known_fields(stored[GENERATION_BYTES:]), table.json_of(stored)
+            old, new = (table.codec.clear_data(msgspec.json.decode(each)) for each in versions)
+            if changed := {name for name in old | new if old.get(name, ...) != new.get(name, ...)}:
+                before, after = (text(masked(shown_fields(table, each), private), changed) for each in versions)
+                yield f"{title_of(table, versions[1])}: {before} -> {after}"
 
 
 def _overwritten_fields(copy: AppCopy, definition: TableDefinition, schemas: Sequence[Schema]) -> Iterator[str]:

@@ -169,6 +169,20 @@ class ListRepairs(msgspec.Struct, frozen=True, tag="list"):
     before: str = "~"
 
 
+class FindCopies(msgspec.Struct, frozen=True, tag="copies"):
+    """A request for `RowCopies`. The receiving node answers it, since a command can't read jobs and runs."""
+
+    table: str
+
+
+class RowCopies(msgspec.Struct):
+    """The keys of a table's rows in unfinished runs and jobs, by their ids. An empty key may be any row."""
+
+    keys: dict[str, set[bytes]] = {}
+    has_work: bool = False
+    is_complete: bool = False
+
+
 class StepReply(msgspec.Struct, omit_defaults=True):
     """The reply to any step. Referrers are complete for the first `done` rows, and the next goes on at `cursor`."""
 
@@ -181,6 +195,7 @@ class StepReply(msgspec.Struct, omit_defaults=True):
     done: int = 0
     cursor: tuple[int, bytes] = (0, b"")
     took_s: float = 0.0
+    copies: RowCopies | None = None
 
 
 RepairStep = DescribeTable | PreviewRows | FindReferrers | ApplyStep | UndoStep | ListRepairs

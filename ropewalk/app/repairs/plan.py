@@ -211,6 +211,11 @@ class RepairPlan:
         ]
         return RepairPreview(rows, unchanged, sum(codes.values()), conflicts, unreadable, samples)
 
+    def writes(self, key: bytes) -> bool:
+        """Return True if a complete plan changes or deletes the row of its own table with this key."""
+        query = "SELECT 1 FROM plan JOIN rows USING (id) WHERE name = ? AND key = ?"
+        return self._database.execute(query, [self.state.table.name, key]).fetchone() is not None
+
     def skipped(self) -> Iterator[SkippedRow]:
         """Yield the given rows that are refused so far, each with its line as its position."""
         query = "SELECT line, code, detail FROM given WHERE code != 'unchanged' ORDER BY line"

@@ -5,8 +5,10 @@ Checked by: tests/coordination/workflows/test_cli.py
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from decimal import Decimal
 from typing import Final
 
+from ropewalk.coordination.workflows.flow import Do
 from ropewalk.coordination.workflows.replay import Workflow, replayed
 from ropewalk.coordination.workflows.state import Entry
 
@@ -20,11 +22,13 @@ def misfit_of(
     changed: Counter[str] | None,
     varying: Counter[str] | None,
     newer: tuple[bytes, ...] = (),
+    samples: dict[str, str] | None = None,
 ) -> str:
     """Return why a workflow doesn't match a journal (oldest entry first), or an empty string.
 
     `changed` counts the steps whose other arguments are accepted, because they may derive from a migrated row.
     `varying` counts the fields that have another value at each replay. A run may wait for the `newer` releases.
+    `samples` gets one run's new arguments for each changed step. A journal has only a checksum of the old ones.
     """
     replay = replayed(id_, workflow, journal, newer)
     replay.check_attempts()
@@ -36,15 +40,30 @@ def misfit_of(
         varying.update(replay.varying_fields)
     if changed is not None:
         changed.update(f"{step} of {workflow.name}" for step in replay.changed_steps)
+    for step in replay.changed_steps:
+        if samples is not None and isinstance(what := replay.asked[step].what, Do):
+            shown = [*map(_shown, what.args), *(f"{name}={_shown(each)}" for name, each in what.kwargs.items())]
+            samples.setdefault(f"{step} of {workflow.name}", f" In {id_} they would be ({', '.join(shown)}).")
     return replay.misfit or next((each.lost_undo for each in replay.to_undo() if each.lost_undo), "")
 
 
-def replay_warnings(changed: Counter[str], varying: Counter[str]) -> Iterator[str]:
+def _shown(argument: object) -> str:
+    """Return a number as text. Any other argument may hold a secret, and has no field name that would tell."""
+    return (
+        f"{Decimal(str(argument) if isinstance(argument, float) else argument):.20g}"
+        if isinstance(argument, int | float | Decimal)
+        else "…"
+    )
+
+
+def replay_warnings(
+    changed: Counter[str], varying: Counter[str], samples: dict[str, str] | None = None
+) -> Iterator[str]:
     """Yield a warning for the most frequent steps and fields that `misfit_of` has counted."""
     for step, runs in changed.most_common(_WARNINGS_MAX):
         yield (
             f"Warning: the recorded step {step} would get other arguments, also in its undo. Runs: {runs:,}. "
-            "Make sure that the migration of its rows is the only cause."
+            f"Make sure that the migration of its rows is the only cause.{(samples or {}).get(step, '')}"
         )
     for field, runs in varying.most_common(_WARNINGS_MAX):
         yield (
