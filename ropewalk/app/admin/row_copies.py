@@ -16,6 +16,7 @@ from ropewalk.app.evolution.stamps import decoded
 from ropewalk.app.registry import Registry
 from ropewalk.app.repairs.messages import RowCopies
 from ropewalk.app.rows.codec import MARK
+from ropewalk.app.rows.codecs import INVALID
 from ropewalk.app.rows.definitions import TableDefinition
 from ropewalk.app.rows.records import RecordForm
 from ropewalk.app.store.keys import bounded, encode_key
@@ -91,5 +92,5 @@ def _keys_in(value: Stamped, table: TableDefinition) -> Iterator[bytes]:
                     name: plain(part.fields[form.row_class.stored_names[name]], by_name=False) for name in table.key
                 }
                 yield bounded(b"".join(encode_key(form.fields[name].decode(each)) for name, each in key.items()))
-    except Exception:  # noqa: BLE001 - whatever the app's types raise
+    except (LookupError, RopewalkError, *INVALID):
         yield b""

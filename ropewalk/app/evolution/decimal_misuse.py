@@ -33,7 +33,10 @@ class _NumberText(str):
     migration: str
 
     def problem(self, verb: str) -> str:
-        return f"{self.migration} {verb} `{self.field}` as text. Convert this JSON value with Decimal(…) first."
+        return (
+            f"{self.migration} {verb} `{self.field}` as text. "
+            "Convert it with Decimal(…) first, or with str(…) if you mean the text."
+        )
 
     def __mul__(self, count: SupportsIndex) -> str:
         if count not in (0, 1):
