@@ -13,12 +13,16 @@ import pytest
 
 from ropewalk import App, Refuse, open_engine, open_node
 from ropewalk.app.cross_partition.queries import _SpanningQuery
+from ropewalk.app.registry import APP_CODE
 from ropewalk.core.vector_clock import VectorClock
 from ropewalk.errors import Rejected
+from ropewalk.http import application, direct_requests
 from ropewalk.http.budgets import BUDGETS, Budgets
 from ropewalk.http.direct_commands import DirectCommands, DirectRequest
 from ropewalk.http.server import serving_application
 from ropewalk.net.resilience.outcomes import Unreachable
+from ropewalk.observability.span_recorder import Sampler
+from ropewalk.observability.traces import request_span
 from ropewalk.runtime import Placement
 from ropewalk.runtime import leader_protocol as wire
 from ropewalk.runtime.partition.replica import Replica
@@ -246,6 +250,38 @@ def test_a_batch_takes_one_rpc_and_sees_every_acknowledged_command(rpcs):
                 assert (rpcs[rpc], rpcs[wire.Read]) == (1, 0)
 
     run_virtual(main())
+
+
+def test_each_query_of_a_batch_is_metered_once_and_its_exception_is_grouped():
+    async def main():
+        async with three_nodes() as (_, servers):
+            meters = APP_CODE.of(servers[0].routes["text"].node.service).meters
+            for batches, server in enumerate(servers, 1):
+                await asyncio.gather(*(server("text", size=size) for size in (1, 0, -1, 2, 0, 20_000)))
+                counts, [group] = meters.of("query", "text").counts(), meters.errors.values()
+                assert (counts.returned, counts.refused, counts.raised) == (3 * batches, batches, 2 * batches)
+                assert sum(counts.buckets.values()) == 6 * batches
+                assert (group.function, group.type, group.count) == ("text", "ZeroDivisionError", 2 * batches)
+
+    run_virtual(main())
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+async def test_a_sampled_query_is_traced_and_a_failed_one_is_noted(monkeypatch, is_direct):
+    spans, notes = [], []
+    monkeypatch.setattr(application, "request_span", lambda *x, **y: spans.append(x[:2]) or request_span(*x, **y))
+    for module in application, direct_requests:
+        monkeypatch.setattr(module, "note_request", lambda name, failed, **_: failed and notes.append((name, failed)))
+    async with open_node(club(), open_engine("memory:")) as node:
+        edge = Counted(node)
+        edge._samples = Sampler(every_s=3_600, burst=0)
+        async with (
+            serving_application(edge, port=0, direct_routes=edge.direct_routes if is_direct else ()) as url,
+            connected(int(url.rpartition(":")[2])) as client,
+        ):
+            answers = [await client.ask(post("text", body)) for body in ("{}", "{}", '{"size": 0}')]
+    assert ([each.status for each in answers], edge.calls) == ([200, 200, 500], 1 if is_direct else 3)
+    assert (spans, notes) == ([("POST", "/queries/text")], [("POST /queries/text", "500")])
 
 
 async def test_a_query_never_joins_a_wait_that_has_begun(gates):
