@@ -40,7 +40,9 @@ class _NumberText(str):
 
     def __mul__(self, count: SupportsIndex) -> str:
         if count not in (0, 1):
-            raise _Misuse(self.problem("multiplies"))
+            if isinstance(self, _DecimalText):
+                raise _Misuse(self.problem("multiplies"))
+            warn_once(self.problem("multiplies"))
         return str(self) * count
 
     __rmul__ = __mul__
@@ -53,7 +55,7 @@ class _DecimalText(_NumberText):
 
     def __add__(self, other: str) -> str:
         if isinstance(other, _DecimalText):
-            raise _Misuse(self.problem("adds"))
+            warn_once(self.problem("adds"))
         return str(self) + other
 
     def _compare(self, holds: Callable[[Any, Any], bool], other: object) -> bool:
@@ -70,7 +72,7 @@ for _name in "__eq__", "__ne__", "__lt__", "__le__", "__gt__", "__ge__":
 
 
 def check_decimal_use(upgrade: Callable[[dict[str, Any]], object], record: Record, migration: str) -> None:
-    """Raise Unconvertible if an upgrade repeats or joins the texts of decimals. Warn if it miscompares them."""
+    """Raise Unconvertible if an upgrade repeats a declared Decimal's text. Warn of uses that can be intended."""
     if any(map(_text_class, inside_out(record))):
         try:
             # The real call reports other errors.

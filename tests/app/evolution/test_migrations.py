@@ -277,13 +277,12 @@ def converting(convert, *before):
     [
         (Decimal, Decimal(5), [lambda x: int(x * 100)]),
         (Decimal | None, Decimal("5.50"), [lambda x: int(100 * x)]),
-        (Decimal | str, Decimal(5), [lambda x: int(x + x)]),
+        (Decimal | str, Decimal(5), [lambda x: int(x * 2)]),
         (Any, Decimal(5), [lambda x: int(x * 10)]),
-        (dict[str, list[Decimal]], {"a": [Decimal(5)]}, [lambda x: int(x["a"][0] + x["a"][0])]),
-        (int, 5, [lambda x: int(x * 100), Decimal]),
+        (dict[str, list[Decimal]], {"a": [Decimal(5)]}, [lambda x: int(x["a"][0] * 2)]),
     ],
 )
-def test_arithmetic_on_the_text_of_a_decimal_is_refused(kind, value, steps):
+def test_repeating_the_text_of_a_decimal_is_refused(kind, value, steps):
     with pytest.raises(Rejected, match=r"`x` as text.*Decimal"):
         after(migrating(("x", kind)), [value], converting(*steps))
 
@@ -299,6 +298,15 @@ def test_arithmetic_on_the_text_of_a_decimal_is_refused(kind, value, steps):
 )
 def test_an_upgrade_still_gets_plain_text(value, convert, expected):
     assert after(migrating(("x", type(value))), [value], converting(convert)).x == expected
+
+
+@pytest.mark.parametrize(
+    ("value", "steps", "verb"),
+    [(Decimal(5), [lambda x: int(x + x)], "adds"), (5, [lambda x: int(x * 2), str], "multiplies")],
+)
+def test_a_use_of_text_that_can_be_intended_is_only_logged(caplog, value, steps, verb):
+    assert after(migrating(("x", type(value))), [value], converting(*steps)).x == 55
+    assert f"{verb} `x` as text" in caplog.text
 
 
 def test_a_comparison_that_text_gets_wrong_is_logged(caplog):
