@@ -16,6 +16,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from datetime import timedelta
 from functools import partial
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -23,6 +24,7 @@ import msgspec
 from rich.text import Text
 
 from ropewalk.access.service import node_folder, open_guarded_nodes
+from ropewalk.app.router.node_server import serving_with_links
 from ropewalk.cli.garbage_collector import GarbageCollector
 from ropewalk.cli.processes import stop_signal
 from ropewalk.cli.workers import Supervisor, check_workers
@@ -38,7 +40,6 @@ from ropewalk.http.application import takes
 from ropewalk.http.budgets import Budgets
 from ropewalk.http.connections import ConnectionBounds
 from ropewalk.http.limits import IDLE_S
-from ropewalk.http.server import serving
 from ropewalk.net.listener import open_listener
 from ropewalk.net.urls import without_password
 from ropewalk.observability.logs import TextFormatter, exported_logs
@@ -63,6 +64,9 @@ PAGES: Final = ("docs", "health", "metrics")
 
 _OTEL_ATTRIBUTES: Final = "OTEL_RESOURCE_ATTRIBUTES"
 
+_ROUTER_GC_OBJECTS: Final = 10_000
+"""New objects between a router's garbage collections. At Python's default, each large batch would cause one."""
+
 _SWITCH_S: Final = 0.001
 """The interpreter's thread switch interval. Python's default is 5 ms."""
 
@@ -77,6 +81,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     A process whose event loop is blocked for `liveness_timeout_s` exits, unless that is 0.
     `archive` is a folder or an S3 URL that gets all changes, and keeps them for `archive_keep`.
     `cache_mb` is the size of each worker's cache of stored data, or None for the default.
+    `routers` is the number of processes that have the port in place of several workers.
     """
 
     engine: str
@@ -96,6 +101,7 @@ class ServeOptions(msgspec.Struct, frozen=True):
     archive: str | None = None
     archive_keep: timedelta | None = None
     cache_mb: int | None = None
+    routers: int = 0
 
 
 class Started(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -196,7 +202,8 @@ def _run_workers(
 ) -> None:
     """Serve from several processes. This one becomes their supervisor."""
     with reporting():
-        supervisor = Supervisor(services, place.workers, check_workers(services, place.engine, listeners))
+        folder = check_workers(services, place.engine, listeners)
+        supervisor = Supervisor(services, place.workers, folder, place.routers)
         if place.access:
             node_folder(place.access)
     name, known = _name_of(services), _stored_services(place)
@@ -225,23 +232,51 @@ def _run_workers(
             )
         return sizes
 
-    async def serve(number: int) -> None:
-        stopped, there = asyncio.Event(), msgspec.structs.replace(place, port=supervisor.port)
+    async def serve(number: int, there: ServeOptions) -> None:
+        stopped, path = asyncio.Event(), supervisor.link_paths[number] if place.routers else None
         async with (
             supervisor.joined(number, stopped) as worker,
-            _serving(supervisor.services, there, beside={}, prepare=nothing, worker=worker) as (url, started),
+            _serving(supervisor.services, there, beside={}, worker=worker, link_path=path) as (url, started),
         ):
             if await supervisor.wait_started() and number == 0 and not supervisor.has_started:
                 await _report_until(stopped, place, url, started, known=known, as_json=as_json)
+            await stopped.wait()
+
+    async def route(there: ServeOptions) -> None:
+        supervisor.leave_stages()
+        async with supervisor.supervised(stopped := asyncio.Event()), routing(supervisor.link_paths, there):
+            await supervisor.wait_started()
             await stopped.wait()
 
     def work(number: int) -> None:
         # Or a collector would take the workers' metrics for one series.
         attributes = [os.environ.get(_OTEL_ATTRIBUTES), f"ropewalk.worker={number}"]
         os.environ[_OTEL_ATTRIBUTES] = ",".join(filter(None, attributes))
-        run_in_foreground(name, serve(number), liveness_timeout_s=place.liveness_timeout_s)
+        there = msgspec.structs.replace(place, host=supervisor.host, port=supervisor.port)
+        running = serve(number, there) if number < place.workers else route(there)
+        run_in_foreground(name, running, liveness_timeout_s=place.liveness_timeout_s)
 
     supervisor.run(place.host, place.port, check, work)
+
+
+@asynccontextmanager
+async def routing(targets: Sequence[str | Path], place: ServeOptions) -> AsyncIterator[str]:
+    """Make this process a router until the block ends, and yield its URL."""
+    from ropewalk.app.router.server import open_router
+
+    raise_open_files()
+    gc.freeze()
+    gc.set_threshold(_ROUTER_GC_OBJECTS)
+    async with open_router(
+        targets,
+        host=place.host,
+        port=place.port,
+        bounds=ConnectionBounds(idle_s=place.idle_s),
+        public_url=place.public_url,
+        access=node_folder(place.access) if place.access else None,
+        shares_port=place.routers > 0,
+    ) as url:
+        yield url
 
 
 @asynccontextmanager
@@ -282,8 +317,9 @@ async def _serving(
     place: ServeOptions,
     *,
     beside: Mapping[str, ExtraListener],
-    prepare: Callable[[ServiceHandle], Awaitable[None]],
+    prepare: Callable[[ServiceHandle], Awaitable[None]] = nothing,
     worker: Worker | None = None,
+    link_path: Path | None = None,
 ) -> AsyncIterator[tuple[str, Sequence[Started]]]:
     """Run the node and its listeners until the block ends, and yield its URL and each service's addresses."""
     bounds = ConnectionBounds(idle_s=place.idle_s)
@@ -297,7 +333,15 @@ async def _serving(
         if worker is not None:
             await stack.enter_async_context(_with_other_workers(worker))
         url = await stack.enter_async_context(
-            serving(nodes, host=place.host, port=place.port, bounds=bounds, more=pages, public_url=place.public_url)
+            serving_with_links(
+                nodes,
+                host=place.host,
+                port=place.port,
+                bounds=bounds,
+                more=pages,
+                public_url=place.public_url,
+                link_path=link_path,
+            )
         )
         if console and (worker is None or worker.number == 0):
             stack.enter_context(console.inviting(url))

@@ -69,6 +69,7 @@ TASKS: Final[dict[str, CommandTable]] = {
             "ropewalk.replication.sites.cli:sites",
             "Show how sites exchange changes, and cut links between them.",
         ),
+        "route": ("ropewalk.cli.route:route", "Send each HTTP call to the node that leads its partition."),
         "edge": ("ropewalk.cli.edge_nodes:edge", "Run an edge node: reads of a service from a cache."),
         "proxy": ("ropewalk.cli.edge_nodes:proxy", "Give all edge nodes of a service one address."),
     },

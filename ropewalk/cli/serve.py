@@ -26,7 +26,7 @@ from ropewalk.cli.foreground import ServeOptions, run_services
 from ropewalk.cli.local_sites import placed_at, sited
 from ropewalk.cli.nodes import clustered
 from ropewalk.cli.reloader import reloading
-from ropewalk.cli.workers import WORKERS_MAX
+from ropewalk.cli.workers import ROUTERS_MAX, WORKERS_MAX
 from ropewalk.cli_toolkit.options import Seconds, SecretText, as_region, stacked
 from ropewalk.cli_toolkit.terminal import reporting
 from ropewalk.core.limits import PARTITIONS_MAX, REQUEST_IDS_BYTES_MAX, REQUEST_IDS_KEPT_S
@@ -164,12 +164,22 @@ _placing: Final = stacked(
 )
 
 
-_spreading: Final = click.option(
-    "--workers",
-    type=click.IntRange(1, WORKERS_MAX),
-    default=1,
-    show_default=True,
-    help="Number of processes that share the node's port and partitions. Use at most one for each CPU core.",
+_spreading: Final = stacked(
+    click.option(
+        "--routers",
+        type=click.IntRange(0, ROUTERS_MAX),
+        default=0,
+        show_default=True,
+        help="With --workers: number of further processes that take the port, and send each call of an app to the "
+        "worker that leads its partition. Each needs a CPU core.",
+    ),
+    click.option(
+        "--workers",
+        type=click.IntRange(1, WORKERS_MAX),
+        default=1,
+        show_default=True,
+        help="Number of processes that share the node's port and partitions. Use at most one for each CPU core.",
+    ),
 )
 
 
@@ -255,6 +265,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             access: str,
             no_access: bool,
             workers: int,
+            routers: int,
             cache_mb: int | None,
             liveness_timeout: float,
             archive: str | None,
@@ -265,6 +276,8 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
             source = click.get_current_context().get_parameter_source("archive_keep")
             if archive is None and source is click.core.ParameterSource.COMMANDLINE:
                 raise click.UsageError("--archive-keep needs --archive.")
+            if routers and workers == 1:
+                raise click.UsageError("--routers needs --workers 2 or more. For a cluster, use `ropewalk route`.")
             place = ServeOptions(
                 engine,
                 host,
@@ -277,6 +290,7 @@ def serve_options(*, engine: str) -> Callable[[Callable[..., None]], Callable[..
                 access=access,
                 no_access=no_access,
                 workers=workers,
+                routers=routers,
                 cache_mb=cache_mb,
                 liveness_timeout_s=liveness_timeout,
                 archive=archive,

@@ -2,6 +2,7 @@
 
     supervisor ──fork──► a check, which opens the whole node once, as a single process would, and closes it
                ──fork──► worker 0, worker 1, …, each again when it ends
+               ──fork──► with `--routers`, once the workers listen: router 0, …, which have the port in their place
 
 The supervisor holds the folder's lock and reserves the port. It runs no thread and no event loop, so it can fork, and
 a restarted worker runs the same code as the others. The processes signal each other by closing pipes, which the
@@ -51,6 +52,9 @@ LOG = logging.getLogger("ropewalk")
 
 WORKERS_MAX: Final = 64
 """Each worker connects to every other, and batches get smaller with their number."""
+
+ROUTERS_MAX: Final = 16
+"""Each router divides the batches again."""
 
 _LIFE_MIN_S: Final = 1.0
 """The least time between two starts of one worker."""
@@ -114,11 +118,14 @@ class _Latch:
 class Supervisor:
     """The parent of a node's workers. Each worker has a copy, through which it `joins` the others.
 
-    `port` is the reserved port. `has_started` is true once all workers have listened, and so in a restarted worker.
+    `host` and `port` are the reserved address. `has_started` is true once all processes have listened, and so in a
+    restarted one. Routers have the numbers after the workers', and reach them at `link_paths`.
     """
 
-    def __init__(self, services: Sequence[Service], count: int, folder: Path) -> None:
-        self.port = 0
+    def __init__(self, services: Sequence[Service], count: int, folder: Path, routers: int = 0) -> None:
+        self.host, self.port = "", 0
+        self.link_paths = [sockets_in(folder.absolute()) / f"link-{each}" for each in range(count)]
+        self._routers = range(count, count + routers)
         self.has_started = False
         self.services, self._count, self._folder = services, count, folder.absolute()
         self._pid = os.getpid()
@@ -132,14 +139,14 @@ class Supervisor:
     def run(
         self, host: str, port: int, check: Callable[[], Mapping[str, ServiceSize]], work: Callable[[int], None]
     ) -> None:
-        """Call `check` in a child process, and then `work` in each worker, with its number, until a stop signal.
+        """Call `check` in a child process, and then `work` in each other, with its number, until a stop signal.
 
         `check` returns each service's size. Raises Exit if a process fails to start or to stop; it has said why.
         """
         with ExitStack() as stack:
             with reporting():
                 reserved = stack.enter_context(reserve_port(host, port))
-                self.port = reserved.getsockname()[1]
+                self.host, self.port = reserved.getsockname()[:2]
                 lock = FolderLock(self._folder)
                 stack.callback(lock.release)
                 lock.share_with_forks()
@@ -156,8 +163,8 @@ class Supervisor:
                 raise click.exceptions.Exit(1)
 
     @asynccontextmanager
-    async def joined(self, number: int, stopped: asyncio.Event) -> AsyncIterator[Worker]:
-        """Connect this worker to the others until the block ends. `stopped` is set when all are to stop."""
+    async def supervised(self, stopped: asyncio.Event) -> AsyncIterator[None]:
+        """Pass this process's stop signals to the supervisor, and set `stopped` when all are to stop."""
 
         def stop_all() -> None:
             if os.getppid() == self._pid:
@@ -170,9 +177,15 @@ class Supervisor:
         for each in _STOP_SIGNALS:
             asyncio.get_running_loop().add_signal_handler(each, stop_all)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, _STOP_SIGNALS)
+        async with background_tasks(watch()):
+            yield
+
+    @asynccontextmanager
+    async def joined(self, number: int, stopped: asyncio.Event) -> AsyncIterator[Worker]:
+        """Connect this worker to the others until the block ends. `stopped` is set when all are to stop."""
         paths = [sockets_in(self._folder) / f"worker-{each}" for each in range(self._count)]
         own = paths.pop(number)
-        async with background_tasks(watch()), open_unix_mesh(own, paths) as rpc:
+        async with self.supervised(stopped), open_unix_mesh(own, paths) as rpc:
             yield Worker(
                 number,
                 self._count,
@@ -184,8 +197,13 @@ class Supervisor:
                 secret=self._secret,
             )
 
+    def leave_stages(self) -> None:
+        """Let the workers pass their barriers without this process, which is a router."""
+        for latch in self._stages.values():
+            latch.release()
+
     async def wait_started(self) -> bool:
-        """Report that this worker listens, and wait until all do. Return False if they are stopping instead."""
+        """Report that this process listens, and wait until all do. Return False if they are stopping instead."""
         with suppress(OSError):
             os.write(self._ready[1], b".")
         await self._started.wait()
@@ -221,6 +239,7 @@ class Supervisor:
         for each in _SIGNALS:
             signal.signal(each, lambda *_: None)
         due_s = dict.fromkeys(range(self._count), 0.0)
+        unstarted = dict.fromkeys(self._routers, 0.0)
         running: dict[int, tuple[int, float]] = {}
         listening, is_stopping, has_failed = 0, False, False
         while running or due_s:
@@ -240,18 +259,21 @@ class Supervisor:
                 if not ended:
                     continue
                 (number, began_s), code = running.pop(pid), os.waitstatus_to_exitcode(status)
+                name = f"Router {number - self._count}" if number in self._routers else f"Worker {number}"
                 how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
                 if self.has_started and not is_stopping:
-                    say(f"Worker {number} (process {pid}) {how}. Restarting it.", err=True)
+                    say(f"{name} (process {pid}) {how}. Restarting it.", err=True)
                     due_s[number] = began_s + _LIFE_MIN_S
                 elif code or not is_stopping:
-                    say(f"Worker {number} (process {pid}) {how}.", err=True)
+                    say(f"{name} (process {pid}) {how}.", err=True)
                     is_stopping = has_failed = True
             if is_stopping:
                 due_s.clear()
                 for latch in (self._stopping, self._started, *self._stages.values()):
                     latch.release()
-            elif listening >= self._count:
+            elif listening >= self._count and unstarted:
+                due_s, unstarted = unstarted, {}
+            elif listening >= self._count + len(self._routers):
                 self.has_started = True
                 self._started.release()
         return not has_failed

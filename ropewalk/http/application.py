@@ -243,9 +243,10 @@ class Application:
                 return await _refusing(operation, error).handler(self._handle, request)
         if not operation.waits:
             return await operation.handler(self._handle, request)
-        request.scope[CLOSING] = lambda: self._waiting.is_closing
-        request.scope[LONG_POLLS] = self._waiting
-        with self._waiting.one(changes=operation.changes and operation.method != "GET"):
+        # A router's link has its own, which also end when that router stops.
+        waiting = request.scope.setdefault(LONG_POLLS, self._waiting)
+        request.scope[CLOSING] = lambda: waiting.is_closing
+        with waiting.one(changes=operation.changes and operation.method != "GET"):
             return await operation.handler(self._handle, request)
 
     async def _answered(self, operation: Operation, request: Request) -> Response:

@@ -13,7 +13,7 @@ Small commands and queries need no task either, and are submitted in batches (`r
 Each connection is idle, receiving a request, or responding. `sweep` checks all of them for timeouts once a second, so
 a request needs no timer of its own.
 
-No other protocol is offered: a request with `Upgrade` is served as HTTP/1.1, with its body (RFC 9110, 7.8).
+No upgrade is offered: a request with `Upgrade` is served as HTTP/1.1, with its body (RFC 9110, 7.8).
 
 A client that has closed its connection looks like one that has only stopped sending (RFC 9112, 9.6). So its request
 is answered, unless the application watches for disconnects, as it does for streams and locks.
@@ -116,7 +116,9 @@ class Connections:
         tls: ssl.SSLContext | None = None,
         direct_routes: Sequence[DirectRoute] = (),
     ) -> None:
-        self._tls = tls
+        self.tls = tls
+        self.other_protocol: Callable[[asyncio.Transport, bytes], bool] = lambda *_: False
+        """Gets a connection whose first bytes are not HTTP, and returns True if it has taken it over."""
         # Other paths are sent with escapes, which the application decodes.
         self.direct_routes = {
             (each.method.encode(), each.path.encode()): each
@@ -134,7 +136,7 @@ class Connections:
         self.turns = FairScheduler()
         self._open: set[Connection] = set()
         self._holding: list[Connection] = []
-        self._is_closing = False
+        self.is_closing = False
         self.tasks: set[asyncio.Task[Any]] = set()
         self.commands = DirectCommands(self.start_task)
         self.date_line = _date_line()
@@ -148,13 +150,34 @@ class Connections:
 
     def connection(self, application: ASGIApp) -> asyncio.Protocol:
         """Create the protocol object for a connection."""
-        connection = Connection(self, application)
-        return connection if self._tls is None else TlsTransport(self._tls, connection, connection.secured)
+        return self.protocol_for(Connection(self, application))
+
+    def protocol_for(self, connection: "Connection") -> asyncio.Protocol:
+        """Return the protocol that feeds a connection, through TLS if the server has it."""
+        protocol = cast(asyncio.Protocol, connection)
+        return protocol if self.tls is None else TlsTransport(self.tls, protocol, connection.secured)
+
+    def new_scope(self, scheme: str, client: object, server: object, caller: ClientConnection) -> dict[str, Any]:
+        """Return the part of an ASGI scope that the requests of a connection share."""
+        scope = {
+            "type": "http",
+            "asgi": _ASGI,
+            "scheme": scheme,
+            "client": client,
+            "server": server,
+            "root_path": "",
+            "http_version": "1.1",
+            ASKS: caller,
+            BUDGETS: self.budgets,
+        }
+        if self.public_url is not None:
+            scope[CONFIGURED] = self.public_url
+        return scope
 
     def opened(self, connection: "Connection") -> None:
         """Register a new connection. Over the limit, evict others or refuse it."""
         self._open.add(connection)
-        if self._is_closing:
+        if self.is_closing:
             connection.shutdown()
         if len(self._open) <= self._max:
             return
@@ -214,7 +237,7 @@ class Connections:
 
     async def close(self, *, within_s: float) -> None:
         """Close each connection when its complete requests are answered, and abort the rest after `within_s`."""
-        self._is_closing, ends_s = True, self.now_s() + within_s
+        self.is_closing, ends_s = True, self.now_s() + within_s
         try:
             for connection in list(self._open):
                 connection.shutdown()
@@ -239,20 +262,19 @@ def _usefulness(connection: "Connection", *, spares_unused: bool) -> tuple[bool,
     return is_new, connection.transport.get_write_buffer_size() > 0, connection.has_served, connection.since_s
 
 
-class Connection(asyncio.Protocol):
-    """One HTTP connection. `since_s` is when its current state began: idle, receiving or refused.
+class Connection:
+    """One HTTP connection, as an asyncio protocol. A subclass without an `application` overrides `_start`.
 
-    `has_eof` is True if the client has stopped sending while a response is still being produced.
+    `since_s` is when its current state began: idle, receiving or refused. `has_eof` is True if the client has stopped
+    sending while a response is still being produced.
     """
 
-    transport: asyncio.Transport
-    headers: list[tuple[bytes, bytes]]
-    _request: RequestCycle
-    """The request that is being received, while `_has_cycle`."""
-
-    def __init__(self, owner: Connections, application: ASGIApp) -> None:
-        self._owner = owner
-        self._application = application
+    def __init__(self, owner: Connections, application: ASGIApp | None) -> None:
+        self._owner, self._now_s, self._piece_bytes_max = owner, owner.now_s, owner.piece_bytes
+        self._application = cast(ASGIApp, application)
+        self.headers: list[tuple[bytes, bytes]] = []
+        self._request = cast(RequestCycle, None)
+        """The request that is being received, while `_has_cycle`."""
         self.parser = self._new_parser()
         self.url = b""
         self.cycle: ResponseState | None = None
@@ -278,7 +300,7 @@ class Connection(asyncio.Protocol):
         self._progress = 0, b""
         self._linger_s = limits.LINGER_S
         self._unsent_since_s = 0.0
-        self.has_served = self.has_eof = False
+        self.has_served = self.has_eof = self.is_write_paused = False
         self.since_s = owner.now_s()
 
     @property
@@ -304,23 +326,12 @@ class Connection(asyncio.Protocol):
 
     # What asyncio tells.
 
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+    def connection_made(self, transport: asyncio.Transport) -> None:
         """Set up the connection and register it, subject to the connection limit."""
         self.transport = transport
-        self._common_scope: dict[str, Any] = {
-            "type": "http",
-            "asgi": _ASGI,
-            "scheme": "http" if transport.get_extra_info("sslcontext") is None else "https",
-            "client": _address(transport, "peername"),
-            "server": _address(transport, "sockname"),
-            "root_path": "",
-            "http_version": "1.1",
-            "extensions": EXTENSIONS,
-            ASKS: self.client,
-            BUDGETS: self._owner.budgets,
-        }
-        if self._owner.public_url is not None:
-            self._common_scope[CONFIGURED] = self._owner.public_url
+        scheme = "http" if transport.get_extra_info("sslcontext") is None else "https"
+        client, server = _address(transport, "peername"), _address(transport, "sockname")
+        self._common_scope = {**self._owner.new_scope(scheme, client, server, self.client), "extensions": EXTENSIONS}
         self.flow = BackPressure(transport, self._read_on)
         self._files = FileSender(transport, self.flow, self._owner.turns)
         self._owner.opened(self)
@@ -342,10 +353,12 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Make responses wait: the write buffer is full."""
+        self.is_write_paused = True
         self.flow.writable.clear()
 
     def resume_writing(self) -> None:
         """Let responses go on."""
+        self.is_write_paused = False
         self.flow.writable.set()
 
     def eof_received(self) -> bool:
@@ -366,7 +379,7 @@ class Connection(asyncio.Protocol):
         """Parse incoming data, and buffer what there is no room for yet."""
         if self._is_refused:
             return
-        if len(data) <= self._owner.piece_bytes and not self._rest:
+        if len(data) <= self._piece_bytes_max and not self._rest:
             self._parse(data)
         else:
             self._rest += data
@@ -392,19 +405,17 @@ class Connection(asyncio.Protocol):
 
         The rest of a body goes at once, since no request starts in it.
         """
-        piece = self._owner.piece_bytes
+        piece = self._piece_bytes_max
         if not self._is_receiving or not self._has_cycle:
             return piece
         length = next((int(value) for name, value in self._request.scope["headers"] if name == b"content-length"), 0)
         return max(piece, length - self._body_bytes)
 
     def _new_parser(self) -> httptools.HttpRequestParser:
-        parser = httptools.HttpRequestParser(self)
-        # A request with `Connection: close` is answered even if more data follows it.
-        parser.set_dangerous_leniencies(lenient_data_after_close=True)
-        return parser
+        return parser_for(self)
 
     def _parse(self, data: bytes | memoryview) -> None:
+        is_first = self.cycle is None and not (self.has_served or self._is_receiving)
         while True:
             try:
                 self.parser.feed_data(data)
@@ -414,6 +425,9 @@ class Connection(asyncio.Protocol):
                 data = self._plain_head + data[upgrade.args[0] :]
                 self.parser = self._new_parser()
             except httptools.HttpParserError as error:
+                if is_first and self._owner.other_protocol(self.transport, bytes(data)):
+                    self.connection_lost(None)
+                    return
                 # The parser wraps what its callbacks raise.
                 cause = error.__context__
                 problem = (
@@ -442,7 +456,7 @@ class Connection(asyncio.Protocol):
         self._is_receiving = True
         self._has_cycle = False
         self._received = self._body_bytes = self._fields_bytes = 0
-        self.since_s = self._owner.now_s()
+        self.since_s = self._now_s()
 
     def on_url(self, piece: bytes) -> None:
         """Receive a piece of the request target."""
@@ -474,7 +488,7 @@ class Connection(asyncio.Protocol):
     def _is_plain(self, method: bytes) -> bool:
         """Return True if the request has this method, can be answered now, and leaves the connection open."""
         parser, is_free = self.parser, self.cycle is None or self.cycle.response_complete
-        if not is_free or not self.flow.writable.is_set() or parser.get_method() != method:
+        if not is_free or self.is_write_paused or parser.get_method() != method:
             return False
         # The connection of an HTTP/1.0 client is closed after the answer. The client may wait for that.
         return parser.should_keep_alive() and parser.get_http_version() == "1.1"
@@ -596,7 +610,7 @@ class Connection(asyncio.Protocol):
             return cycle is not None
         self.transport.write(b"".join([_OK, first, answer]))
         self.has_served = True
-        self.since_s = self._owner.now_s()
+        self.since_s = self._now_s()
         return True
 
     def _answer_at_once(self, scope: Scope, status: int, headers: Headers, body: bytes | memoryview) -> bool:
@@ -658,7 +672,7 @@ class Connection(asyncio.Protocol):
         self.has_served = True
         if self.transport.is_closing():
             return
-        self.since_s = self._owner.now_s()
+        self.since_s = self._now_s()
         if self._running is not None and not self._running.keep_alive:
             self._linger_s = self._owner.bounds.request_s
             self._linger()
@@ -668,7 +682,8 @@ class Connection(asyncio.Protocol):
         elif self._refusal:
             self._say_refusal()
             return
-        self.flow.resume_reading()
+        if self.flow.read_paused:
+            self.flow.resume_reading()
 
     def shutdown(self) -> None:
         """Respond to the fully received requests, then close the connection."""
@@ -746,10 +761,18 @@ class Connection(asyncio.Protocol):
     def _linger(self) -> None:
         """Stop sending, and drop what still arrives. A close would make the client's system discard the response."""
         self._is_refused, self._refusal, self._rest = True, b"", b""
-        self.since_s = self._owner.now_s()
+        self.since_s = self._now_s()
         with suppress(OSError):
             self.transport.write_eof()
         self.flow.resume_reading()
+
+
+def parser_for(callbacks: Any) -> httptools.HttpRequestParser:
+    """Return a parser of requests that calls an object's `on_…` methods."""
+    parser = httptools.HttpRequestParser(callbacks)
+    # A request with `Connection: close` is answered even if more data follows it.
+    parser.set_dangerous_leniencies(lenient_data_after_close=True)
+    return parser
 
 
 def _bytes_acked(transport: asyncio.Transport) -> bytes:

@@ -14,7 +14,7 @@ Checked by: tests/http/test_server.py
 import asyncio
 import socket
 import ssl
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, Protocol
@@ -54,25 +54,24 @@ async def serving(
     Raises Rejected if it can't listen there, or the services can't share a port.
     """
     nodes = {node.name: node} if isinstance(node, Node) else node
-    edge = edge_of(nodes, more=more)
-    access = next(iter(nodes.values())).access
-    async with (
-        reporting_to_workers(nodes),
-        serving_application(
-            edge,
-            host=host,
-            port=port,
-            bounds=bounds,
-            at_hand=edge.at_hand,
-            direct_routes=edge.direct_routes,
-            public_url=public_url,
-            tls=None if access is None else access.server_context,
-            shares_port=next(iter(nodes.values())).cluster.worker is not None,
-        ) as url,
-    ):
-        for each in nodes.values():
-            each.cluster.url = url
-        yield url
+    async with node_connections(nodes, bounds or ConnectionBounds(), more, public_url) as (edge, connections):
+        listener = open_listener(host, port, is_shared=next(iter(nodes.values())).cluster.worker is not None)
+        async with accepting(listener, partial(connections.connection, edge), connections, edge.close):
+            url = listening_url(listener.getsockname(), connections)
+            for each in nodes.values():
+                each.cluster.url = url
+            yield url
+
+
+@asynccontextmanager
+async def node_connections(
+    nodes: Mapping[str, Node], bounds: ConnectionBounds, more: Sequence[Operation], public_url: str
+) -> AsyncIterator[tuple["Closing", Connections]]:
+    """Yield the application of a node's services, and the connections of its server, which doesn't listen yet."""
+    edge, access = edge_of(nodes, more=more), next(iter(nodes.values())).access
+    public, tls = parse_public_url(public_url) if public_url else None, access.server_context if access else None
+    async with reporting_to_workers(nodes):
+        yield edge, Connections(bounds, edge.at_hand, public, tls, edge.direct_routes)
 
 
 class Closing(Protocol):
@@ -113,14 +112,29 @@ async def serving_application(
         direct_routes,
     )
     listener = open_listener(host, port, is_shared=shares_port)
-    accept = partial(connections.connection, application)
-    server = await asyncio.get_running_loop().create_server(accept, sock=listener, backlog=_BACKLOG)
+    async with accepting(listener, partial(connections.connection, application), connections, application.close):
+        yield listening_url(listener.getsockname(), connections)
+
+
+@asynccontextmanager
+async def accepting(
+    listener: socket.socket,
+    accept: Callable[[], asyncio.Protocol],
+    connections: Connections,
+    end_long_polls: Callable[[], None],
+) -> AsyncIterator[None]:
+    """Accept connections until the block ends. Then close the listener, and answer the complete requests."""
+    loop = asyncio.get_running_loop()
+    if listener.family in (socket.AF_INET, socket.AF_INET6):
+        server = await loop.create_server(accept, sock=listener, backlog=_BACKLOG)
+    else:
+        server = await loop.create_unix_server(accept, sock=listener, backlog=_BACKLOG)
     async with open_tasks() as tasks:
         sweeping = tasks.create_task(connections.sweep())
         try:
-            yield _url(listener, "http" if tls is None else "https")
+            yield
         finally:
-            application.close()
+            end_long_polls()
             within_s = 0.0
             try:
                 await close_server(server)
@@ -132,6 +146,7 @@ async def serving_application(
             sweeping.cancel()
 
 
-def _url(listener: socket.socket, scheme: str) -> str:
-    host, port = listener.getsockname()[:2]
+def listening_url(address: tuple[str, int], connections: Connections) -> str:
+    """Return the URL of a server, given its socket's address."""
+    (host, port), scheme = address[:2], "http" if connections.tls is None else "https"
     return f"{scheme}://[{host}]:{port}" if ":" in host else f"{scheme}://{host}:{port}"

@@ -121,6 +121,10 @@ class TlsTransport(asyncio.Transport, asyncio.Protocol):
 
     # The transport of the inner protocol.
 
+    def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
+        """Replace the inner protocol."""
+        self._inner = cast(asyncio.Protocol, protocol)
+
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Encrypt and send data, unless the connection is closing."""
         if not self._is_secured:
