@@ -58,7 +58,10 @@ class Deployment:
             self.code.private_names.update(
                 path.rpartition(".")[2] for path in unknown if path.partition(".")[0] in private
             )
-        self.code.has_peers = bool(schema.releases) and not getattr(self._state, "is_only_replica", True)
+        # A leader of release 0.5.0 would include the stamp in a call's checksum, and refuse a retry without it.
+        schemas = [each for each in self.code.stored_schemas.values() if each is schema or each.commands]
+        is_only_replica = getattr(self._state, "is_only_replica", True)
+        self.code.has_peers = all(each.releases for each in schemas) and not is_only_replica
         # A backfill changes the schema with each record.
         tables = [(each.upgrades, each.former_names) for each in schema.tables.values()]
         facts = schema.releases, schema.contracts, schema.history, tables

@@ -126,6 +126,18 @@ def test_the_leader_converts_a_call_that_an_old_node_has_forwarded():
     assert (len(call.stamp), new.saved) == (16, [new.fee(1, 500)])
 
 
+def test_a_node_stamps_no_call_while_release_0_5_may_lead_one_of_its_partitions():
+    code = shop()
+    with code.app.test(partitions=2) as test:
+        first, second = test._machines
+        first.is_only_replica = False
+        for releases in [], second.schema.releases:
+            code.app.code.stored_schemas["shop/1"] = msgspec.structs.replace(second.schema, releases=releases)
+            first.deployment.note_schema()
+            assert bool(code.save.call_from(b'{"value":{"id":1}}').stamp) == bool(releases)
+        assert releases
+
+
 def forged(**shapes):
     shapes[""] = shapes.pop("arguments")
     return as_text(bytes(8) + msgspec.json.encode({"arguments": {"root": "", "shapes": shapes}, "result": {}}))
