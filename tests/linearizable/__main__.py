@@ -1,4 +1,4 @@
-"""The long run of `make prove-cluster`: python -m tests.linearizable nodes --for 120."""
+"""The long run of `make prove-cluster`: python -m tests.linearizable nodes --routed --for 120."""
 
 import argparse
 import asyncio
@@ -12,6 +12,7 @@ from tests.linearizable.histories import SHAPES, record_and_check
 
 parser = argparse.ArgumentParser(description=__doc__)
 parser.add_argument("shape", choices=SHAPES)
+parser.add_argument("--routed", action="store_true", help="add a router")
 parser.add_argument("--for", dest="for_s", type=float, default=120, help="seconds")
 parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6))
 options, folder = parser.parse_args(), Path(tempfile.mkdtemp(prefix="ropewalk-linearizable-"))

@@ -47,29 +47,36 @@ class Server:
 class Workers:
     """Each worker leads a partition, and no other can take it over."""
 
-    async def start(self, folder, stack):
-        options = ["--engine", f"sqlite:{folder / 'data'}", "--workers", "3"]
+    async def start(self, folder, stack, routed):
+        options = ["--engine", f"sqlite:{folder / 'data'}", "--workers", "3", *["--routers", "1"] * routed]
         self.server = Server(folder, stack, *SERVE, *options)
         await self.server.wait_healthy()
+        # In the order of their forks: the workers, and then the router.
         self.pids = workers_of(self.server.process)
-        assert len(self.pids) == 3
+        assert len(self.pids) == 3 + routed
         return [self.server.url]
 
     async def kill_leader(self, callers):
-        kill(self.pids[number := callers.random.randrange(3)])
-        [self.pids[number]] = await until(lambda: {*workers_of(self.server.process)} - {*self.pids})
+        await self._kill(callers.random.randrange(3))
+
+    async def kill_router(self, _):
+        await self._kill(3)
 
     async def freeze_leader(self, callers):
-        pid, failures = callers.random.choice(self.pids), callers.failures
+        pid, failures = callers.random.choice(self.pids[:3]), callers.failures
         os.kill(pid, signal.SIGSTOP)
         await until(lambda: callers.failures >= failures + 5)
         os.kill(pid, signal.SIGCONT)
 
+    async def _kill(self, number):
+        kill(self.pids[number])
+        [self.pids[number]] = await until(lambda: {*workers_of(self.server.process)} - {*self.pids})
+
 
 class Nodes:
-    """Three nodes that take over from each other. Callers use each of them."""
+    """Three nodes that take over from each other. Callers use each of them, and the router too."""
 
-    async def start(self, folder, stack):
+    async def start(self, folder, stack, routed):
         nats = LocalServers(folder / "nats", [Ports(*claim_ports(3))])
         stack.callback(nats.stop_all)
         await nats.start_all()
@@ -77,6 +84,8 @@ class Nodes:
         self.servers = [Server(folder, stack, *SERVE, "--engine", engine) for engine in engines]
         for server in self.servers:
             await server.wait_healthy()
+        if routed:
+            self.servers.append(Server(folder, stack, "route", *(each.url for each in self.servers)))
         return [each.url for each in self.servers]
 
     async def kill_leader(self, callers):
@@ -84,6 +93,10 @@ class Nodes:
         server.kill()
         await callers.wait_for_writes()
         server.start()
+
+    async def kill_router(self, _):
+        self.servers[3].kill()
+        self.servers[3].start()
 
     async def freeze_leader(self, callers):
         """Wake a deposed leader with queries in its sockets that began after its successor's first writes."""

@@ -16,7 +16,7 @@ SHAPES = {"workers": Workers, "nodes": Nodes}
 PARTITIONS_MAX = 12
 
 
-async def record_and_check(folder, shape, *, seed, for_s=0, period_s=0.4, report=print):
+async def record_and_check(folder, shape, *, routed, seed, for_s=0, period_s=0.4, report=print):
     """Run at least one round, with a burst of calls every `period_s`. Return the number of answered calls."""
     deployment, random, partitions = SHAPES[shape](), Random(seed), PARTITIONS
 
@@ -30,7 +30,7 @@ async def record_and_check(folder, shape, *, seed, for_s=0, period_s=0.4, report
             await wait.pause(0.3)
 
     async with AsyncExitStack() as stack:
-        urls = await deployment.start(folder, stack)
+        urls = await deployment.start(folder, stack, routed)
         targets = [await stack.enter_async_context(service_at(url)) for url in urls]
         await stack.enter_async_context(app.connect(*urls))
         callers, ends_s = Callers(targets, Random(seed), period_s), time.monotonic() + for_s
@@ -39,7 +39,7 @@ async def record_and_check(folder, shape, *, seed, for_s=0, period_s=0.4, report
             await callers.wait_for_all_paths()
             while not callers.is_stopping:
                 faults = [deployment.kill_leader, deployment.freeze_leader]
-                faults += [split] * (partitions < PARTITIONS_MAX)
+                faults += [deployment.kill_router] * routed + [split] * (partitions < PARTITIONS_MAX)
                 for fault in random.sample(faults, len(faults)):
                     await callers.wait_for_burst()
                     await fault(callers)

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from tests.linearizable.histories import SHAPES, record_and_check
+from tests.linearizable.histories import record_and_check
 
 
-@pytest.mark.parametrize("shape", SHAPES)
-def test_calls_stay_linearizable_through_kills_a_freeze_and_a_split(tmp_path, shape):
-    assert asyncio.run(record_and_check(tmp_path, shape, seed=1))
+@pytest.mark.parametrize(("shape", "routed"), [("workers", False), ("nodes", True)])
+def test_calls_stay_linearizable_through_kills_a_freeze_and_a_split(tmp_path, shape, routed):
+    assert asyncio.run(record_and_check(tmp_path, shape, routed=routed, seed=1))
