@@ -75,11 +75,8 @@ def run_queries(setting: Setting) -> Result:
         loads = {"GET": (one, "query_by_get"), "commands": (one, "one_row"), _ONE: (one, "query")}
         loads |= {"8 workers": (start.workers(8), "query"), _ROUTED: (start.workers(8, routers=1), "query")}
         rounds = loads_in_turn(setting, loads)
-    measures, commands = [], rounds.pop("commands")
-    for method, queries in {"POST": rounds[_ONE], "GET": rounds.pop("GET")}.items():
-        name = f"a query of one row by {method}, against a command: processor time"
-        details = {"query_us": _median(queries).total_us, "command_us": _median(commands).total_us}
-        measures.append(Measure(name, "times", _ratio(queries, commands), False, 0.8, 0.4, details=details))
+    commands = rounds.pop("commands")
+    measures = [_query_cost("POST", rounds[_ONE], commands), _query_cost("GET", rounds.pop("GET"), commands)]
     return Result([*measures, *_bounds(rounds, "query")])
 
 
@@ -177,6 +174,12 @@ def _bound(rounds: _Rounds, name: str, call: str) -> Measure:
     must, aim = _TARGETS.get((name, call), (None, None))
     title = f"upper bound of {name} against one worker: {_KINDS[call].words}"
     return Measure(title, "times", median(bounds), must=must, aim=aim, details=details | _details(rounds[name]))
+
+
+def _query_cost(method: str, queries: list[Cost], commands: list[Cost]) -> Measure:
+    name = f"a query of one row by {method}, against a command: processor time"
+    details = {"query_us": _median(queries).total_us, "command_us": _median(commands).total_us}
+    return Measure(name, "times", _ratio(queries, commands), False, 0.8, 0.4, details=details)
 
 
 def _ratio(costs: list[Cost], others: list[Cost]) -> float:

@@ -42,7 +42,15 @@ from ropewalk.advice.rules import (
     first,
 )
 from ropewalk.advice.sensitivity import boundaries, changed, distance, relaxation
-from ropewalk.advice.sizing import ASSUMPTIONS, LARGE_CORES, leaders, smallest_split, usual_cores, utilisation
+from ropewalk.advice.sizing import (
+    ASSUMPTIONS,
+    LARGE_CORES,
+    leaders,
+    routed_size,
+    smallest_split,
+    usual_cores,
+    utilisation,
+)
 from ropewalk.advice.workload import NUMBERS, Workload
 
 Placement = Literal["centralised", "distributed"]
@@ -115,6 +123,7 @@ class Design(msgspec.Struct, frozen=True):
     what else is needed. `utilisation` is the busy share of the cores at the peak, with one node of a cluster down.
     `write_ms` is the 99th percentile of a write that doesn't queue, and `region_loss` the effect of losing a region.
     With `has_home_region`, `utilisation` is that region's. `commits` is above 1 if that write spans partitions.
+    `routing` describes a smaller deployment with routers, if there is one.
     """
 
     kind: str
@@ -136,6 +145,7 @@ class Design(msgspec.Struct, frozen=True):
     disk: str = ""
     has_home_region: bool = False
     commits: int = 1
+    routing: str = ""
 
 
 class Flip(msgspec.Struct, frozen=True):
@@ -327,7 +337,21 @@ def design_of(case: Case) -> Design:
         disk=case.profile.disk_text,
         has_home_region=load.has_home,
         commits=case.commits,
+        routing=_routing(case),
     )
+
+
+def _routing(case: Case) -> str:
+    if (routed := routed_size(case.load(is_cached=case.needs_cache), case.size, case.profile)) is None:
+        return ""
+    size, routers = routed
+    options = f"--workers {size.workers} --partitions {size.partitions}"
+    if size.nodes == 1:
+        text = f"An app needs fewer cores with {options} --routers {routers}."
+    else:
+        text = f"An app needs only {options} behind {routers} processes of `ropewalk route`, with a core each."
+    untried = " Load-test that: several routers make smaller batches." if routers > 1 else ""
+    return f"{text}{untried} `app.connect` needs no router."
 
 
 def _failures(kind: str, design: Design) -> Sequence[Failure]:

@@ -60,7 +60,7 @@ RELATIONAL_WRITES_PER_S: Final = 10_000
 """The writes a second to plan for one relational server. Its reads scale with replicas and caches."""
 
 CACHED_READS_PER_S: Final = 2_000
-"""The read rate from which a cache is considered: about a third of one process."""
+"""The read rate from which a cache is considered: up to half of one process."""
 
 COPIED_GB_PER_S: Final = 0.1
 """The assumed speed of a backup or a restore."""

@@ -7,7 +7,7 @@ leads all partitions, so only its nodes count.
 
 The cost of a counter's command comes from the profile, and that of the user's code from the workload. The other costs
 are twice the benchmarks' results, since a virtual machine's speed varies that much. `ASSUMPTIONS` lists them. The
-costs of several processes, of spanning writes, and of jobs and workflows are the ratios of `runtime.scale_out`.
+costs of reads, several processes, routers, spanning writes, jobs and workflows are the ratios of `runtime.scale_out`.
 
 Checked by: tests/advice/test_sizing.py
 """
@@ -64,6 +64,7 @@ ASSUMPTIONS: Final = (
     f"{LOG_MS} ms for a write. A slower measured machine raises these in proportion.",
     "On several processes a write costs as much more as the benchmarks measured on eight workers. So do the stated "
     "shares of writes that span partitions, enqueue an empty job, or start a workflow of two steps.",
+    "A read costs the measured fraction of an app's small command. The design has no router, so calls are forwarded.",
     "On a cluster a write costs more again, as measured on three and six nodes. Larger ones count as six.",
     "Each call is one request. A write's own code takes code_ms, and a read fetches one row. Batches cost far less.",
     f"Capacity grows with workers up to {LARGE_CORES} cores, and with nodes up to {NODES_MAX}. This is extrapolated "
@@ -80,6 +81,7 @@ class Load(NamedTuple):
     `merged_per_s` counts the writes that arrive from other sites. A site can't grow beyond three processes: it has no
     workers, and each of its nodes has every partition. `code_ms` is the processor time of a write's own code.
     With `has_home`, a third of the nodes lead. With `is_outgrown`, the writes are unknown, but fill a partition.
+    With `is_routed`, calls arrive at their leaders.
     """
 
     writes_per_s: float
@@ -94,6 +96,7 @@ class Load(NamedTuple):
     workflow_share: float = 0
     has_home: bool = False
     is_outgrown: bool = False
+    is_routed: bool = False
 
 
 class Size(NamedTuple):
@@ -142,12 +145,34 @@ def smallest_size(load: Load, profile: Profile, *, is_replicated: bool, partitio
     return size_at(steps[min(index, len(steps) - 1)])
 
 
+def routed_size(load: Load, size: Size, profile: Profile) -> tuple[Size, int] | None:
+    """Return a size with fewer workers, and its number of routers, if together they need fewer cores than `size`."""
+    costs, load = measured_costs(), load._replace(is_routed=True)
+    work = load.writes_per_s * costs.kinds["one_row"].router_cost + load.reads_per_s * costs.query.router_cost
+    if size.partitions == 1 or load.is_site or not work:
+        return None
+    routers = math.ceil(work * _small_ms(profile) / 1e3 / PLANNED_USE)
+    if size.nodes > 1:
+        # A router may be down too, and any of three regions may become the home.
+        routers = routers * REPLICAS if load.has_home else routers + 1
+    for workers in range(1 if size.nodes > 1 else 2, size.workers - routers // size.nodes):
+        # A process gets calls only for the partitions that it leads.
+        leading = workers * (size.nodes // REPLICAS if load.has_home else size.nodes)
+        smaller = Size(size.nodes, workers, leading)
+        if 1 < leading <= PARTITIONS_MAX and fits(load, smaller, profile):
+            return smaller, routers
+    return None
+
+
 def fits(load: Load, size: Size, profile: Profile) -> bool:
     """Return whether a size carries a load."""
     demand = sum(partition_demand(load, profile, size.copies))
     if size == _ONE_PROCESS:
         # It gets no forwarded calls, and a second partition would run on the same core.
         demand = (load.writes_per_s + load.merged_per_s) / profile.writes_per_s_max
+    elif load.is_routed:
+        # Each process does the work of its own partition, so `utilisation` covers it.
+        demand = 0
     if demand > size.partitions or load.data_gb * size.copies > DATA_GB_MAX * size.nodes:
         return False
     if size.partitions > 1 and leaders(load, size) < _leaders_min(load, profile, size.nodes):
@@ -161,7 +186,8 @@ def fits(load: Load, size: Size, profile: Profile) -> bool:
 def utilisation(load: Load, size: Size, profile: Profile) -> float:
     """Return the busy share of the home region's cores, or else of all, with one node of a cluster down."""
     processes, slowdown = _processes(load, size), _slowdown(profile)
-    apply_ms = profile.command_ms[1]
+    apply_ms, costs = profile.command_ms[1], _costs(load)
+    forward_ms = 0 if load.is_routed else FORWARD_MS * slowdown
     replicated_ms = _command_ms(profile, size.copies) + load.code_ms
     if size.copies > 1:
         repeated_ms = load.code_ms if load.is_site else min(load.code_ms, STORE_MS * slowdown)
@@ -170,17 +196,17 @@ def utilisation(load: Load, size: Size, profile: Profile) -> float:
     background_ms = _small_ms(profile) * sum(share * max(0, kind.cost - 1) for share, kind in _background(load))
     # Forwarding and smaller batches raise the cost of the platform's work, but not that of slow code.
     platform_ms = _small_ms(profile) - max(0, app_code_ms(profile) - load.code_ms) + background_ms
-    overhead_ms = 0 if load.is_site else platform_ms * measured_costs().kinds["one_row"].overhead
+    overhead_ms = 0 if load.is_site else platform_ms * costs.kinds["one_row"].overhead
     write_ms = REQUEST_MS * slowdown + replicated_ms + background_ms
-    write_ms += max(FORWARD_MS * slowdown, overhead_ms) * (1 - 1 / processes)
+    write_ms += max(forward_ms, overhead_ms) * (1 - 1 / processes)
     write_ms += _spanning_ms(load, profile) * (1 - 1 / size.partitions)
     if size.copies > 1 and not load.is_site:
         # The nodes' measured cost includes the followers, but not NATS. It does not apply to slow code either.
         slow_code_ms = max(0, load.code_ms - app_code_ms(profile))
         on_workers_ms = write_ms - replicated_ms + apply_ms + load.code_ms - slow_code_ms
-        on_nodes_ms = on_workers_ms / measured_costs().kinds["one_row"].node_efficiency(size.nodes)
+        on_nodes_ms = on_workers_ms / costs.kinds["one_row"].node_efficiency(size.nodes)
         write_ms = max(write_ms, on_nodes_ms + slow_code_ms + LOG_MS * slowdown)
-    read_ms = (REQUEST_MS + FORWARD_MS * (1 - readers / processes)) * slowdown + apply_ms / 2
+    read_ms = _query_ms(profile) * (1 + costs.query.overhead * (1 - readers / processes))
     busy_ms = load.writes_per_s * write_ms + load.reads_per_s * read_ms + load.merged_per_s * replicated_ms
     return busy_ms / 1e3 / processes
 
@@ -188,7 +214,8 @@ def utilisation(load: Load, size: Size, profile: Profile) -> float:
 def partition_demand(load: Load, profile: Profile, copies: int) -> tuple[float, float]:
     """Return how many partitions the writes would fill, and how many the reads."""
     readers = 1 if load.reads_need_leader or load.has_home else max(copies - 1, 1)
-    read_ms = FORWARD_MS / 2 * _slowdown(profile) + profile.command_ms[1] / 2
+    # The other half is HTTP, which any worker can take.
+    read_ms = _query_ms(profile) / 2
     writes = (load.writes_per_s + load.merged_per_s) / partition_writes_per_s(profile, copies, load.code_ms)
     reads = load.reads_per_s / readers * read_ms / 1e3 / LEADER_USE
     if writes + reads > 1:
@@ -253,9 +280,19 @@ def _small_ms(profile: Profile) -> float:
     return request_ms(profile) + profile.command_ms[1] + app_code_ms(profile)
 
 
+def _query_ms(profile: Profile) -> float:
+    """Return the processor time of a query of one row on one worker."""
+    return _small_ms(profile) * measured_costs().query.cost
+
+
+def _costs(load: Load) -> ScaleOutCosts:
+    return measured_costs().routed() if load.is_routed else measured_costs()
+
+
 def _spanning_ms(load: Load, profile: Profile) -> float:
     """Return the time that spanning partitions adds to the average write."""
-    one, two = measured_costs().kinds["one_row"], measured_costs().kinds["two_rows"]
+    kinds = _costs(load).kinds
+    one, two = kinds["one_row"], kinds["two_rows"]
     return load.spanning_share * _small_ms(profile) * max(0, two.cost * two.overhead - one.overhead)
 
 

@@ -1,7 +1,8 @@
 """Estimates of how an app's capacity changes with its processes and partitions, from measured costs.
 
 `make reference` writes `scale_out.json` from the benchmarks' results. It has only ratios, which depend little on a
-machine's speed. They are for small commands on random keys, and are upper bounds: disks and waits are left out.
+machine's speed. They are for small calls on random keys, and are upper bounds: disks and waits are left out.
+Calls arrive at any process and are forwarded, unless the costs are the `routed` ones.
 
 Checked by: tests/runtime/test_scale_out.py
 """
@@ -16,18 +17,27 @@ import msgspec
 
 COSTS_FILE: Final = Path(__file__).with_suffix(".json")
 
-CommandKind = Literal["one_row", "two_rows", "job", "workflow"]
+CommandKind = Literal["one_row", "two_rows", "job", "workflow", "query"]
 
 
 class CommandScaling(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A kind of command's `cost` on one worker against one row's, and the capacity of N workers against one.
+    """A kind of call's `cost` on one worker against a small command's, and the capacity of N workers against one.
 
-    `node_bounds` has the capacity of N nodes against the same single worker, where that was measured.
+    `node_bounds` has the capacity of N nodes against the same single worker, where that was measured. The
+    `routed_…` bounds are those behind a router that is no limit, and `router_cost` is in the unit of `cost`.
     """
 
     cost: float
     bounds: Mapping[int, float]
     node_bounds: Mapping[int, float] = {}
+    routed_bounds: Mapping[int, float] = {}
+    routed_node_bounds: Mapping[int, float] = {}
+    router_cost: float = 0
+
+    def routed(self) -> "CommandScaling":
+        """Return the ratios behind a router. Where none was measured, a router is taken to gain nothing."""
+        nodes = {**self.node_bounds, **self.routed_node_bounds}
+        return msgspec.structs.replace(self, bounds={**self.bounds, **self.routed_bounds}, node_bounds=nodes)
 
     def bound(self, processes: int) -> float:
         """Interpolate the bounds. Beyond the largest measured number, the last gain for each process continues."""
@@ -54,17 +64,41 @@ class ScaleOutCosts(msgspec.Struct, frozen=True):
     kinds: Mapping[CommandKind, CommandScaling]
     spanning_cost: float
 
-    def capacity(self, *, partitions: int, processes: int, spanning_share: float, nodes: int = 1) -> float:
-        """Return the capacity against one partition, if a share of the commands uses two random keys."""
-        leaders, two_rows = max(1, min(partitions, processes)), self.kinds["two_rows"]
-        colocated = (self.spanning_cost - 1) * (1 / leaders - 1 / partitions) / leaders
-        local, spanning = 1 - spanning_share, spanning_share * two_rows.cost
-        local_bound, spanning_bound = (
-            kind.bound(leaders) * kind.node_efficiency(max(1, min(nodes, leaders)))
-            for kind in (self.kinds["one_row"], two_rows)
+    @property
+    def query(self) -> CommandScaling:
+        """The ratios of a query of one row, or those of a small command if none was measured."""
+        return self.kinds.get("query", self.kinds["one_row"])
+
+    def routed(self) -> "ScaleOutCosts":
+        """Return the ratios for calls that arrive at their leaders."""
+        return ScaleOutCosts({name: kind.routed() for name, kind in self.kinds.items()}, self.spanning_cost)
+
+    def capacity(
+        self,
+        *,
+        partitions: int,
+        processes: int,
+        spanning_share: float,
+        nodes: int = 1,
+        query_share: float = 0,
+        has_router: bool = False,
+    ) -> float:
+        """Return the capacity against one partition, if shares of the calls use two random keys, or only read.
+
+        A router has a core of its own, and may be the busiest process.
+        """
+        costs, leaders = self.routed() if has_router else self, max(1, min(partitions, processes))
+        local, two_rows = 1 - spanning_share, costs.kinds["two_rows"]
+        mix = (
+            (local * (1 - query_share), costs.kinds["one_row"]),
+            (local * query_share, costs.query),
+            (spanning_share, two_rows),
         )
-        busiest = local / local_bound + spanning * (1 / spanning_bound + colocated)
-        return (local + spanning) / busiest
+        busiest = spanning_share * two_rows.cost * (self.spanning_cost - 1) * (1 / leaders - 1 / partitions) / leaders
+        for share, kind in mix:
+            busiest += share * kind.cost / kind.bound(leaders) / kind.node_efficiency(max(1, min(nodes, leaders)))
+        router = sum(share * kind.router_cost for share, kind in mix) if has_router else 0
+        return sum(share * kind.cost for share, kind in mix) / max(busiest, router)
 
 
 @cache

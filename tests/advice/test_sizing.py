@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ropewalk.advice.advisor import STAGES, advise, design_of, stage_of
+from ropewalk.advice.cli.summary import summary
 from ropewalk.advice.profile import TYPICAL
 from ropewalk.advice.rules import Case
 from ropewalk.advice.sensitivity import HARDER, changed
@@ -17,7 +18,7 @@ from ropewalk.advice.workload_file import workload_of
 from ropewalk.cli.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
 from tests.advice.workloads import answers, workload
-from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS
+from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS
 
 PAY = {"name": "pay", "checks": True}
 COUNT = {"name": "count", "merges": True}
@@ -109,7 +110,7 @@ def test_a_site_also_applies_the_writes_of_the_others() -> None:
     assert (load.writes_per_s, load.merged_per_s, load.data_gb) == (100, 300, 10)
 
 
-@pytest.mark.parametrize(("reads_per_s", "has_cache"), [(5, False), (4_000, False), (30_000, True)])
+@pytest.mark.parametrize(("reads_per_s", "has_cache"), [(5, False), (2_100, False), (30_000, True)])
 def test_a_blog_gets_a_cache_when_it_needs_one_and_no_replicas(reads_per_s: int, *, has_cache: bool) -> None:
     design = design_of(Case(workload(POST, writes_per_s=0.01, reads_per_s=reads_per_s), TYPICAL))
     assert (design.stage, design.has_cache) == ("one process", has_cache)
@@ -163,6 +164,29 @@ def test_the_measured_costs_of_nodes_enlarge_only_clusters(monkeypatch: pytest.M
 
     assert workers(CLUSTER_COSTS, COUNT) == workers(COSTS, COUNT)
     assert workers(CLUSTER_COSTS, PAY) > workers(COSTS, PAY)
+
+
+@pytest.mark.parametrize(
+    ("operation", "writes_per_s", "advised"),
+    [
+        (COUNT, 100, ""),
+        (COUNT, 8_000, "--workers 5 --partitions 5 --routers 1."),
+        (COUNT, 20_000, "--workers 11 --partitions 11 --routers 2."),
+        (PAY, 20_000, "behind 3 processes of `ropewalk route`"),
+    ],
+)
+def test_routers_are_advised_where_they_save_cores(operation, writes_per_s, advised, monkeypatch) -> None:
+    monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: ROUTER_COSTS)
+    stated = workload(operation, writes_per_s=writes_per_s, reads_per_s=0)
+    advice = advise(stated, TYPICAL)
+    assert advised in advice.design.routing
+    assert any(line.startswith("Router ") for line in summary(stated, advice)) == bool(advised)
+
+
+def test_a_read_has_its_measured_share_of_the_cost_of_a_write(monkeypatch) -> None:
+    monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: COSTS)
+    mixes = [workload(COUNT, writes_per_s=writes, reads_per_s=reads) for writes, reads in ((200, 0), (100, 400))]
+    assert [design_of(Case(each, TYPICAL)).utilisation for each in mixes] == [0.064, 0.064]
 
 
 def test_a_slower_machine_needs_more_workers() -> None:

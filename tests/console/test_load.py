@@ -13,7 +13,7 @@ from ropewalk.app.console.split_advice import ProcessLoad, load_of
 from ropewalk.app.store.keys import encode_key
 from ropewalk.host.system import now_ns
 from tests.access.test_console import HTML, consoled
-from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS
+from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS
 
 
 @pytest.fixture(autouse=True)
@@ -65,14 +65,17 @@ def test_a_meter_finds_a_periodic_key_among_many_and_forgets_it():
                 s.compare.call_sync(f"{each}{number}", f"{each}{number}")
         assert meter.report().keys[0].key == encode_key("acme").hex()
         assert meter.report().runs == pytest.approx(4_000, rel=0.02)
+        assert meter.report().queries == meter.report().runs
         assert meter.shares() == pytest.approx((0.25, 0.25), abs=0.06)
         assert len(meter._windows[0].keys) <= 128
         clock[0] = 60.0
         assert (meter.report().runs, meter.report().keys) == (0, [])
 
 
-def advice(*, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, spanning=0, leads=(0,), others=1):
-    replicas = [ReplicaLoad(each, 10, 1_000, spanning, [KeyRuns(key, hot)]) for each in leads]
+def advice(
+    *, cpu=0.9, other_cpu=0.1, is_drained=False, key="acme", hot=50, spanning=0, leads=(0,), others=1, queries=0
+):
+    replicas = [ReplicaLoad(each, 10, 1_000, spanning, [KeyRuns(key, hot)], queries) for each in leads]
     follower = ProcessLoad("b", "b", other_cpu, is_drained, (), [ReplicaLoad(0, 10, 0, 0, [])])
     processes = [ProcessLoad("a", "a", cpu, False, leads, replicas), *[follower] * others]
     return load_of(processes, app="site", count=len(leads), url="http://a", text_of=lambda each: each.key).advice
@@ -108,6 +111,20 @@ def test_the_advice_for_a_cluster_uses_the_costs_of_nodes(monkeypatch):
     assert advice(spanning=100).verdict == "spanning"
 
 
+def test_the_advice_uses_the_costs_of_reads():
+    assert "at most 1.5 times" in advice().reason
+    assert "at most 1.2 times" in advice(queries=800).reason
+
+
+def test_the_advice_names_a_router_where_one_gains(monkeypatch):
+    assert "router" not in advice().reason
+    monkeypatch.setattr("ropewalk.app.console.split_advice.measured_costs", lambda: ROUTER_COSTS)
+    assert "(`ropewalk route`), 2 partitions would have at most 1.8 times" in advice().reason
+    workers = [ProcessLoad(f"a/{n}", "a", 0.9, False, [n], [ReplicaLoad(n, 10, 1_000, 0, [])]) for n in range(8)]
+    reason = load_of(workers, app="site", count=8, url="http://a", text_of=str).advice.reason
+    assert "(`--routers 1`), one with its own core would give at most 1.7 times" in reason
+
+
 def test_the_advice_says_by_how_much_a_split_would_lower_capacity():
     assert advice(spanning=500).reason.startswith("A split would lower capacity, to about 75%")
 
@@ -126,6 +143,7 @@ def test_keys_are_shown_as_text_to_operators_only_and_purged(tmp_path):
             load = (await page(served.admin)).json()["load"]
             assert [each["key"] for each in load["keys"]] == ["<b>acme", None, None, None]
             assert load["partitions"][0]["partition"] == load["keys"][0]["partition"]
+            assert load["partitions"][0]["query_share"] == 0
             assert "&lt;b&gt;acme" in (await page(served.admin | HTML)).text
 
             viewer = await served.key("viewer", "viewer")

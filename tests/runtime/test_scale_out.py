@@ -8,7 +8,7 @@ from benchmarks.environment import look_around
 from benchmarks.measures import Result
 from benchmarks.process_costs import Cost
 from benchmarks.report import Report, merged
-from benchmarks.rows.scale_out import _bound
+from benchmarks.rows.scale_out import _bounds, _query_cost
 from ropewalk import open_engine, open_node
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.embedded import EmbeddedBackend
@@ -24,6 +24,7 @@ COSTS = ScaleOutCosts(
         "two_rows": CommandScaling(1, {2: 0.5, 8: 1.4}),
         "job": CommandScaling(2, {8: 3}),
         "workflow": CommandScaling(8, {8: 4}),
+        "query": CommandScaling(0.25, {2: 1, 8: 4}),
     },
     spanning_cost=3,
 )
@@ -35,6 +36,11 @@ CLUSTER_COSTS = ScaleOutCosts(
         "one_row": CommandScaling(1, {2: 1.5, 8: 4.5}, {3: 0.8, 6: 1.05}),
         "two_rows": CommandScaling(1, {2: 0.5, 8: 1.4}, {3: 0.4, 6: 0.5}),
     },
+    spanning_cost=3,
+)
+
+ROUTER_COSTS = ScaleOutCosts(
+    {**COSTS.kinds, "one_row": CommandScaling(1, {2: 1.2, 8: 3}, routed_bounds={2: 1.8, 8: 7.2}, router_cost=0.2)},
     spanning_cost=3,
 )
 
@@ -56,6 +62,15 @@ def test_a_cluster_has_the_capacity_that_was_measured_on_nodes(nodes, leaders, s
     assert estimate == pytest.approx(capacity)
 
 
+@pytest.mark.parametrize(
+    ("workers", "options", "capacity"),
+    [(2, {}, 1.2), (2, {"has_router": True}, 1.8), (8, {"has_router": True}, 5), (8, {"query_share": 0.8}, 24 / 7)],
+)
+def test_capacity_follows_the_reads_and_ends_at_the_router(workers, options, capacity):
+    estimate = ROUTER_COSTS.capacity(partitions=workers, processes=workers, spanning_share=0, **options)
+    assert estimate == pytest.approx(capacity)
+
+
 def test_the_ratios_and_their_table_are_fresh():
     assert costs_in(RESULTS) == measured_costs(), "run `make reference`"
     assert bounds_table(measured_costs()) in (RESULTS.parents[1] / "docs/concepts/capacity.md").read_text()
@@ -63,14 +78,21 @@ def test_the_ratios_and_their_table_are_fresh():
 
 def test_saved_results_become_the_ratios(tmp_path):
     def rounds(one_us):
-        return {"1 worker": [Cost(1, one_us, one_us)], "8 workers": [Cost(1, 300, 50)]}
+        routed = Cost(1, 200, 25, worker_us=20, router_us=25)
+        return {
+            "1 worker": [Cost(1, one_us, one_us)],
+            "8 workers": [Cost(1, 300, 50)],
+            "8 workers with a router": [routed],
+        }
 
-    measures = [_bound(rounds(100 * cost), "8 workers", kind) for cost, kind in enumerate(COSTS.kinds, 1)]
+    measures = [each for kind, known in COSTS.kinds.items() for each in _bounds(rounds(100 * known.cost), kind)]
+    measures.append(_query_cost("POST", [Cost(1, 50, 50)], [Cost(1, 200, 200)]))
     report = Report(look_around(tmp_path)).with_row("scale-out", Result(measures))
     (saved := tmp_path / "results.json").write_bytes(merged(RESULTS.read_bytes(), report))
-    assert [(each.cost, each.bound(8)) for each in costs_in(saved).kinds.values()] == [
-        (cost, pytest.approx(2 * cost)) for cost in (1, 2, 3, 4)
-    ]
+    for kind, known in COSTS.kinds.items():
+        each = costs_in(saved).kinds[kind]
+        figures = each.cost, each.bound(8), each.routed().bound(8), each.router_cost
+        assert figures == pytest.approx((known.cost, 2 * known.cost, 5 * known.cost, 0.25))
 
 
 def test_a_split_warns_if_it_would_lower_capacity():

@@ -121,6 +121,8 @@ def show(workload: Workload, advice: Advice, profile: Profile) -> None:
         say(f"{each.text} {each.ways_out}\n  {each.source}\n")
     console.print(advice.decision, style="bold green")
     say(f"  {advice.design.command}\n{advice.design.setup}\n{advice.design.capacity}")
+    if advice.design.routing:
+        say(advice.design.routing)
     say(f"{latency_text(workload, advice.design)}\n{advice.design.region_loss}\nDisk: {advice.design.disk}")
     for flip in filter(None, (advice.simpler, advice.larger)):
         say(flip_text(workload, flip))

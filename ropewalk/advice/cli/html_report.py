@@ -76,6 +76,8 @@ def _parts(workload: Workload, advice: Advice, profile: Profile) -> Iterator[Mar
     yield el("p", engine_text(advice.design))
     yield el("p", el("code", advice.design.command))
     yield el("p", f"{advice.design.setup} {advice.design.capacity}")
+    if advice.design.routing:
+        yield el("p", advice.design.routing)
     yield el("p", f"{latency_text(workload, advice.design)} {advice.design.region_loss} Disk: {advice.design.disk}")
     for flip in filter(None, (advice.simpler, advice.larger)):
         yield el("p", flip_text(workload, flip))

@@ -68,6 +68,8 @@ def _paragraphs(workload: Workload, advice: Advice) -> Iterator[tuple[int, list[
     for number, reason in enumerate(each for each in advice.reasons if each.rule in _MAIN_RULES):
         yield 4 if reason.rule == REPLICAS.name else 6, _labelled("" if number else "Why", reason.text)
     yield 4, _labelled("Capacity", advice.design.capacity)
+    if advice.design.routing:
+        yield 3, _labelled("Router", advice.design.routing)
     yield 2 if workload.latency_ms else 5, _labelled("Latency", latency_text(workload, advice.design))
     yield (
         2 if workload.write_regions > 1 or workload.survive_region_loss else 6,

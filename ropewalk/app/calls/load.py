@@ -16,7 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
-from ropewalk.app.calls.functions import Function
+from ropewalk.app.calls.functions import Function, Query
 from ropewalk.app.limits import KEY_BYTES_MAX
 from ropewalk.app.messages import Call
 from ropewalk.app.sharding.placement import is_spread
@@ -56,12 +56,14 @@ class ReplicaLoad(msgspec.Struct, frozen=True):
     runs: int
     spanning: int
     keys: list[KeyRuns]
+    queries: int = 0
 
 
 class _Window(msgspec.Struct):
     began_s: float
     runs: int = 0
     spanning: int = 0
+    queries: int = 0
     keys: dict[str, KeyRuns] = {}
 
 
@@ -91,6 +93,7 @@ class LoadMeter:
         key, spans = _use_of(function, call, transaction, self._gap)
         window.runs += key.runs
         window.spanning += key.runs * spans
+        window.queries += key.runs * isinstance(function, Query)
         window.keys[key.key] = _sum(window.keys[key.key], key) if key.key in window.keys else key
         if len(window.keys) > 2 * _KEYS_KEPT:
             *kept, cut = busiest(window.keys.values(), _KEYS_KEPT + 1)
@@ -111,6 +114,7 @@ class LoadMeter:
             sum(each.runs for each in windows),
             sum(each.spanning for each in windows),
             busiest([key for each in windows for key in list(each.keys.values())], KEYS_REPORTED),
+            sum(each.queries for each in windows),
         )
 
     def shares(self) -> tuple[float, float]:

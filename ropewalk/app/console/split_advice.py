@@ -57,6 +57,7 @@ class PartitionLoad(msgspec.Struct, frozen=True):
     share: float
     spanning_share: float
     busiest_key_share: float
+    query_share: float = 0
 
 
 class KeyLoad(msgspec.Struct, frozen=True):
@@ -102,7 +103,8 @@ def load_of(
         top = [each for each in top if each.runs >= _LISTED * runs]
         keys += [KeyLoad(text_of(k), bool(k.key), number, rate * k.runs / runs, k.runs / runs) for k in top]
         spanning, top_share = sum(each.spanning for each in own) / runs, top[0].runs / runs if top else 0.0
-        partitions.append(PartitionLoad(number, leader.name, leader.cpu, rate, rate / total, spanning, top_share))
+        shares = rate / total, spanning, top_share, sum(each.queries for each in own) / runs
+        partitions.append(PartitionLoad(number, leader.name, leader.cpu, rate, *shares))
     keys.sort(key=lambda each: -each.runs_per_s)
     loaded = [
         each for each in partitions if sum(replica.runs for replica in replicas[each.partition]) >= SIGNIFICANT_RUNS
@@ -140,15 +142,32 @@ def _advice(
         return SplitAdvice("hot_key", f"{no} {reason}")
     leaders = sum(bool(each.leads) for each in processes)
     nodes = len({each.node for each in processes if not each.is_drained})
-    wanted, gain = _smallest_split(count, leaders, max(1, len(spare)), nodes, hot.spanning_share)
-    local_gain = _smallest_split(count, leaders, max(1, len(spare)), nodes, 0)[1]
+    capacity = partial(
+        measured_costs().capacity, spanning_share=hot.spanning_share, nodes=nodes, query_share=hot.query_share
+    )
+    smallest = partial(_smallest_split, count, leaders, max(1, len(spare)))
+    wanted, gain = smallest(capacity)
+    local_gain = smallest(partial(capacity, spanning_share=0))[1]
+    routed = partial(capacity, has_router=True)
+    router = "a router (`ropewalk route`)" if nodes > 1 else "a router (`--routers 1`)"
+    routed_count, routed_gain = smallest(routed)
+    routing = ""
+    if spare and routed_gain >= _GAIN_MIN * max(1, gain):
+        routing = (
+            f" Behind {router}, {routed_count} partitions would have at most {routed_gain:.1f} times the capacity."
+        )
     if hot.spanning_share and (gain < 1 or gain < _GAIN_MIN <= local_gain):
         if gain < 1:
             no = f"A split would lower capacity, to about {gain:.0%} for small commands. {busy}"
         reason = f"{hot.spanning_share:.0%} of its calls use rows of other keys, which costs more across partitions."
-        return SplitAdvice("spanning", f"{no} {reason} Begin the keys of related rows with the same value.")
+        reason += " Begin the keys of related rows with the same value."
+        return SplitAdvice("spanning", f"{no} {reason}{routing}")
     if not spare or count >= PARTITIONS_MAX:
         reason = "No other process can take a new partition. First add a node, or serve with more `--workers`."
+        with_router, without = (each(partitions=count, processes=leaders) for each in (routed, capacity))
+        if with_router >= _GAIN_MIN * without:
+            reason += f" If calls come by plain HTTP, and not yet through {router}, one with its own core would give"
+            reason += f" at most {with_router / without:.1f} times the capacity."
         return SplitAdvice("no_spare_process", f"{no} {reason}")
     split = f"ropewalk split --app {app} --url {url}"
     if top is not None and top.has_key:
@@ -159,13 +178,12 @@ def _advice(
     if gain < _GAIN_MIN:
         yes = f"A split would help only if the commands' own code is slow. {busy}"
     reason = f"Its calls are spread over many keys, and {spare[0].name} has time."
-    reason += f" Small commands would get at most {gain:.1f} times the capacity."
+    reason += f" Small calls would get at most {gain:.1f} times the capacity.{routing}"
     return SplitAdvice("split", f"{yes} {reason}", f"{split} --partitions {wanted}")
 
 
-def _smallest_split(count: int, leaders: int, spare: int, nodes: int, spanning_share: float) -> tuple[int, float]:
+def _smallest_split(count: int, leaders: int, spare: int, capacity: Callable[..., float]) -> tuple[int, float]:
     """Double the partitions until that pays or uses all spare processes. Return their number, and the gain."""
-    capacity = partial(measured_costs().capacity, spanning_share=spanning_share, nodes=nodes)
     before = capacity(partitions=count, processes=leaders)
     while True:
         count = min(2 * count, PARTITIONS_MAX)
