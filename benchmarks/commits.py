@@ -32,7 +32,8 @@ def current() -> str:
         commit = resolve("HEAD")
     except ValueError:
         return ""
-    changes = _git("status", "--porcelain", "--", "ropewalk", "benchmarks", ":!benchmarks/results.json")
+    figures = ":!benchmarks/results.json", ":!ropewalk/runtime/scale_out.json"
+    changes = _git("status", "--porcelain", "--", "ropewalk", "benchmarks", *figures)
     return f"{commit}-dirty" if changes else commit
 
 

@@ -110,8 +110,11 @@ def test_a_site_also_applies_the_writes_of_the_others() -> None:
     assert (load.writes_per_s, load.merged_per_s, load.data_gb) == (100, 300, 10)
 
 
-@pytest.mark.parametrize(("reads_per_s", "has_cache"), [(5, False), (2_100, False), (30_000, True)])
-def test_a_blog_gets_a_cache_when_it_needs_one_and_no_replicas(reads_per_s: int, *, has_cache: bool) -> None:
+@pytest.mark.parametrize(("reads_per_s", "has_cache"), [(5, False), (4_000, False), (30_000, True)])
+def test_a_blog_gets_a_cache_when_it_needs_one_and_no_replicas(
+    reads_per_s: int, monkeypatch, *, has_cache: bool
+) -> None:
+    monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: COSTS)
     design = design_of(Case(workload(POST, writes_per_s=0.01, reads_per_s=reads_per_s), TYPICAL))
     assert (design.stage, design.has_cache) == ("one process", has_cache)
 

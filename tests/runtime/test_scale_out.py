@@ -16,7 +16,7 @@ from ropewalk.runtime.online_split import SPLITTER, SplitRequest
 from ropewalk.runtime.scale_out import CommandScaling, ScaleOutCosts, measured_costs
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tools.reference.measured import RESULTS
-from tools.reference.scale_out import bounds_table, costs_in
+from tools.reference.scale_out import capacity_tables, costs_in
 
 COSTS = ScaleOutCosts(
     {
@@ -71,9 +71,10 @@ def test_capacity_follows_the_reads_and_ends_at_the_router(workers, options, cap
     assert estimate == pytest.approx(capacity)
 
 
-def test_the_ratios_and_their_table_are_fresh():
+def test_the_ratios_and_their_tables_are_fresh():
     assert costs_in(RESULTS) == measured_costs(), "run `make reference`"
-    assert bounds_table(measured_costs()) in (RESULTS.parents[1] / "docs/concepts/capacity.md").read_text()
+    for table in capacity_tables(RESULTS):
+        assert table in (RESULTS.parents[1] / "docs/concepts/capacity.md").read_text()
 
 
 def test_saved_results_become_the_ratios(tmp_path):

@@ -46,7 +46,7 @@ from tools.reference.markdown import number, one_line, table
 from tools.reference.measured import RESULTS, headlines, measured_page
 from tools.reference.public_api import PACKAGE, exporting_modules
 from tools.reference.rest import CONVENTIONS, Schema, rest_page, with_listed_types
-from tools.reference.scale_out import bounds_table, costs_in
+from tools.reference.scale_out import capacity_tables, costs_in
 
 GENERATED: Final = "<!-- Written by `make reference`. -->\n"
 TABLE: Final = re.compile(r"(<!-- measured -->\n).*?(<!-- end -->)", re.DOTALL)
@@ -125,10 +125,10 @@ def main(folder: Path) -> None:
 
 
 def write_costs(page: Path) -> None:
-    """Write the measured ratios of scaling into the package, and their table into a page."""
-    costs = costs_in(RESULTS)
+    """Write the measured ratios of scaling into the package, and the tables of costs into a page."""
+    costs, tables = costs_in(RESULTS), iter(capacity_tables(RESULTS))
     COSTS_FILE.write_bytes(msgspec.json.format(msgspec.json.encode(costs)) + b"\n")
-    page.write_text(TABLE.sub(lambda found: found[1] + bounds_table(costs) + found[2], page.read_text()))
+    page.write_text(TABLE.sub(lambda found: found[1] + next(tables) + found[2], page.read_text()))
 
 
 # The pages.

@@ -1,10 +1,10 @@
-"""The ratios that the advisor and the console use, and their table in the manual, from the benchmarks' results.
+"""The ratios that the advisor and the console use, and their tables in the manual, from the benchmarks' results.
 
 Checked by: tests/runtime/test_scale_out.py
 """
 
 from collections.abc import Mapping
-from math import inf
+from math import ceil, inf
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,13 +22,14 @@ _WORDS: Final[dict[CommandKind, str]] = {
 }
 _WORKERS: Final = (2, 4, 8)
 _NODES: Final = (3, 6)
+_PLANNED_USE: Final = 0.6
 _QUERY: Final = "a query of one row by POST, against a command: processor time"
 _SPANNING: Final = "app on four partitions, transfers across two: processor time, against local ones"
 
 
 def costs_in(results: Path) -> ScaleOutCosts:
     """Return the ratios in saved results. Without the row `scale-out`, the present ones stay."""
-    measures = {each["name"]: each for each in msgspec.json.decode(results.read_bytes())["measures"]}
+    measures = _measures_in(results)
     if not any(each["row"] == "scale-out" for each in measures.values()):
         return measured_costs()
 
@@ -56,8 +57,61 @@ def costs_in(results: Path) -> ScaleOutCosts:
     return ScaleOutCosts(kinds, round(measures[_SPANNING]["value"], 2))
 
 
-def bounds_table(costs: ScaleOutCosts) -> str:
-    """Return the table for the page on capacity."""
+def capacity_tables(results: Path) -> list[str]:
+    """Return the tables of the page on capacity: the costs, the bounds, and the cores for a million writes."""
+    measures = _measures_in(results)
+    leader, follower, nats = (
+        round(measures[f"app on three nodes: a command's processor time, {part}"]["value"])
+        for part in ("on the leader", "on each follower", "in all NATS servers")
+    )
+    balanced, keyed = (
+        round(measures[name]["details"]["processor_us"])
+        for name in ("app on three nodes, 64 callers", "keyed machine in plain Python, batches of 1,000")
+    )
+    counter = ceil(1e6 / measures["a counter over HTTP with ids, 64 connections"]["value"])
+    # The cluster may use both of the machine's cores.
+    ledger = ceil(2e6 / measures["three replicas: batches of 8,190 as rows over HTTP, 2 callers"]["value"])
+    costs = [
+        ("an app's command on its leader, with HTTP", f"{leader} µs", "`app-costs`"),
+        ("storing its rows, on each of two followers", f"{follower} µs", "`app-costs`"),
+        ("its share of a record, in three NATS servers", f"{nats} µs", "`app-costs`"),
+        (
+            "all of this behind a load balancer, with forwarding and smaller records",
+            f"{balanced} µs",
+            "`app-cluster`",
+        ),
+        (
+            "a command across two partitions of one process",
+            f"{measures[_SPANNING]['value']:.1f} times a local one",
+            "`app-partitions`",
+        ),
+        ("a counter as a custom state machine, with HTTP, on one node", f"at most {counter} µs", "`counters`"),
+        ("a custom state machine's command in a batch of 1,000, on one node", f"{keyed} µs", "`keyed`"),
+        (
+            "a ledger transfer with the extra `fast`, in a batch of 8,190, on three nodes with NATS",
+            f"at most {ledger} µs",
+            "`cluster`",
+        ),
+    ]
+    writes = {
+        "an app's commands, behind a load balancer": [balanced],
+        "an app's commands, sent to their leaders, as `app.connect` does": [leader, follower, follower, nats],
+        "batches for a custom state machine, without HTTP and NATS": [keyed] * 3,
+        "batches for the ledger": [ledger],
+    }
+    cores = [(name, " + ".join(map(str, us)), f"{sum(us) / _PLANNED_USE:,.0f}") for name, us in writes.items()]
+    return [
+        table(("work", "processor time", "row"), costs),
+        _bounds_table(costs_in(results)),
+        table(("writes", "µs for each", f"cores at {_PLANNED_USE:.0%}"), cores),
+    ]
+
+
+def _measures_in(results: Path) -> dict[str, Any]:
+    return {each["name"]: each for each in msgspec.json.decode(results.read_bytes())["measures"]}
+
+
+def _bounds_table(costs: ScaleOutCosts) -> str:
     rows = []
     for kind, each in costs.kinds.items():
         rows.append((_WORDS[kind], f"{each.cost:.1f}", *_cells(each.bounds, each.node_bounds), ""))

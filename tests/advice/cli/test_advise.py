@@ -137,7 +137,9 @@ def test_there_are_at_most_fourteen_questions_and_none_that_changes_nothing() ->
 
 def test_a_value_can_be_replaced_on_the_command_line() -> None:
     Path("seats.toml").write_text(SEATS)
-    relaxed = as_json("seats.toml", "--set", "write_pause_s=2 hours", "--set", "loss_s=15min")
+    relaxed = as_json(
+        "seats.toml", "--set", "write_pause_s=2 hours", "--set", "loss_s=15min", "--set", "reads_per_s=100"
+    )
     assert relaxed["design"]["stage"] == "one process"
     for setting, says in (("data_gb=5 minutes", 'a size such as "2 TB"'), ("size=1", "data_gb")):
         done = advised("seats.toml", "--set", setting)
