@@ -29,7 +29,7 @@ _rounds = itertools.count(1)
 class Cost(NamedTuple):
     """One round's figures, for each call. Records, RPCs and NATS servers of all kinds count.
 
-    `total_us` and `busiest_us` include routers. `worker_us` is the time of the busiest other process.
+    `total_us` and `busiest_us` include routers. `worker_us` and `router_us` are of the busiest of each kind.
     """
 
     seconds: float
@@ -98,7 +98,7 @@ class Deployment(NamedTuple):
         workers, routers, nats, clients = ([(processor_s(p) - before_s[p]) * 1e6 for p in each] for each in groups)
         counted, ours = self._counters() - counted, workers + routers
         self.acknowledged[call] += sent
-        times = seconds, sum(ours), max(ours), max(workers), sum(routers), sum(nats), sum(clients)
+        times = seconds, sum(ours), max(ours), max(workers), max(routers, default=0), sum(nats), sum(clients)
         counts = *(counted[name] for name in _COUNTERS), refusals
         return Cost(*(each / count for each in times), *(each / sent for each in counts))
 

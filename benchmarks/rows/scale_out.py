@@ -15,6 +15,7 @@ from benchmarks.process_costs import Cost, Deployment
 
 _ONE = "1 worker"
 _ROUTED = "8 workers with a router"
+_TWO_ROUTERS = "8 workers with two routers"
 _CONNECTED = "8 workers through app.connect in 4 processes"
 
 
@@ -42,6 +43,7 @@ _TARGETS: Mapping[tuple[str, str], tuple[float, float]] = {
     ("8 workers", "job"): (3, 5),
     ("8 workers", "workflow"): (3.5, 5),
     (_ROUTED, "one_row"): (4.5, 6),
+    (_TWO_ROUTERS, "one_row"): (4.5, 6),
     (_CONNECTED, "one_row"): (4, 6),
     ("6 nodes with a router", "one_row"): (2.5, 4),
 }
@@ -55,7 +57,11 @@ def run(setting: Setting) -> Result:
     with deploying(setting) as start:
         main = {"8 workers": start.workers(8), _ONE: start.workers(1), _ROUTED: start.workers(8, routers=1)}
         with deploying(setting) as briefly:
-            others = {"2 workers": briefly.workers(2), "8 independent servers": briefly.independent(8)}
+            others = {
+                _TWO_ROUTERS: briefly.workers(8, routers=2),
+                "2 workers": briefly.workers(2),
+                "8 independent servers": briefly.independent(8),
+            }
             rounds = _in_turn(setting, main | others, "one_row")
         real_rate = _real_rate(rounds[_ONE], rounds.pop("2 workers"))
         measures = [*_bounds(rounds, "one_row"), real_rate]
@@ -74,6 +80,7 @@ def run_queries(setting: Setting) -> Result:
         one = start.workers(1)
         loads = {"GET": (one, "query_by_get"), "commands": (one, "one_row"), _ONE: (one, "query")}
         loads |= {"8 workers": (start.workers(8), "query"), _ROUTED: (start.workers(8, routers=1), "query")}
+        loads[_TWO_ROUTERS] = start.workers(8, routers=2), "query"
         rounds = loads_in_turn(setting, loads)
     commands = rounds.pop("commands")
     measures = [_query_cost("POST", rounds[_ONE], commands), _query_cost("GET", rounds.pop("GET"), commands)]

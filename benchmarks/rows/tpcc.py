@@ -18,7 +18,7 @@ from functools import partial
 from itertools import islice, product
 from pathlib import Path
 from random import Random
-from statistics import fmean
+from statistics import fmean, median
 from typing import NamedTuple
 
 import msgspec
@@ -117,12 +117,16 @@ def run(setting: Setting) -> Result:
             raise AssertionError(f"The peer breaks the conditions {broken}.")
         audit.result()
     # A median could leave out the round with a flush.
-    means = [*map(fmean, zip(*rounds[1:], strict=True))]
-    rates = dict(zip(servers, means, strict=False)) | {_POSTGRESQL: max(means[len(servers) :])}
+    by_server = [*zip(*rounds[1:], strict=True)]
+    averages = [*map(fmean, by_server)], [*map(median, by_server)]
+    rates, medians = (
+        dict(zip(servers, each, strict=False)) | {_POSTGRESQL: max(each[len(servers) :])} for each in averages
+    )
     measures, note = [], f"{size.items:,} items, {size.customers:,} customers a district"
     for ours, other, must, aim in _RATIOS:
         name, ratio = f"app derived from TPC-C, {ours}, against {other}", rates[ours] / rates[other]
         details = {"transactions/s": rates[ours], "peer's transactions/s": rates[other], "peak MB": peaks_mb[ours]}
+        details["ratio of medians"] = medians[ours] / medians[other]
         measures.append(Measure(name, "times", ratio, must=must, aim=aim, details=details, note=note))
     return Result(measures)
 

@@ -350,7 +350,7 @@ def _routing(case: Case) -> str:
         text = f"An app needs fewer cores with {options} --routers {routers}."
     else:
         text = f"An app needs only {options} behind {routers} processes of `ropewalk route`, with a core each."
-    untried = " Load-test that: several routers make smaller batches." if routers > 1 else ""
+    untried = " Load-test that: each further router makes batches smaller." if routers > 1 else ""
     return f"{text}{untried} `app.connect` needs no router."
 
 

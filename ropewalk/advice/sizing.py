@@ -112,6 +112,9 @@ class Size(NamedTuple):
         return min(self.nodes, REPLICAS)
 
 
+_SPLIT_MAX: Final = 256
+"""The most partitions at which to look for a split that gains capacity."""
+
 _ONE_PROCESS: Final = Size(1, 1, 1)
 
 _STEPS: Final = (
@@ -269,10 +272,12 @@ def _leaders_min(load: Load, profile: Profile, nodes: int) -> int:
 
 @lru_cache
 def _split_capacities(costs: Callable[[], ScaleOutCosts], share: float, nodes: int) -> Mapping[int, float]:
-    return {
-        count: costs().capacity(partitions=count, processes=count, spanning_share=share, nodes=nodes)
-        for count in range(2, LARGE_CORES)
-    }
+    capacities = {}
+    for count in range(2, _SPLIT_MAX):
+        capacities[count] = costs().capacity(partitions=count, processes=count, spanning_share=share, nodes=nodes)
+        if count >= LARGE_CORES and capacities[count] >= 1:
+            break
+    return capacities
 
 
 def _small_ms(profile: Profile) -> float:

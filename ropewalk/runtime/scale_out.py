@@ -81,13 +81,13 @@ class ScaleOutCosts(msgspec.Struct, frozen=True):
         spanning_share: float,
         nodes: int = 1,
         query_share: float = 0,
-        has_router: bool = False,
+        routers: int = 0,
     ) -> float:
         """Return the capacity against one partition, if shares of the calls use two random keys, or only read.
 
-        A router has a core of its own, and may be the busiest process.
+        Each router has a core of its own, and may be the busiest process.
         """
-        costs, leaders = self.routed() if has_router else self, max(1, min(partitions, processes))
+        costs, leaders = self.routed() if routers else self, max(1, min(partitions, processes))
         local, two_rows = 1 - spanning_share, costs.kinds["two_rows"]
         mix = (
             (local * (1 - query_share), costs.kinds["one_row"]),
@@ -97,7 +97,7 @@ class ScaleOutCosts(msgspec.Struct, frozen=True):
         busiest = spanning_share * two_rows.cost * (self.spanning_cost - 1) * (1 / leaders - 1 / partitions) / leaders
         for share, kind in mix:
             busiest += share * kind.cost / kind.bound(leaders) / kind.node_efficiency(max(1, min(nodes, leaders)))
-        router = sum(share * kind.router_cost for share, kind in mix) if has_router else 0
+        router = sum(share * kind.router_cost for share, kind in mix) / routers if routers else 0
         return sum(share * kind.cost for share, kind in mix) / max(busiest, router)
 
 

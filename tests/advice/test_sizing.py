@@ -194,7 +194,7 @@ def test_a_read_has_its_measured_share_of_the_cost_of_a_write(monkeypatch) -> No
 
 def test_a_slower_machine_needs_more_workers() -> None:
     stated = workload(COUNT, writes_per_s=10_000)
-    assert Case(stated, SLOW).size.workers > Case(stated, TYPICAL).size.workers
+    assert Case(stated, SLOW).size[:2] > Case(stated, TYPICAL).size[:2]
 
 
 @pytest.mark.parametrize(("stated", "nodes"), [({}, 1), ({"loss_s": 0}, 3), ({"write_pause_s": 10}, 3)])

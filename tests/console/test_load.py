@@ -122,7 +122,7 @@ def test_the_advice_names_a_router_where_one_gains(monkeypatch):
     assert "(`ropewalk route`), 2 partitions would have at most 1.8 times" in advice().reason
     workers = [ProcessLoad(f"a/{n}", "a", 0.9, False, [n], [ReplicaLoad(n, 10, 1_000, 0, [])]) for n in range(8)]
     reason = load_of(workers, app="site", count=8, url="http://a", text_of=str).advice.reason
-    assert "(`--routers 1`), one with its own core would give at most 1.7 times" in reason
+    assert "2 routers (`--routers 2`) on further cores would give at most 2.4 times" in reason
 
 
 def test_the_advice_says_by_how_much_a_split_would_lower_capacity():

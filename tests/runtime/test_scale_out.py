@@ -64,7 +64,13 @@ def test_a_cluster_has_the_capacity_that_was_measured_on_nodes(nodes, leaders, s
 
 @pytest.mark.parametrize(
     ("workers", "options", "capacity"),
-    [(2, {}, 1.2), (2, {"has_router": True}, 1.8), (8, {"has_router": True}, 5), (8, {"query_share": 0.8}, 24 / 7)],
+    [
+        (2, {}, 1.2),
+        (2, {"routers": 1}, 1.8),
+        (8, {"routers": 1}, 5),
+        (8, {"routers": 2}, 7.2),
+        (8, {"query_share": 0.8}, 24 / 7),
+    ],
 )
 def test_capacity_follows_the_reads_and_ends_at_the_router(workers, options, capacity):
     estimate = ROUTER_COSTS.capacity(partitions=workers, processes=workers, spanning_share=0, **options)

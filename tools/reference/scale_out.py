@@ -102,7 +102,7 @@ def capacity_tables(results: Path) -> list[str]:
     cores = [(name, " + ".join(map(str, us)), f"{sum(us) / _PLANNED_USE:,.0f}") for name, us in writes.items()]
     return [
         table(("work", "processor time", "row"), costs),
-        _bounds_table(costs_in(results)),
+        _bounds_table(costs_in(results), measures),
         table(("writes", "µs for each", f"cores at {_PLANNED_USE:.0%}"), cores),
     ]
 
@@ -111,7 +111,7 @@ def _measures_in(results: Path) -> dict[str, Any]:
     return {each["name"]: each for each in msgspec.json.decode(results.read_bytes())["measures"]}
 
 
-def _bounds_table(costs: ScaleOutCosts) -> str:
+def _bounds_table(costs: ScaleOutCosts, measures: Mapping[str, Any]) -> str:
     rows = []
     for kind, each in costs.kinds.items():
         rows.append((_WORDS[kind], f"{each.cost:.1f}", *_cells(each.bounds, each.node_bounds), ""))
@@ -125,6 +125,8 @@ def _bounds_table(costs: ScaleOutCosts) -> str:
                     f"{limit:.1f}",
                 )
             )
+        if two := measures.get(f"upper bound of 8 workers with two routers against one worker: {_WORDS[kind]}"):
+            rows.append(("the same with two routers", "", *_cells({8: two["value"]}, {}), ""))
     sizes = *(f"{count} workers" for count in _WORKERS), *(f"{count} nodes" for count in _NODES)
     return table(("load", "relative cost on one worker", *sizes, "one router's limit"), rows)
 

@@ -26,6 +26,9 @@ _SPARE: Final = 0.4
 _GAIN_MIN: Final = 1.1
 """The least estimated gain in capacity that is worth a split."""
 
+_WORKERS_PER_ROUTER: Final = 5
+"""About so many workers with small commands fill one router: see the benchmark row `scale-out-router`."""
+
 _HOT: Final = 0.3
 _ALONE: Final = 0.8
 """The shares of a partition's runs from which a key is worth a partition, and from which it as good as has one."""
@@ -148,8 +151,9 @@ def _advice(
     smallest = partial(_smallest_split, count, leaders, max(1, len(spare)))
     wanted, gain = smallest(capacity)
     local_gain = smallest(partial(capacity, spanning_share=0))[1]
-    routed = partial(capacity, has_router=True)
-    router = "a router (`ropewalk route`)" if nodes > 1 else "a router (`--routers 1`)"
+    routers = -(-(leaders + len(spare)) // _WORKERS_PER_ROUTER)
+    routed, option = partial(capacity, routers=routers), "ropewalk route" if nodes > 1 else f"--routers {routers}"
+    router = f"{routers} router{'s' * (routers > 1)} (`{option}`)"
     routed_count, routed_gain = smallest(routed)
     routing = ""
     if spare and routed_gain >= _GAIN_MIN * max(1, gain):
@@ -166,7 +170,7 @@ def _advice(
         reason = "No other process can take a new partition. First add a node, or serve with more `--workers`."
         with_router, without = (each(partitions=count, processes=leaders) for each in (routed, capacity))
         if with_router >= _GAIN_MIN * without:
-            reason += f" If calls come by plain HTTP, and not yet through {router}, one with its own core would give"
+            reason += f" If calls come by plain HTTP, and are not routed yet, {router} on further cores would give"
             reason += f" at most {with_router / without:.1f} times the capacity."
         return SplitAdvice("no_spare_process", f"{no} {reason}")
     split = f"ropewalk split --app {app} --url {url}"
