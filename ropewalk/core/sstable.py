@@ -44,8 +44,9 @@ _MASK_SHIFT: Final = 20
 _RECENT_BLOCK_BYTES_MAX: Final = 131_072
 """The memory of the largest block that is kept outside the cache's budget."""
 
-_RECENT_BYTES: Final = 24 * _RECENT_BLOCK_BYTES_MAX
-"""The memory of all those blocks, if they are as large as the newest."""
+_RECENT_BLOCKS: Final = 24
+_RECENT_BYTES: Final = 655_360
+"""A store keeps more than so many such blocks only within this memory, if they are as large as the newest."""
 
 _GROUP_BYTES: Final = 32_768
 """A long scan joins blocks into groups that grow to this size, since a merge pays for each group."""
@@ -301,7 +302,7 @@ class Sstable:
             self._cached.add(extent, block, block.memory_bytes, False)
         if block.memory_bytes <= _RECENT_BLOCK_BYTES_MAX:
             recent[place] = block
-            while len(recent) > min(self._recent.count_max, _RECENT_BYTES // block.memory_bytes):
+            while len(recent) > min(self._recent.count_max, max(_RECENT_BLOCKS, _RECENT_BYTES // block.memory_bytes)):
                 del recent[next(iter(recent))]
         return block
 
