@@ -190,6 +190,12 @@ HEADLINES: Final = {
         "an app over HTTP, against FastAPI with PostgreSQL"
     ),
     "app: inside FastAPI, against FastAPI, asyncpg and PostgreSQL 15": "the same app inside FastAPI",
+    "app: reads of one row, against FastAPI, asyncpg and PostgreSQL 15": (
+        "reads of one row, against FastAPI with PostgreSQL"
+    ),
+    "app: nine reads to one write, against FastAPI, asyncpg and PostgreSQL 15": (
+        "nine reads to one write, against the same"
+    ),
     "app derived from TPC-C, with the default cache, against FastAPI, asyncpg and PostgreSQL 15": (
         "large transactions (derived from TPC-C), against FastAPI with PostgreSQL"
     ),
@@ -209,6 +215,9 @@ HEADLINES: Final = {
     ),
     "jobs: from enqueue to start when idle, three processes, against the faster of Celery and DBOS": (
         "the wait until an idle worker starts a job, against the same"
+    ),
+    "upper bound of 8 workers with two routers against one worker: commands on one row": (
+        "commands on one row: eight workers and two routers at best, against one worker process"
     ),
     "upper bound of 3 nodes against one worker: commands on two random rows": (
         "commands on two random rows: three nodes at best, against one worker process"
