@@ -18,7 +18,7 @@ from benchmarks.serving import ROOT, Served
 
 _COUNTERS = ("ropewalk_append_seconds_count", "ropewalk_rpc_requests_total", "ropewalk_forwarded_commands_total")
 _POINTS = {"one_row": 1, "two_rows": 0, "job": 1, "workflow": 2, "slow": 1}
-"""What each command adds to the sum of all scores."""
+"""The amount that each command adds to the sum of all scores."""
 
 _ROUND_MAX_S = 120
 _POLL_S = 0.2

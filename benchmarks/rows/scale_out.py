@@ -47,7 +47,7 @@ _TARGETS: Mapping[tuple[str, str], tuple[float, float]] = {
     (_CONNECTED, "one_row"): (4, 6),
     ("6 nodes with a router", "one_row"): (2.5, 4),
 }
-"""What a bound must be, and its aim."""
+"""The required value of each bound, and its aim."""
 
 _Rounds = Mapping[str, list[Cost]]
 

@@ -177,7 +177,7 @@ class DirectRequest(msgspec.Struct):
 
 
 class DirectTerms(msgspec.Struct, frozen=True):
-    """What requests with the same `TERM_HEADERS` share. `scope` is that of the first."""
+    """The shared settings of requests with the same `TERM_HEADERS`. `scope` is that of the first."""
 
     scope: Scope
     caller: Caller | None = None

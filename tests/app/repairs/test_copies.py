@@ -1,4 +1,4 @@
-"""What the command line says about the rows that waiting runs and jobs hold, in a repair and before a migration."""
+"""Messages about the rows that waiting runs and jobs hold, in a repair and before a migration."""
 
 from dataclasses import make_dataclass
 from datetime import timedelta

@@ -1,4 +1,4 @@
-"""What a router's clients get when it or a node stops, freezes or is killed."""
+"""The responses to a router's clients when it or a node stops, freezes or is killed."""
 
 import asyncio
 import os
