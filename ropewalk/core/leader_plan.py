@@ -117,7 +117,7 @@ class _FlowNetwork:
                 del self._residual[head][tail]
 
     def minimize(self) -> None:
-        """Send flow around negative cycles until there is none. It is one run of Bellman-Ford, with a queue."""
+        """Cancel all negative cycles, in one run of the queue-based Bellman-Ford algorithm."""
         distances = dict.fromkeys(self._residual, 0)
         parents: dict[_Vertex, _Vertex] = {}
         queue, queued = deque(distances), set(distances)

@@ -92,7 +92,7 @@ class LinkTable:
         self._turn = self._arrivals = 0
 
     def send(self, request: RoutedRequest, requester: Requester) -> "NodeLink | None":
-        """Queue a request for its leader, or else for any process. Return the link, or None if there is none."""
+        """Queue a request, preferably for its leader. Return the chosen link, or None if no link is usable."""
         link, body = None, request.body
         entry = None if body is None else self._routes.get(request.path)
         if entry is not None:
