@@ -133,6 +133,9 @@ class ConnectionPool:
                 place = self._spare_place()
             if place is None or not isinstance(http := self._idle[place].http, PortableClient):
                 return None
+            if http.cookies:
+                # Only `request` sends them.
+                return None
             del self._idle[place]
         if http.check_reusable():
             return http

@@ -4,7 +4,7 @@ httpx's own client takes several times as much processor time for a request as a
 used for proxies, and for TLS except by `app.connect` (`ropewalk.http.portable_client`).
 
 Promise:    it sends to the URLs and raises the errors that httpx would.
-Not given:  concurrent requests, streamed bodies, HEAD, cookies.
+Not given:  concurrent requests, streamed bodies, HEAD, cookies without TLS.
 Checked by: tests/http/test_plain_client.py, test_transport.py, test_silence.py
 """
 
@@ -55,7 +55,8 @@ def is_direct(url: str) -> bool:
 class PlainClient:
     """A connection to the service at `url`, which is opened on demand. `auth` is `ClientCredentials.auth`'s.
 
-    `tls` is for an https:// URL. `worker` is the one that has named itself on the open connection.
+    `tls` is for an https:// URL. `worker` is the one that has named itself on the open connection. `cookies` exist
+    once a server has set one over TLS, as a load balancer does for sticky sessions.
     """
 
     def __init__(
@@ -73,6 +74,7 @@ class PlainClient:
         self._now_s, self._kept_until_s = thread_safe_clock(), 0.0
         self.worker: WorkerId | None = None
         self.has_changed_worker = False
+        self.cookies: httpx.Cookies | None = None
 
     @property
     def is_reusable(self) -> bool:
@@ -95,6 +97,8 @@ class PlainClient:
         """Do as `httpx.AsyncClient.request` does for a path below its base URL."""
         target = joined_url(self._url, url)
         request = httpx.Request(method, target, params=params or None, content=content, headers=headers)
+        if self.cookies is not None:
+            self.cookies.set_cookie_header(request)
         for name, value in self._default_headers:
             request.headers.setdefault(name, value)
         encoded = _encoded(self._auth(request) if self._auth else request)
@@ -104,6 +108,10 @@ class PlainClient:
             connection = self._connection = await self._connect(target.raw_host.decode(), port)
         response = await connection.ask(encoded)
         return self._received(request, response, connection.error)
+
+    def sets_cookie(self, response: Response) -> bool:
+        """Return True if a response has a cookie that this client must keep."""
+        return self._tls is not None and bool(response.header(b"set-cookie"))
 
     def mark_answered(self) -> None:
         """Begin the connection's idle time."""
@@ -127,7 +135,11 @@ class PlainClient:
         if worker := worker_in(response.header(_WORKER)):
             self.has_changed_worker, self.worker = self.worker not in (None, worker), worker
         self.mark_answered()
-        return httpx.Response(response.status, headers=response.headers, content=response.body, request=request)
+        received = httpx.Response(response.status, headers=response.headers, content=response.body, request=request)
+        if self.sets_cookie(response):
+            self.cookies = self.cookies or httpx.Cookies()
+            self.cookies.extract_cookies(received)
+        return received
 
     async def _open(self, host: str, port: int) -> HttpConnection | PortableConnection:
         return await open_connection(lambda: HttpConnection(sys.maxsize), host, port, tls=self._tls)

@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import ssl
 import subprocess
 import sys
 import threading
@@ -23,13 +24,14 @@ from ropewalk.host.background_loop import BackgroundLoop
 from ropewalk.http import plain_client, transport
 from ropewalk.http.application import Edge
 from ropewalk.http.problems import problem_response
+from ropewalk.http.responses import AT_ONCE
 from ropewalk.http.server import serving_application
 from ropewalk.net.resilience.admission import Priority
 from ropewalk.net.resilience.limits import BREAKER_CALLS_LEAST
 from ropewalk.observability.traces import TRACER
 from ropewalk.storage.read_levels import AtLeast, Stale
 from ropewalk.storage.shared_memory import SharedMemory
-from tests.access.secured import secured
+from tests.access.secured import access_folder, secured
 from tests.access.test_apps import credits
 from tests.app.test_call_batches import Watched
 from tests.app.test_running import in_fork, refusing_bank
@@ -81,7 +83,7 @@ class Scripted(Watched):
 
 
 @contextmanager
-def served():
+def served(tls=None):
     """Yield the edge of a node with Ada's account, which has two `urls`."""
 
     @asynccontextmanager
@@ -91,7 +93,10 @@ def served():
             edge = Scripted(node)
             edge.bank, edge.paths, edge.requests, edge.script, edge.is_released = b, [], [], [], False
             await b.register.call("ada")
-            async with serving_application(edge, port=0) as one, serving_application(edge, port=0) as other:
+            async with (
+                serving_application(edge, port=0, tls=tls) as one,
+                serving_application(edge, port=0, tls=tls) as other,
+            ):
                 edge.urls = one, other
                 yield edge
                 edge.is_released = True
@@ -415,3 +420,25 @@ def test_large_bodies_pass_through_tls_whichever_loop_the_background_thread_has(
             assert (await asyncio.to_thread(outcome, "thread", b.refuse, "big", 400, "." * 500_000))[0] == "big"
 
     asyncio.run(main())
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_a_load_balancers_cookie_is_returned_over_tls_until_it_expires(tmp_path, endings, way):
+    def setting(cookie):
+        async def answer(scope, receive, send):
+            async def with_cookie(message):
+                await send({**message, "headers": [*message.get("headers", ()), (b"Set-Cookie", cookie)]})
+
+            await Edge.__call__(edge, {**scope, AT_ONCE: None}, receive, with_cookie)
+
+        return answer
+
+    access_folder(tmp_path)
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(tmp_path / "node/tls.pem")
+    with served(tls) as edge, connected(edge, ca=tmp_path / "ca.pem") as b:
+        edge.script += [setting(b"pool=blue"), None, setting(b"pool=green"), setting(b"pool=; Max-Age=0")]
+        for _ in range(5):
+            assert WAYS[way](b.account, "ada").id == "ada"
+        assert [header(each, "cookie") for each in edge.requests] == ["", "pool=blue", "pool=blue", "pool=green", ""]
+        assert endings["finish"] == 1

@@ -102,7 +102,7 @@ class FirstAttempts:
     def _finish(self, work: RemoteCall, attempt: FirstAttempt) -> Answer | None:
         """Return the call's answer, or None to leave the attempt to the background thread."""
         response = attempt.connection.response
-        if response is None or response.why:
+        if response is None or response.why or attempt.http.sets_cookie(response):
             return None
         answer = _answer_in(response, work, attempt.url)
         if answer is not None:
