@@ -20,6 +20,10 @@ def test_it_serves_local_operators_but_no_calls_and_no_proxies(tmp_path):
         assert ropewalk("backup", str(tmp_path / "backup"), "--url", url).returncode == 0
         assert "counter" in client.get("/", follow_redirects=True).text
         assert {client.post(each, json={}).status_code for each in ("/commands/visit", "/imports")} == {404}
+        (tmp_path / "rows.csv").write_text("id\nada\n")
+        refusal = ropewalk("import", "visit", str(tmp_path / "rows.csv"), "--url", url).stderr
+        assert "No app accepts imports" in refusal
+        assert "imports=True" in refusal
         assert client.get("/health", headers={"X-Forwarded-For": "192.0.2.1"}).status_code == 403
         assert visit.call_sync() == 0
     with (
