@@ -100,11 +100,15 @@ WHERE log.id = %s ORDER BY record.position
 """The read query. It is one statement, so that a concurrent trim is not mistaken for a gap."""
 
 _TRIMMED: Final = "UPDATE ropewalk.logs SET trimmed = greatest(trimmed, least(last, %s)) WHERE id = %s"
-_DELETE: Final = """
+_TRIM_LOCKS: Final = 0x0052_5754
+_DELETE: Final = f"""
 DELETE FROM ropewalk.records WHERE log = %s AND position IN (
     SELECT position FROM ropewalk.records WHERE log = %s AND position <= %s ORDER BY position LIMIT %s
-) RETURNING 1
+) AND (SELECT true FROM pg_advisory_xact_lock({_TRIM_LOCKS}, %s::int))
+RETURNING 1
 """
+"""The statement that trims. Nodes take turns, since two plans may lock the rows in different orders, and deadlock."""
+
 _SKIP: Final = "UPDATE ropewalk.logs SET last = %s, trimmed = %s WHERE id = %s AND last = 0 RETURNING 1"
 
 _READ_BYTES_MAX: Final = 16 * 1_048_576
@@ -243,7 +247,7 @@ class PostgresqlLog:
         through = await self._release(through)
         await self._advance(through)
         await self._connections.run(_TRIMMED, (through, self._number))
-        deleting = (self._number, self._number, through, _TRIM_RECORDS)
+        deleting = (self._number, self._number, through, _TRIM_RECORDS, self._number)
         while len(await self._connections.run(_DELETE, deleting)) == _TRIM_RECORDS:
             pass
 

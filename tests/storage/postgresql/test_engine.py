@@ -6,17 +6,19 @@ import shutil
 import signal
 import socket
 from collections.abc import AsyncIterator, Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 from typing import Any, cast
 
 import msgspec
+import psycopg
 import pytest
 
 from ropewalk import open_node
 from ropewalk.access import AccessFolder, open_guarded_nodes
-from ropewalk.advice.measurement.postgresql import USER
+from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.ports import claim_ports
@@ -28,7 +30,7 @@ from ropewalk.runtime.node import Node
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.log import SharedLog
 from ropewalk.storage.nats.direct_rpc import Address
-from ropewalk.storage.postgresql import connections, rpc
+from ropewalk.storage.postgresql import connections, log, rpc
 from ropewalk.storage.postgresql.rpc import Reachability
 from ropewalk.storage.urls import folder_of, open_engine
 from ropewalk.testing.conformance.ports import ENGINE_CHECKS, SHARED_CHECKS, EngineCheck, payloads
@@ -739,3 +741,22 @@ async def test_an_engine_that_closes_while_its_session_reconnects_frees_its_port
     await engine.close()
     with pytest.raises(ConnectionRefusedError):
         socket.create_connection(("127.0.0.1", port)).close()
+
+
+def test_two_trims_with_different_plans_do_not_deadlock(database, tmp_path):
+    def connect(**options):
+        return psycopg.connect(address(database.sockets), port=database.port, **options)
+
+    def trim(disabled):
+        with connect(autocommit=True, options=" ".join(f"-c enable_{each}=off" for each in disabled)) as session:
+            return len(session.execute(log._DELETE, (number, number, 3, 3, number)).fetchall())
+
+    asyncio.run(fails(database.url(tmp_path)))
+    [(number,)] = database.run("SELECT max(id) FROM ropewalk.logs")
+    database.run(f"INSERT INTO ropewalk.records SELECT {number}, generate_series(3, 1, -1), 'record'")
+    with ThreadPoolExecutor() as pool, connect() as blocker:
+        # Each trim reaches the middle row from its own end.
+        blocker.execute("SELECT FROM ropewalk.records WHERE log = %s AND position = 2 FOR UPDATE", [number])
+        deleted = pool.map(trim, [("nestloop", "mergejoin", "indexscan"), ("nestloop", "hashjoin")])
+        until_sync(lambda: database.run("SELECT count(*) FROM pg_locks WHERE NOT granted") == [(2,)])
+    assert sum(deleted) == 3
