@@ -1,6 +1,8 @@
 """A deploy reads only the rows and the waiting work that it must, and its pass takes short steps."""
 
 import asyncio
+import time
+from contextlib import closing
 from enum import Enum
 from itertools import count
 from types import SimpleNamespace
@@ -16,6 +18,8 @@ from ropewalk.app.deploys.throttle import PassThrottle
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.exports.rehearsal import rehearse
 from ropewalk.app.preflight import jobs
+from ropewalk.app.sql.mirror import SqlMirror
+from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.app.store.cursors import with_cursor
 from ropewalk.app.store.schema import CURSOR, Backfill, Schema, TableSchema
 from ropewalk.errors import Rejected
@@ -24,6 +28,7 @@ from ropewalk.storage.memory import MemoryEngine
 from tests.app.evolution.test_convert import converting
 from tests.app.evolution.test_matrix import data
 from tests.app.evolution.test_migrations import migrating
+from tests.app.partitions.test_copies import reader_of
 
 ROWS = 300
 STATE = Enum("State", ["OPEN"])
@@ -198,3 +203,40 @@ def test_a_pass_pauses_only_for_callers_who_do_not_wait_for_it(calls, is_ready, 
     assert throttle.pause_ns == pause_ms * 10**6
     now_s += pause_ms / 1e3
     assert throttle.pause_ns == 0
+
+
+def test_a_mirror_that_waits_for_a_pass_shows_its_progress(tmp_path, monkeypatch):
+    monkeypatch.setattr(deploy_checks, "_SAMPLED_CHECK_ROWS", 1)
+    counts = set()
+
+    def convert(x):
+        if len(counts) < 3:
+            time.sleep(0.02)
+        return {"x": -x}
+
+    def note(activity, done, _):
+        if activity == "The app is migrating Row":
+            counts.add(done)
+
+    def copy(reader):
+        with closing(reader), open_sqlite(tmp_path / "mirror") as target:
+            mirror = SqlMirror(reader, target, on_progress=note)
+            while not mirror.advance():
+                pass
+            return target.execute("SELECT sum(x) FROM Row")
+
+    async def main():
+        engine, first = MemoryEngine(), shop()
+
+        @first.app.command
+        def fill() -> None:
+            for each in range(3_000):
+                first.table.add(first.row(each, each, each, STATE.OPEN, []))
+
+        async with first.app.open(engine):
+            await fill.call()
+        async with negating(convert).app.open(engine, check_rows="sample") as node:
+            return await asyncio.to_thread(copy, reader_of(node))
+
+    assert asyncio.run(main()) == [(-sum(range(3_000)),)]
+    assert len(counts) >= 3

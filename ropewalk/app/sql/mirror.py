@@ -43,8 +43,10 @@ from ropewalk.app.sql.staging import publish_staged, staging_name
 from ropewalk.app.sql.status import OtherApp, store_state, stored_states, unreadable_state
 from ropewalk.app.sql.target import OtherMirror, RowRefused, SqlTarget, Unguarded
 from ropewalk.app.sql.values import RowConverter, ValueNotes, rounding_note
+from ropewalk.app.store.cursors import with_cursor
 from ropewalk.app.store.keys import END
 from ropewalk.app.store.schema import (
+    CURSOR,
     ORIGIN,
     PREFIX_BYTES,
     RESTORE_ID,
@@ -378,8 +380,11 @@ class SqlMirror:
         self._reader.close()
         with self._reader.read(since, 1 if schemas else 0) as step:
             if self._continues(step.head):
-                newest = {log: writes[SCHEMA] for log, writes in step.writes(since) if SCHEMA in writes}
-                schemas |= {log: self._mirrored(decode_schema(encoded)) for log, encoded in newest.items()}
+                for log, writes in step.writes(since):
+                    if SCHEMA in writes:
+                        schemas[log] = self._mirrored(decode_schema(writes[SCHEMA]))
+                    if CURSOR in writes and log in schemas:
+                        schemas[log] = with_cursor(schemas[log], writes[CURSOR])
                 self._waiting = positions_of(step.head), schemas
                 if not self._is_settled(list(schemas.values())):
                     return False
@@ -397,7 +402,7 @@ class SqlMirror:
         moving = {name for each in schemas for name, table in each.tables.items() if table.is_moving}
         for name, backfill in backfills:
             if backfill.retry_ns is None or name in moving:
-                self._on_news(f"Waiting for the app to migrate or index {name}.")
+                self._on_news(f"Waiting for the app to migrate or index {name}. `ropewalk status` has the time left.")
                 self._on_progress(f"The app is migrating {name}", sum(each.done for _, each in backfills), None)
                 return False
             if backfill.migrates and any(not obstacle.indexes for obstacle in backfill.obstacles):

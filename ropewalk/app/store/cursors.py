@@ -14,7 +14,7 @@ from ropewalk.app.store.overlay import Overlay
 from ropewalk.app.store.schema import CURSOR, SCHEMA, Schema, decode_schema
 
 _SCHEMA_EVERY_ROWS: Final = 20_000
-"""The schema gets the position this often, for those that read only it, such as a mirror."""
+"""The schema gets the position this often, for those that read only it, such as an older release's mirror."""
 
 
 class PassCursor(msgspec.Struct, frozen=True, array_like=True):

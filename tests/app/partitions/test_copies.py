@@ -24,8 +24,8 @@ from tests.app.test_export import run
 from tests.waiting import pause_up_to, until
 
 
-async def advance(node, file, cut=None, **options):
-    """Bring a mirror up to date or to a cut, and return its balances, addresses and fees, and its stored state."""
+def reader_of(node, cut=None):
+    """Return a reader of a node's changes, for another thread."""
     loop = asyncio.get_running_loop()
 
     async def pieces(step):
@@ -35,10 +35,14 @@ async def advance(node, file, cut=None, **options):
         except CannotResume:
             return await pieces(None)
 
+    return ChangeReader(lambda step: nullcontext(asyncio.run_coroutine_threadsafe(pieces(step), loop).result()), "")
+
+
+async def advance(node, file, cut=None, **options):
+    """Bring a mirror up to date or to a cut, and return its balances, addresses and fees, and its stored state."""
+    reader = reader_of(node, cut)
+
     def work():
-        reader = ChangeReader(
-            lambda step: nullcontext(asyncio.run_coroutine_threadsafe(pieces(step), loop).result()), ""
-        )
         with closing(reader), open_sqlite(file) as target:
             mirror = SqlMirror(reader, target, **options)
             assert any(mirror.advance() for _ in range(100))
