@@ -28,7 +28,7 @@ from ropewalk.app.state import AppState
 from ropewalk.app.store.overlay import CommandOverlay
 from ropewalk.app.store.read_sets import RecordingStore
 from ropewalk.app.transactions.link_gate import stored_gate
-from ropewalk.app.transactions.transaction import Deferred, Transaction, current
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.callers import Caller
 from ropewalk.errors import Failed, Rejected, described
 
@@ -117,45 +117,17 @@ class QueryRunner:
         pacer: Pacer | None,
         recording: RecordingStore | None = None,
     ) -> bytes:
-        uncertain_ns = 0
-        is_sliced = type(pacer) is Slicer
+        transaction = None
         # A snapshot learns of no renewal while the query runs.
-        pinned_ns = self._now_ns() if is_sliced else 0
-
-        def run() -> bytes:
-            nonlocal uncertain_ns
-            transaction = current("")
-            transaction.pacer = pacer
-            if is_sliced:
-                transaction.drop_rows_early()
-            try:
-                if call.stamp:
-                    return function.run_for(call.stamp, transaction, call.arguments)
-                return function.run(transaction, call.arguments)
-            finally:
-                if not is_sliced:
-                    # The answer is ready, so starting again would save nothing.
-                    transaction.pacer = None
-                if transaction.expired_ns and self._may_be_renewed(transaction.expired_ns, moment, pinned_ns):
-                    uncertain_ns = transaction.time_ns
-                self._meter.countdown -= 1
-                # A timeout may have interrupted the last sample.
-                if self._meter.countdown <= 0:
-                    self._meter.sample(function, call, transaction)
-
+        pinned_ns = self._now_ns() if type(pacer) is Slicer else 0
         meter, began_s = self._deployment.code.meters.of("query", call.name), monotonic()
         try:
-            result = self.reading(
-                call.name,
-                function.line,
-                run,
-                caller=call.caller,
-                time_ns=call.time_ns or None,
-                recording=recording,
-                moment=moment,
-                is_partition_local=function.is_partition_local,
-                timeout_s=timeout_s,
-                advice=self._advice,
+            transaction = self._begin(
+                function.line, call.time_ns or None, function.is_partition_local, call.caller, recording, moment
+            )
+            transaction.pacer = pacer
+            result = run_in(
+                transaction, call.name, timeout_s, self._run, transaction, function, call, advice=self._advice
             )
             if len(result) > ANSWER_BYTES_MAX:
                 size = f"{len(result)} bytes, over the limit of {ANSWER_BYTES_MAX}"
@@ -175,11 +147,38 @@ class QueryRunner:
             raise Failed(f"Internal error ({described(error).partition(':')[0]}). {mistake}") from error
         finally:
             # Only now, since other queries run while this one is suspended.
-            self.uncertain_ns = uncertain_ns
+            self.uncertain_ns = 0
+            if (
+                transaction is not None
+                and transaction.expired_ns
+                and self._may_be_renewed(transaction.expired_ns, moment, pinned_ns)
+            ):
+                self.uncertain_ns = transaction.time_ns
             if pacer is None or pacer.failure is None:
                 meter.time(monotonic() - began_s)
         meter.returned += 1
         return messages.RESULT + result
+
+    def _run(self, transaction: Transaction, function: Query[Any, Any], call: messages.QueryCall) -> bytes:
+        """Call a query's function in its transaction, and return the result as JSON."""
+        is_sliced = type(transaction.pacer) is Slicer
+        if is_sliced:
+            transaction.drop_rows_early()
+        try:
+            if call.stamp:
+                result = function.run_for(call.stamp, transaction, call.arguments)
+            else:
+                result = function.run(transaction, call.arguments)
+        finally:
+            if not is_sliced:
+                # The answer is ready, so starting again would save nothing.
+                transaction.pacer = None
+            self._meter.countdown -= 1
+            # A timeout may have interrupted the last sample.
+            if self._meter.countdown <= 0:
+                self._meter.sample(function, call, transaction)
+        transaction.commit()
+        return result
 
     def _may_be_renewed(self, expired_ns: dict[int, int], moment: Moment | None, pinned_ns: int) -> bool:
         """Return True unless each log that could renew an expired row has passed the row's time."""
@@ -205,37 +204,41 @@ class QueryRunner:
         line: str,
         work: Callable[[], T],
         *,
-        caller: Caller | None = None,
-        timeout_s: float = inf,
         time_ns: int | None = None,
-        recording: RecordingStore | None = None,
-        moment: Moment | None = None,
         is_partition_local: bool = False,
-        advice: str = "",
     ) -> T:
         """Run a function that reads tables, as a query does."""
-        state = self._state
-        if time_ns is None:
-            time_ns = max(self._now_ns(), state.time_ns, moment.time_ns if moment else 0)
-        tables = self._deployment.layout()[1]
-        if state.place.partitions == 1:
-            store = CommandOverlay((recording or state.store) if moment is None else moment.open(0)[1])
-            transaction = Transaction(store, tables, state.place, time_ns, line, None, caller)
-        else:
-            moment = moment or self._present()
-            placement, local = moment.open(state.place.partition)
-            own = self._deployment.placement_of(tables)
-            view = QueryView(own, local, is_partition_local, moment=moment, is_direct=placement is own)
-            transaction = QueryTransaction(
-                CommandOverlay(view), tables, state.place, time_ns, line, None, caller, view
-            )
+        transaction = self._begin(line, time_ns, is_partition_local)
 
         def read() -> T:
             result = work()
             transaction.commit()
             return result
 
-        return run_in(transaction, name, timeout_s, read, advice=advice)
+        return run_in(transaction, name, inf, read)
+
+    def _begin(
+        self,
+        line: str,
+        time_ns: int | None,
+        is_partition_local: bool,
+        caller: Caller | None = None,
+        recording: RecordingStore | None = None,
+        moment: Moment | None = None,
+    ) -> Transaction:
+        """Return a read-only transaction on a moment, or on the applied state."""
+        state = self._state
+        if time_ns is None:
+            time_ns = max(self._now_ns(), state.time_ns, moment.time_ns if moment else 0)
+        tables = self._deployment.layout()[1]
+        if state.place.partitions == 1:
+            store = CommandOverlay((recording or state.store) if moment is None else moment.open(0)[1])
+            return Transaction(store, tables, state.place, time_ns, line, None, caller)
+        moment = moment or self._present()
+        placement, local = moment.open(state.place.partition)
+        own = self._deployment.placement_of(tables)
+        view = QueryView(own, local, is_partition_local, moment=moment, is_direct=placement is own)
+        return QueryTransaction(CommandOverlay(view), tables, state.place, time_ns, line, None, caller, view)
 
 
 def _linked_ns(state: object) -> int:

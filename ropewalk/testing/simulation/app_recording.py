@@ -5,7 +5,7 @@ Checked by: tests/testing/canaries/test_app_partitions.py
 
 from collections.abc import Callable, Iterator
 from math import inf
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -21,7 +21,7 @@ from ropewalk.app.query_runner import QueryRunner
 from ropewalk.app.resharding.requests import BEGIN_SPLIT, CANCEL_SPLIT
 from ropewalk.app.store.schema import Schema
 from ropewalk.app.transactions.expiry import EXPIRE
-from ropewalk.app.transactions.transaction import Deferred, Transaction, current
+from ropewalk.app.transactions.transaction import Deferred, Transaction
 from ropewalk.core.callers import Caller
 from ropewalk.core.machine import Event
 from ropewalk.core.proposal import Waiter
@@ -30,9 +30,6 @@ from ropewalk.testing.virtual_time import seeded
 
 COMMITTED: Final = "(committed)"
 """The kind of the event whose subject is the number of a committed run."""
-
-
-T = TypeVar("T")
 
 
 class Recording(msgspec.Struct):
@@ -143,12 +140,9 @@ def recording_machine(recording: Recording, seed: int) -> type[AppMachine]:
                 run.time_ns = self._time_ns
                 recording.queries.append(run)
 
-        def reading(self, name: str, line: str, work: Callable[[], T], **options: Any) -> T:
-            def timed() -> T:
-                self._time_ns = current("").time_ns
-                return work()
-
-            return super().reading(name, line, timed, **options)
+        def _run(self, transaction: Transaction, *arguments: Any) -> bytes:
+            self._time_ns = transaction.time_ns
+            return super()._run(transaction, *arguments)
 
     class RecordingMachine(AppMachine):
         query_runner = SeededQueries
