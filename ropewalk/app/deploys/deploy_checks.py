@@ -587,8 +587,9 @@ def queue_problems(code: Registry, store: Readable, deploy: Deploy) -> list[str]
             problem = call_problem(command, call.arguments, call.stamp, code, deploy)
         if problem:
             found[call.name] = (
-                f"{command.line}: Enqueued runs of {call.name} no longer fit. {problem} Add a migration, or keep "
-                "the old parameters until they have run."
+                f"{command.line}: Enqueued runs of {call.name} no longer fit. {problem} Add a migration for the "
+                f"class that has changed, or Migration({code.chain.number + 1}, {call.name!r}, …) for a parameter. "
+                "Or keep the old parameters until they have run."
             )
     return list(found.values())
 

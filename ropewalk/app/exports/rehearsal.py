@@ -117,7 +117,7 @@ def _impact(
     for name in sorted(checked):
         yield (
             f"The start first checks all rows of {name}, for {about(trials[name].convert_s)}. "
-            "To shorten that, use `serve --check-rows sample`."
+            'To shorten that, use `serve --check-rows sample`, or `check_rows="sample"` in an embedded app.'
         )
     ends_s = 0.0
     for name in [each for each in trials if each in passes_s]:

@@ -243,7 +243,7 @@ def _entry_problem(code: Registry, entry: Entry, changed: Mapping[str, TableSche
             old_stamps.check_answer(entry.digest, code, deploy.schema)
     except INVALID as error:
         if not (isinstance(error, Unconvertible) and error.is_newer):
-            advice = "Add a migration, or let such runs end first."
+            advice = "If a class has changed, add its migration. Otherwise let such runs end first."
             return f"a value for {entry.step} that no longer fits. {reason_of(error).rstrip('.')}. {advice}"
     for name, table in changed.items() if entry.what is What.DONE and not (stamp and stamp.shapes) else ():
         forgotten = forgotten_names(code, code.tables[name], table)
@@ -274,8 +274,11 @@ def _problems(
     advice = (
         f"Keep the old function until they have ended, and give the new one another name. {discard} in its place."
     )
-    target = " or ".join(function.arguments.declared.tables) or "a class or a parameter"
-    advice = f"If {target} has changed, add its migration, which converts these runs too. Otherwise: {advice}"
+    target = " or ".join(function.arguments.declared.tables) or "a class"
+    advice = (
+        f"If {target} has changed, add its migration, which converts these runs too. "
+        f"For a parameter, add Migration({function.code.chain.number + 1}, {name!r}, …). Otherwise: {advice}"
+    )
     return [f"{function.line}: {waiting}, and may no longer fit. {misfit} {advice}"]
 
 
