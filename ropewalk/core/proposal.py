@@ -30,7 +30,7 @@ from ropewalk.core.event_feed import Feed
 from ropewalk.core.logged_callers import attributed
 from ropewalk.core.machine import NO_ID, AttributedRequest, Received, Request
 from ropewalk.core.mailbox import Evaluated, Mailbox, Retention
-from ropewalk.core.reply_store import ReplyStore, entry_for, is_purged, reply_in
+from ropewalk.core.reply_store import ReplyStore, any_reply_in, entry_for, is_purged, reply_in
 from ropewalk.errors import Rejected
 
 REUSED: Final = b"\xc1reused"
@@ -111,6 +111,10 @@ class Evaluation(Protocol):
 
     def spellings(self, command: bytes) -> Iterable[bytes]:
         """Return equal forms of a command, of which earlier code may have stored a checksum."""
+        ...
+
+    def may_differ(self, command: bytes) -> bool:
+        """Return True if a command is a retry of whichever command has used its request id."""
         ...
 
     def withheld(self, reply: bytes | None) -> bytes | None:
@@ -326,6 +330,8 @@ class Proposal:
 
 def reply_to_retry(evaluation: Evaluation, command: bytes, entry: bytes) -> bytes:
     """Return the reply in a reply store's entry, or REUSED if that is another command's."""
+    if evaluation.may_differ(command):
+        return any_reply_in(entry) or REUSED
     forms = chain([evaluation.canonical(command)], evaluation.spellings(command))
     replies = (reply_in(entry, checksum(each)) for each in forms)
     return next((each for each in replies if each is not None), REUSED)

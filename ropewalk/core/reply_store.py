@@ -261,6 +261,11 @@ def reply_in(entry: bytes, command: bytes) -> Reply:
     return entry[_COMMAND_BYTES:] if entry.startswith(checksum(command)[:_COMMAND_BYTES]) else None
 
 
+def any_reply_in(entry: bytes) -> bytes:
+    """Return the reply in an entry, whatever its command was. It is empty if the entry is purged."""
+    return entry[_COMMAND_BYTES:]
+
+
 def _first_uses(requests: Sequence[Request], used_ids: Iterable[bytes]) -> list[Request]:
     """Return the requests that are not retries."""
     seen, fresh = set(used_ids), []

@@ -272,7 +272,7 @@ class _FunctionStep:
         elif (code := _running_code()).stand_ins is not None and function.code is not code:
             target = partial(code.stand_ins.result_of, function.name, function.results)
         else:
-            target = partial(_call, function, call)
+            target = partial(_call, function, call, self._run)
         if isinstance(target, Enqueue) and not self._run.outlasts_outages:
             target = target.with_brief_retries()
         # With all fields, as earlier releases hashed them.
@@ -372,11 +372,14 @@ def _typed_json(codec: ResultCodec, result: object, step: Callable[..., Any]) ->
         raise FinalFailure(str(error)) from error
 
 
-async def _call(function: Function[Any, Any], call: AppCall) -> Stamped:
+async def _call(function: Function[Any, Any], call: AppCall, run: replay.Replay) -> Stamped:
     options = Options(key=f"step\0{this_step().call}" if isinstance(function, Command) else None, is_step=True)
     if isinstance(function, Command) and (json := function.arguments.repeatable(call.arguments)) != call.arguments:
         call = function.stored_call(json)
-    call = function.as_step(call)
+    is_migrated = not run.compares_arguments or _has_missed_migration(
+        run, function.code, function.arguments.declared.names
+    )
+    call = function.as_step(call, is_migrated=is_migrated)
     try:
         reply = await function._backend().call(function, call, options)
     except Exception as error:
@@ -517,8 +520,15 @@ def _plain_spellings(
 
 def _accept_if_migrated(run: replay.Replay, code: AppCode, names: set[str]) -> None:
     """Let a recorded step have had other arguments, if a migration since the run's start concerns their types."""
+    run.compares_arguments &= not _has_missed_migration(run, code, names)
+
+
+def _has_missed_migration(run: replay.Replay, code: AppCode, names: set[str]) -> bool:
+    """Return True if a run began before a migration of one of these classes or functions."""
+    if not code.chain.number:
+        return False
     number = decoded(run.input_stamp).app.number if run.input_stamp else 0
-    run.compares_arguments &= all(each.number <= number for each in code.chain.concerning(names))
+    return any(each.number > number for each in code.chain.concerning(names))
 
 
 def _type_of(value: object) -> Any:

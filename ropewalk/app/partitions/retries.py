@@ -20,7 +20,7 @@ from typing import Any, Final
 import msgspec
 
 from ropewalk.app.calls.functions import Command
-from ropewalk.app.messages import Call
+from ropewalk.app.messages import Call, MigratedStep
 from ropewalk.app.sharding.routing import BATCH_KEY, VALIDATED, RoutingRule, hinted_rule, possible_rules
 from ropewalk.app.store.overlay import Overlay, Readable
 from ropewalk.app.store.schema import ROUTES, SCHEMA, decode_schema
@@ -102,6 +102,9 @@ class RuleHistory:
         """Return the other partitions that may have a call's reply."""
         if (rule := self._routes.current.get(call.name)) is None or call.partition_key == BATCH_KEY:
             return ()
+        if type(call) is MigratedStep:
+            # The argument that chose its earlier home may be gone.
+            return [each for each in range(count_of(self._partitions)) if each != self._own]
         if call.name not in self._routes.others and rule.kind != VALIDATED:
             home = partition_of(rule.key_of(call.arguments), self._partitions)
             return () if home == self._own else (home,)

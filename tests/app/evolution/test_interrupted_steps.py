@@ -1,0 +1,108 @@
+"""A command step takes effect once, although a migration comes between its commit and its journal entry."""
+
+import asyncio
+from dataclasses import dataclass
+from decimal import Decimal
+from types import SimpleNamespace
+
+import pytest
+
+from ropewalk import App, Flow, Refuse
+from ropewalk.app import Migration
+from ropewalk.app.embedded import EmbeddedBackend
+from ropewalk.storage.memory import MemoryEngine
+from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.evolution.test_matrix import data
+from tests.waiting import until
+
+IDS = range(8)
+
+
+@dataclass
+class Account:
+    id: int
+    cents: int = 0
+
+
+def to_cents(euros: Decimal) -> dict:
+    return {"cents": int(euros * 100)}
+
+
+def billing(*migrations, internal):
+    app = App("billing", edition=2027, migrations=migrations)
+    accounts, targets = app.table(Account), {each.target for each in migrations}
+    bill_type = data("Bill", cents=int) if "Bill" in targets else data("Bill", euros=Decimal)
+
+    def book(id, cents):
+        if id == 0:
+            raise Refuse("closed")
+        account = accounts.get(id) or accounts.add(Account(id))
+        account.cents += cents
+        return account.cents
+
+    def in_euros(id: int, euros: Decimal) -> int:
+        return book(id, int(euros * 100))
+
+    def in_cents(account: int, cents: int) -> int:
+        return book(account, cents)
+
+    settle = app.command(name="settle", internal=internal)(in_cents if migrations else in_euros)
+
+    @app.workflow
+    async def collect(flow: Flow, id: int, bill: bill_type) -> int:
+        if "Bill" in targets:
+            return await flow.do(settle, id + 100, bill.cents)
+        if migrations:
+            return await flow.do(settle, id + 100, int(bill.euros * 100))
+        return await flow.do(settle, id, bill.euros)
+
+    @app.query
+    def balances() -> dict[int, int]:
+        return {each.id: each.cents for each in accounts.all()}
+
+    return SimpleNamespace(app=app, collect=collect, balances=balances, bill=bill_type)
+
+
+def renumber(id: int, euros: Decimal) -> dict:
+    """Also change the argument that selects the command's partition."""
+    return {"account": id + 100, **to_cents(euros)}
+
+
+OF_COMMAND = Migration(1, "settle", convert=renumber, dropped=["id", "euros"])
+OF_INPUT = Migration(1, "Bill", convert=to_cents, dropped=["euros"])
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize(("migration", "internal"), [(OF_COMMAND, True), (OF_COMMAND, False), (OF_INPUT, False)])
+@pytest.mark.parametrize("has_committed", [True, False])
+def test_a_retry_with_migrated_arguments_gets_the_first_outcome(migration, internal, partitions, has_committed):
+    old, new = billing(internal=internal), billing(migration, internal=internal)
+    engine, interrupted, send = MemoryEngine(), [], EmbeddedBackend.call
+
+    async def lose_reply(backend, function, call, options):
+        if function.name != "settle":
+            return await send(backend, function, call, options)
+        interrupted.append(has_committed and await send(backend, function, call, options))
+        return await asyncio.Future()
+
+    async def outcome(run):
+        try:
+            return await new.collect.run_with_id(run.id).result(timeout_s=600)
+        except Refuse as refusal:
+            return refusal.code
+
+    async def main():
+        options = {"partitions": partitions, "clock_ns": virtual_loop().now_ns}
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(EmbeddedBackend, "call", lose_reply)
+            async with old.app.open(engine, **options):
+                runs = [await old.collect.start(id, old.bill(Decimal("49.99"))) for id in IDS]
+                await until(lambda: len(interrupted) == len(IDS))
+        async with new.app.open(engine, **options):
+            return [await outcome(each) for each in runs], await new.balances.call()
+
+    outcomes, balances = run_virtual(main())
+    if has_committed:
+        assert (outcomes, balances) == (["closed", *[4_999] * 7], dict.fromkeys(IDS[1:], 4_999))
+    else:
+        assert (outcomes, balances) == ([4_999] * 8, {id + 100: 4_999 for id in IDS})
