@@ -126,11 +126,12 @@ class KeyedStart(msgspec.Struct, frozen=True, forbid_unknown_fields=True, gc=Fal
     arguments: msgspec.Raw
 
 
-class CommandStep(msgspec.Struct, frozen=True):
-    """An internal command's name, and its arguments."""
+class CommandStep(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An internal command's name, and its arguments. If its run `is_migrated`, an earlier job may have had others."""
 
     command: str
     arguments: msgspec.Raw
+    is_migrated: bool = False
 
 
 class RunOutcome(msgspec.Struct, frozen=True):

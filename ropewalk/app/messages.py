@@ -69,7 +69,7 @@ class StampedCall(SeededCall, frozen=True, gc=False):
 class MigratedStep(StampedCall, frozen=True, gc=False):
     """A workflow's command that an attempt before a migration may have sent with other arguments.
 
-    Its request id alone identifies it, so any partition's reply under that id is its own. Only a node can send one.
+    Its request id alone identifies it, so any reply under that id is its own. Only a node can send one.
     """
 
     is_migrated: bool = True

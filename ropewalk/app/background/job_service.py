@@ -298,7 +298,7 @@ def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], 
     command = code.commands[name]
     call = command.stored_call(arguments)
     if leased.queue == COMMAND_STEPS.name:
-        call = command.as_step(call, is_migrated=arguments != bytes(step.arguments))
+        call = command.as_step(call, is_migrated=step.is_migrated or arguments != bytes(step.arguments))
     if not command.is_internal and leased.queue != COMMAND_STEPS.name:
         call = SeededCall(call.name, call.arguments, call.partition_key, leased.id.encode())
     return command, call, scheduled_options(leased)

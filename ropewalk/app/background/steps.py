@@ -266,13 +266,13 @@ class _FunctionStep:
             )
         elif is_internal:
             json = function.arguments.with_stored_rows(call.arguments, DATA_BYTES_MAX)
-            arguments = to_json(CommandStep(call.name, msgspec.Raw(json)))
+            arguments = to_json(CommandStep(call.name, msgspec.Raw(json), self._is_migrated()))
             queue = command_steps(function.code.edition)
             target = Enqueue("step", queue.name, arguments, settings=queue, stamp=function.arguments.stamp_of(json))
         elif (code := _running_code()).stand_ins is not None and function.code is not code:
             target = partial(code.stand_ins.result_of, function.name, function.results)
         else:
-            target = partial(_call, function, call, self._run)
+            target = partial(_call, function, call, self._is_migrated())
         if isinstance(target, Enqueue) and not self._run.outlasts_outages:
             target = target.with_brief_retries()
         # With all fields, as earlier releases hashed them.
@@ -292,6 +292,16 @@ class _FunctionStep:
 
         decode, is_command = partial(_decoded, function.results, self._run), isinstance(function, Command)
         return Call(function.name, _fingerprint(whole), target, decode, others, is_deduplicated=is_command)
+
+    def _is_migrated(self) -> bool:
+        """Return True if a migration may have changed this step's arguments since its run began."""
+        if not self._run.compares_arguments:
+            return True
+        code = self._function.code
+        # A run's stamp says nothing about another app's migrations.
+        if not code.chain.number or code is not _running_code():
+            return False
+        return _has_missed_migration(self._run, code, self._function.arguments.declared.names)
 
 
 class _PlainStep:
@@ -372,13 +382,10 @@ def _typed_json(codec: ResultCodec, result: object, step: Callable[..., Any]) ->
         raise FinalFailure(str(error)) from error
 
 
-async def _call(function: Function[Any, Any], call: AppCall, run: replay.Replay) -> Stamped:
+async def _call(function: Function[Any, Any], call: AppCall, is_migrated: bool) -> Stamped:
     options = Options(key=f"step\0{this_step().call}" if isinstance(function, Command) else None, is_step=True)
     if isinstance(function, Command) and (json := function.arguments.repeatable(call.arguments)) != call.arguments:
         call = function.stored_call(json)
-    is_migrated = not run.compares_arguments or _has_missed_migration(
-        run, function.code, function.arguments.declared.names
-    )
     call = function.as_step(call, is_migrated=is_migrated)
     try:
         reply = await function._backend().call(function, call, options)
@@ -525,8 +532,6 @@ def _accept_if_migrated(run: replay.Replay, code: AppCode, names: set[str]) -> N
 
 def _has_missed_migration(run: replay.Replay, code: AppCode, names: set[str]) -> bool:
     """Return True if a run began before a migration of one of these classes or functions."""
-    if not code.chain.number:
-        return False
     number = decoded(run.input_stamp).app.number if run.input_stamp else 0
     return any(each.number > number for each in code.chain.concerning(names))
 

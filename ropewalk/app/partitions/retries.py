@@ -102,8 +102,8 @@ class RuleHistory:
         """Return the other partitions that may have a call's reply."""
         if (rule := self._routes.current.get(call.name)) is None or call.partition_key == BATCH_KEY:
             return ()
-        if type(call) is MigratedStep:
-            # The argument that chose its earlier home may be gone.
+        if type(call) is MigratedStep and call.name in self._routes.others:
+            # The argument that an earlier rule has read may be gone.
             return [each for each in range(count_of(self._partitions)) if each != self._own]
         if call.name not in self._routes.others and rule.kind != VALIDATED:
             home = partition_of(rule.key_of(call.arguments), self._partitions)

@@ -10,6 +10,8 @@ import pytest
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
 from ropewalk.app.embedded import EmbeddedBackend
+from ropewalk.coordination.workflows import client
+from ropewalk.errors import Failed
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
 from tests.app.evolution.test_matrix import data
@@ -29,7 +31,7 @@ def to_cents(euros: Decimal) -> dict:
 
 
 def billing(*migrations, internal):
-    app = App("billing", edition=2027, migrations=migrations)
+    app = App("billing", migrations=migrations)
     accounts, targets = app.table(Account), {each.target for each in migrations}
     bill_type = data("Bill", cents=int) if "Bill" in targets else data("Bill", euros=Decimal)
 
@@ -48,7 +50,7 @@ def billing(*migrations, internal):
 
     settle = app.command(name="settle", internal=internal)(in_cents if migrations else in_euros)
 
-    @app.workflow
+    @app.workflow(on_failure="stuck")
     async def collect(flow: Flow, id: int, bill: bill_type) -> int:
         if "Bill" in targets:
             return await flow.do(settle, id + 100, bill.cents)
@@ -106,3 +108,30 @@ def test_a_retry_with_migrated_arguments_gets_the_first_outcome(migration, inter
         assert (outcomes, balances) == (["closed", *[4_999] * 7], dict.fromkeys(IDS[1:], 4_999))
     else:
         assert (outcomes, balances) == ([4_999] * 8, {id + 100: 4_999 for id in IDS})
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("internal", [True, False])
+def test_so_does_an_operators_retry_of_a_stuck_run(internal, partitions):
+    old, new = billing(internal=internal), billing(OF_COMMAND, internal=internal)
+    engine, send = MemoryEngine(), EmbeddedBackend.call
+
+    async def lose_reply(backend, function, call, options):
+        reply = await send(backend, function, call, options)
+        if function.name == "settle":
+            raise ConnectionError
+        return reply
+
+    async def main():
+        options = {"partitions": partitions, "clock_ns": virtual_loop().now_ns}
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(EmbeddedBackend, "call", lose_reply)
+            async with old.app.open(engine, **options):
+                run = await old.collect.start(1, old.bill(Decimal("49.99")))
+                with pytest.raises(Failed, match="stuck"):
+                    await run.result()
+        async with new.app.open(engine, **options) as node:
+            await client.retry(node, run.id, who="ada")
+            return await new.collect.run_with_id(run.id).result(), await new.balances.call()
+
+    assert run_virtual(main()) == (4_999, {1: 4_999})
