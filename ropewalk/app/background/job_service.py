@@ -283,25 +283,37 @@ def _attempt_of(job: Job[Any, Any], leased: LeasedJob, node: ServiceHandle) -> S
 
 def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call, Options]:
     """Return the call that a schedule's or a step's job makes, with options under which it takes effect once."""
-    name, arguments = leased.queue, leased.arguments
-    if name == COMMAND_STEPS.name:
-        step = msgspec.json.decode(arguments, type=CommandStep)
-        if step.command not in code.commands and leased.stamp[:RELEASE_BYTES] in leased.newer:
-            raise Declined(f"This code has no command {step.command}.")
-        try:
-            name = step.command
-            arguments = code.commands[name].arguments.converted(bytes(step.arguments), leased.stamp, TIMER).json
-        except Unconvertible as error:
-            if error.is_newer:
-                raise Declined(str(error)) from None
-            raise
-    command = code.commands[name]
-    call = command.stored_call(arguments)
     if leased.queue == COMMAND_STEPS.name:
-        call = command.as_step(call, is_migrated=step.is_migrated or arguments != bytes(step.arguments))
-    if not command.is_internal and leased.queue != COMMAND_STEPS.name:
+        return *_step_call(code, leased), scheduled_options(leased)
+    command = code.commands[leased.queue]
+    call = command.stored_call(leased.arguments)
+    if not command.is_internal:
         call = SeededCall(call.name, call.arguments, call.partition_key, leased.id.encode())
     return command, call, scheduled_options(leased)
+
+
+def _step_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call]:
+    """Return the call of a step's job. Another release's unfit arguments are no refusal, which would undo the run."""
+    step = msgspec.json.decode(leased.arguments, type=CommandStep)
+    release, stored = leased.stamp[:RELEASE_BYTES], bytes(step.arguments)
+    if step.command not in code.commands and release in leased.newer:
+        raise Declined(f"This code has no command {step.command}.")
+    command = code.commands[step.command]
+    try:
+        arguments = command.arguments.converted(stored, leased.stamp, TIMER).json
+        call = command.stored_call(arguments)
+    except Unconvertible as error:
+        if error.is_newer:
+            raise Declined(str(error)) from None
+        raise
+    except Refuse as refusal:
+        if release == code.release:
+            raise
+        if release in leased.newer:
+            raise Declined(refusal.detail) from None
+        advice = f"Deploy a Migration of {command.name}, or of the class that has changed."
+        raise ValueError(f"The stored arguments no longer fit. {refusal.detail} {advice}") from None
+    return command, command.as_step(call, is_migrated=step.is_migrated or arguments != stored)
 
 
 def scheduled_options(leased: LeasedJob) -> Options:

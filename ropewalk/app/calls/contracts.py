@@ -199,6 +199,18 @@ class Contracts:
         with self._refusing():
             return self._from_caller(json, caller, reading)
 
+    @contextmanager
+    def validating(self, caller: OtherCode, *, is_remote: bool) -> Iterator[None]:
+        """Validate converted arguments. A step's own code has accepted them, so a refusal must not undo its run."""
+        try:
+            yield
+        except Refuse as refusal:
+            # Another program may declare wider types on purpose, and catch the refusal.
+            is_own_step = caller.contract.is_exact and not (is_remote and caller.is_foreign)
+            if not is_own_step or isinstance(refusal, OutdatedCaller):
+                raise
+            raise self._refusal(Unconvertible(refusal.detail, is_newer=caller.is_newer)) from refusal
+
     def linked(self, json: bytes, sender: bytes, sent_ns: int | None, *, was_unknown: bool) -> bytes:
         """Return the arguments of a linked call for this code. Raises Unconvertible."""
         self._arguments.as_sent(json)

@@ -10,11 +10,13 @@ from time import monotonic
 
 import msgspec
 
+from ropewalk.app.calls.contracts import listed_in
 from ropewalk.app.deploys import deploy_checks, migrations
 from ropewalk.app.deploys.earlier_rows import unconverted_fields
 from ropewalk.app.deploys.progress import LoopProgress, about, with_progress
 from ropewalk.app.deploys.rollbacks import rollback_obstacles, rollback_warnings
 from ropewalk.app.evolution.missed_changes import Deploy
+from ropewalk.app.evolution.shapes import ARGUMENTS
 from ropewalk.app.exports.copies import AppCopy
 from ropewalk.app.exports.row_trials import RowTrial
 from ropewalk.app.limits import CONFLICTS_MAX
@@ -79,6 +81,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int, with_samples: bo
     for machine, needed in zip(copy.machines, schemas, strict=True):
         changes += (f"Warning: {each}" for each in deploy_checks.upgrade_warnings(machine.schema, code))
         changes += _changes(machine, needed)
+        changes += _unmigrated_parameters(machine.schema, code)
         changes += rollback_warnings(needed, copy.name)
         obstacles += rollback_obstacles(machine.schema, needed, code, partitions=len(schemas))
         problems += _problems(machine, needed, code, _WithReferencedRows(machine, copy, needed), passes_s)
@@ -108,6 +111,25 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int, with_samples: bo
         samples=[each for trial in trials.values() for each in trial.samples],
         impact=list(_impact(schemas, trials, {name for _, name in checked}, passes_s)),
     )
+
+
+def _unmigrated_parameters(stored: Schema, code: Registry) -> Iterator[str]:
+    """Warn of the functions whose work the old release may enqueue after this check, in a form that won't fit."""
+    migrated = {each.target for each in code.chain.after(stored.migration)}
+    queued = {*code.queued, *(name for name, each in code.commands.items() if each.is_internal)}
+    for name, contracts in sorted(listed_in(stored.contracts).items()):
+        before = contracts[-1].arguments.shapes.get(ARGUMENTS)
+        if before is None or name not in queued or name in migrated:
+            continue
+        now = code.functions[name].signature.parameters
+        required = {each.name for each in now.values() if each.default is each.empty}
+        changed = (before.fields.keys() - now.keys()) | (required - before.fields.keys())
+        if parameters := ", ".join(f"`{each}`" for each in sorted(changed)):
+            yield (
+                f"Warning: the parameters {parameters} of {name} are removed or newly required. Work that the old "
+                "release enqueues before it stops would fail. "
+                f"Add Migration({code.chain.number + 1}, {name!r}, …)."
+            )
 
 
 def _impact(

@@ -1,4 +1,4 @@
-"""A command step takes effect once, although a migration comes between its commit and its journal entry."""
+"""A command step that is under way during a deploy takes effect once, and is not refused for its old arguments."""
 
 import asyncio
 from dataclasses import dataclass
@@ -9,7 +9,14 @@ import pytest
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
+from ropewalk.app.calls.contracts import OutdatedCaller
+from ropewalk.app.calls.functions import Options
 from ropewalk.app.embedded import EmbeddedBackend
+from ropewalk.app.exports.copies import AppCopy
+from ropewalk.app.exports.rehearsal import rehearse
+from ropewalk.app.jobs import step_result
+from ropewalk.app.messages import StampedCall
+from ropewalk.coordination.jobs.messages import Declined
 from ropewalk.coordination.workflows import client
 from ropewalk.errors import Failed
 from ropewalk.storage.memory import MemoryEngine
@@ -62,7 +69,7 @@ def billing(*migrations, internal):
     def balances() -> dict[int, int]:
         return {each.id: each.cents for each in accounts.all()}
 
-    return SimpleNamespace(app=app, collect=collect, balances=balances, bill=bill_type)
+    return SimpleNamespace(app=app, settle=settle, collect=collect, balances=balances, bill=bill_type)
 
 
 def renumber(id: int, euros: Decimal) -> dict:
@@ -135,3 +142,53 @@ def test_so_does_an_operators_retry_of_a_stuck_run(internal, partitions):
             return await new.collect.run_with_id(run.id).result(), await new.balances.call()
 
     assert run_virtual(main()) == (4_999, {1: 4_999})
+
+
+def test_an_enqueued_step_that_lacks_its_migration_is_not_refused(caplog):
+    old, new = billing(internal=True), billing(OF_INPUT, internal=True)
+    engine, interrupted, send = MemoryEngine(), [], EmbeddedBackend.call
+
+    async def hang(backend, function, call, options):
+        if function.name == "settle":
+            interrupted.append(call)
+            await asyncio.Future()
+        return await send(backend, function, call, options)
+
+    async def main():
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(EmbeddedBackend, "call", hang)
+            async with old.app.open(engine, clock_ns=virtual_loop().now_ns):
+                run = await old.collect.start(1, old.bill(Decimal("49.99")))
+                await until(lambda: interrupted)
+        async with new.app.open(engine, clock_ns=virtual_loop().now_ns) as node:
+            run = new.collect.run_with_id(run.id)
+            with pytest.raises(Failed, match="stuck"):
+                await run.result()
+            await client.retry(node, run.id, who="ada")
+            return await run.result(), await new.balances.call()
+
+    assert run_virtual(main()) == (4_999, {101: 4_999})
+    assert "Deploy a Migration of settle" in caplog.text
+
+
+def test_an_old_nodes_or_workers_step_that_lacks_its_migration_is_left_to_new_code():
+    old, new = billing(internal=False), billing(OF_INPUT, internal=False)
+    arguments, contracts = b'{"id":1,"euros":"49.99"}', old.settle.contracts
+    with old.app.test() as test:
+        call = StampedCall("settle", arguments, stamp=contracts.for_leader(is_exact=True))
+        test.restart(new.app)
+        with pytest.raises(Declined):
+            step_result(old.settle, new.settle._backend().call_sync(new.settle, call, Options("step")))
+        assert new.settle.using(key="step").call_sync(1, 4_999) == 4_999
+        with pytest.raises(OutdatedCaller):
+            new.settle.call_from(arguments, contracts.for_server(is_exact=True))
+        with pytest.raises(Refuse, match="invalid_argument"):
+            new.settle.call_from(arguments, contracts.for_server())
+
+
+@pytest.mark.parametrize(("migration", "warns"), [(OF_INPUT, True), (OF_COMMAND, False)])
+def test_the_check_warns_of_changed_parameters_although_no_step_waits(migration, warns):
+    with billing(internal=True).app.test() as test:
+        copy = AppCopy("shop", 0, test._machines)
+        changes = rehearse(copy, billing(migration, internal=True).app.code, partitions=1).changes
+    assert any("Add Migration(2, 'settle', …)" in each for each in changes) == warns
