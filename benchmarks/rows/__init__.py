@@ -68,7 +68,7 @@ ROWS: Final = {
     "row-conversion": Row("migrations", 120, function="run_conversion"),
     "migrations": Row("migrations", 600, {"rows": 100_000}),
     "migrations-million": Row("migrations", 2_400, {"rows": 1_000_000}),
-    "migrations-partitions": Row("migrations", 3_600, {"rows": 1_000_000, "partitions": 4}),
+    "migrations-partitions": Row("migrations", 7_200, {"rows": 1_000_000, "partitions": 4}),
     "app-partitions": Row("app_partitions", 400),
     "app-local": Row("app_partitions", 120, function="run_local"),
     "rush": Row("contention", 180),
