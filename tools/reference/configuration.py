@@ -36,6 +36,10 @@ _ARGUMENTS: Final = """\
 Where the data is: `sqlite:FOLDER`, `postgresql://HOST/DATABASE`, `nats://HOST,HOST,HOST` or `memory:`. It is the
 first argument in Python, and `--engine` on the command line, where `ropewalk serve` defaults to `memory:`.
 
+```py
+app.open("sqlite:/var/lib/shop/data")
+```
+
 ### `together`
 
 Default: none. Other apps and services that run on the same node, as in `together=[mail]`. They can subscribe and
