@@ -1,7 +1,6 @@
 """A deploy reads only the rows and the waiting work that it must, and its pass takes short steps."""
 
 import asyncio
-import time
 from contextlib import closing
 from enum import Enum
 from itertools import count
@@ -29,6 +28,7 @@ from tests.app.evolution.test_convert import converting
 from tests.app.evolution.test_matrix import data
 from tests.app.evolution.test_migrations import migrating
 from tests.app.partitions.test_copies import reader_of
+from tests.waiting import pause_thread
 
 ROWS = 300
 STATE = Enum("State", ["OPEN"])
@@ -211,7 +211,7 @@ def test_a_mirror_that_waits_for_a_pass_shows_its_progress(tmp_path, monkeypatch
 
     def convert(x):
         if len(counts) < 3:
-            time.sleep(0.02)
+            pause_thread()
         return {"x": -x}
 
     def note(activity, done, _):
