@@ -15,7 +15,6 @@ from typing import IO, Final, NamedTuple
 
 import click
 import msgspec
-from rich.progress import Progress
 
 from ropewalk.access.data_marks import mark_restored, may_have_grants
 from ropewalk.cli.archives import as_time_ns, key_option, reading_archive
@@ -23,8 +22,9 @@ from ropewalk.cli.backup import read_whole, services_in, told
 from ropewalk.cli.nodes import FOLDER, NODES_MAX, engine_in
 from ropewalk.cli.repartition import Program, next_step, to_divide
 from ropewalk.cli.restored_work import PendingWork, hold_app_timers, mark_restored_apps, note_app_timers, pending_work
+from ropewalk.cli_toolkit.progress import showing_progress
 from ropewalk.cli_toolkit.tables import moment
-from ropewalk.cli_toolkit.terminal import error_console, say
+from ropewalk.cli_toolkit.terminal import say
 from ropewalk.console.backup import restore_console
 from ropewalk.core.codec import checksum
 from ropewalk.core.limits import PARTITIONS_MAX
@@ -35,7 +35,7 @@ from ropewalk.runtime.archive.recovery import plan_recovery
 from ropewalk.runtime.restore import read_backup, restore_divided
 from ropewalk.runtime.restore import restore as restore_whole
 from ropewalk.runtime.service import Service
-from ropewalk.storage.backup_format import Frame, Head
+from ropewalk.storage.backup_format import Frame, Head, Records
 from ropewalk.storage.buckets import FolderBucket
 from ropewalk.storage.engine import Engine
 from ropewalk.storage.postgresql.instances import held_instance
@@ -63,6 +63,18 @@ class _Source(NamedTuple):
     head: Head
     frames: Callable[[], AsyncGenerator[Frame, None]]
     timeline: int | None = None
+
+    @property
+    def size(self) -> int:
+        """The number of records, snapshots and blobs."""
+        return sum(at.reached.position - at.base + 1 for at in self.head.partitions.values()) + self.head.blobs
+
+    async def counted_frames(self, on_records: Callable[[int], None]) -> AsyncGenerator[Frame, None]:
+        async with aclosing(self.frames()) as frames:
+            async for frame in frames:
+                yield frame
+                if isinstance(frame, Records):
+                    on_records(len(frame.payloads))
 
 
 def _as_source(context: click.Context, parameter: click.Parameter, text: str) -> str:
@@ -146,8 +158,10 @@ def restore(
             found = None
             if service is not None and partitions is not None:
                 found = to_divide(service, held=services_in(source.head), partitions=partitions)
-            with Progress(console=error_console(), transient=True, disable=as_json) as progress:
-                bar = progress.add_task(where, total=len(source.head.partitions) + source.head.blobs)
+            total = source.size
+            if found is not None and partitions is not None:
+                total += partitions - services_in(source.head).get(found.service.name, 0)
+            with showing_progress("Restoring", total, "records and files", quiet=as_json) as advance:
                 done, work = runner.run(
                     _restore(
                         source,
@@ -156,7 +170,7 @@ def restore(
                         nodes,
                         found,
                         partitions,
-                        lambda _: progress.advance(bar),
+                        advance,
                         paused=paused or hold_timers,
                         holds_timers=hold_timers,
                     )
@@ -212,7 +226,7 @@ async def _restore(
     nodes: int | None,
     program: Program | None,
     partitions: int | None,
-    on_part: Callable[[str], None],
+    advance: Callable[[int], None],
     *,
     paused: bool,
     holds_timers: bool,
@@ -232,15 +246,15 @@ async def _restore(
         url = running.enter_context(held_instance(url))
         engine = open_engine(url)
         try:
-            async with aclosing(source.frames()) as frames:
+            async with aclosing(source.counted_frames(advance)) as frames:
                 if program is None or partitions is None:
                     done = await restore_whole(
                         frames,
                         engine,
-                        on_part=on_part,
+                        on_part=lambda _: advance(1),
                         prepare=_prepare,
                         folder=folder_of(url),
-                        on_blob=partial(on_part, ""),
+                        on_blob=partial(advance, 1),
                     )
                 else:
                     done = await restore_divided(
@@ -248,11 +262,11 @@ async def _restore(
                         engine,
                         program.service,
                         partitions=partitions,
-                        on_part=on_part,
+                        on_part=lambda _: advance(1),
                         after=program.after,
                         settle=program.settle,
                         folder=folder_of(url),
-                        on_blob=partial(on_part, ""),
+                        on_blob=partial(advance, 1),
                         prepare=_prepare,
                     )
         finally:

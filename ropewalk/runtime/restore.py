@@ -38,9 +38,10 @@ from ropewalk.runtime.stored_companions import with_stored_companions
 from ropewalk.storage.backup_format import Content, End, Frame, Head, Part, PartitionAt, Piece, Records, read_frames
 from ropewalk.storage.blobs.files import FileBlobs
 from ropewalk.storage.engine import Engine, InspectableEngine, Storage
+from ropewalk.storage.log import BulkLog
 from ropewalk.storage.roster import LeasingEngine
 from ropewalk.storage.snapshots import copy_snapshot, read_stored
-from ropewalk.storage.sqlite import SqliteEngine, SqliteLog, open_folder
+from ropewalk.storage.sqlite import SqliteEngine, open_folder
 
 F = TypeVar("F", bound=Frame)
 
@@ -284,7 +285,7 @@ async def _restore_part(incoming: "_Incoming", storage: Storage, at: PartitionAt
     position = at.base
     while position < at.reached.position:
         payloads = await incoming.records(at.reached.position - position)
-        if isinstance(storage.log, SqliteLog):
+        if isinstance(storage.log, BulkLog):
             # An fsync for each record would take as long as the original writes did.
             position = Position(position + len(payloads))
             await _stored_at(position, storage.log.extend(payloads))

@@ -101,6 +101,15 @@ class SharedLog(Log, Protocol):
 
 
 @runtime_checkable
+class BulkLog(Protocol):
+    """A log that takes many records with one commit, while it has no other writer."""
+
+    async def extend(self, payloads: Sequence[bytes]) -> Position:
+        """Append all records or none, and return the last position once they are durable."""
+        ...
+
+
+@runtime_checkable
 class ErasableLog(Protocol):
     """A log whose files keep the bytes of trimmed records until they are rewritten."""
 

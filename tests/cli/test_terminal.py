@@ -10,6 +10,7 @@ import pytest
 from click.testing import CliRunner, Result
 
 from ropewalk.cli.main import main
+from ropewalk.cli_toolkit.progress import showing_progress
 from ropewalk.cli_toolkit.terminal import open_console, say, visible
 from tests.cli.answering import serving
 from tests.cli.test_strangers import COMMANDS
@@ -104,3 +105,14 @@ def test_there_is_no_other_way_to_the_terminal() -> None:
         if re.search(r"^(import click|from rich)", path.read_text(), re.MULTILINE)
     ]
     assert [path.name for path in commands if other.search(path.read_text())] == ["terminal.py"]
+
+
+@pytest.mark.parametrize(
+    ("quiet", "every_s", "lines"),
+    [(False, 0, ["Copying: 7 of 2,000 rows", "Copying: 1,007 of 2,000 rows"]), (False, 3_600, []), (True, 0, [])],
+)
+def test_a_log_gets_progress_as_lines(capsys, quiet, every_s, lines):
+    with showing_progress("Copying", 2_000, "rows", done=5, quiet=quiet, every_s=every_s) as advance:
+        advance(2)
+        advance(1_000)
+    assert capsys.readouterr().err.strip().splitlines() == lines

@@ -66,6 +66,16 @@ INSERT INTO ropewalk.records SELECT id, last, %b FROM log ON CONFLICT DO NOTHING
 Reusing their positions would hide the loss from nodes that had applied them.
 """
 
+_EXTEND: Final = """
+WITH log AS (
+    UPDATE ropewalk.logs SET last = last + %s WHERE id = %s RETURNING id, last
+), inserted AS (
+    INSERT INTO ropewalk.records SELECT id, last - %s + number, payload
+    FROM log, unnest(%b::bytea[]) WITH ORDINALITY AS batch(payload, number)
+)
+SELECT last FROM log
+"""
+
 _APPEND_AHEAD: Final = """
 INSERT INTO ropewalk.records SELECT id, %s, %b FROM ropewalk.logs
 WHERE id = %s AND last <= %s
@@ -161,6 +171,16 @@ class PostgresqlLog:
             if (last := await self.last()) < known:
                 raise self._lost(last, known)
         position = Position(appended[0][0])
+        self._session.tell(self._number, position)
+        return position
+
+    async def extend(self, payloads: Sequence[bytes]) -> Position:
+        """Append records in one transaction, and return the last position."""
+        given = (len(payloads), self._number, len(payloads), list(payloads))
+        rows = await self._connections.run(_EXTEND, given, writes=True, turn=self._turn)
+        if not rows:
+            raise self._gone()
+        position = Position(rows[0][0])
         self._session.tell(self._number, position)
         return position
 

@@ -20,6 +20,8 @@ from ropewalk import open_node
 from ropewalk.access import AccessFolder, open_guarded_nodes
 from ropewalk.advice.measurement.postgresql import USER, address
 from ropewalk.core.chain import START, Position
+from ropewalk.core.consistent_cut import Reached
+from ropewalk.core.mailbox import MailCounts
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.net.resilience.outcomes import Unreachable
@@ -27,6 +29,8 @@ from ropewalk.net.rpc import Blocked
 from ropewalk.net.security.certificates import AUTHORITY_FILE, KEY_FILE, create_certificates
 from ropewalk.net.urls import without_password
 from ropewalk.runtime.node import Node
+from ropewalk.runtime.restore import restore
+from ropewalk.storage.backup_format import End, Head, Part, PartitionAt, Records
 from ropewalk.storage.engine import Engine, Storage
 from ropewalk.storage.log import SharedLog
 from ropewalk.storage.nats.direct_rpc import Address
@@ -625,6 +629,38 @@ def test_only_the_first_start_of_a_node_says_whom_it_joins(
     asyncio.run(scenario())
     [message] = caplog.messages
     assert message.startswith("The new node b joins a, and shares the data of joined")
+
+
+def test_batches_keep_their_order_between_single_records(database, tmp_path):
+    batch = [b"", b"\0", *(b"%d" % each for each in range(3_000))]
+
+    async def scenario():
+        async with opened(database.url(tmp_path)) as storage:
+            await storage.log.skip(through=2**40)
+            await storage.log.append(b"first")
+            assert await storage.log.extend(batch) == 2**40 + 1 + len(batch)
+            await storage.log.append(b"last")
+            return await storage.log.read(after=2**40, limit=5_000)
+
+    assert asyncio.run(scenario()) == list(enumerate([b"first", *batch, b"last"], start=2**40 + 1))
+
+
+def test_a_restore_does_not_commit_each_record(database, tmp_path):
+    async def frames():
+        at = PartitionAt("shop", 0, 1, START, Reached(30, MailCounts({}, {}, {})))
+        head = Head(1, "", 0, "shop", {"shop/0": at})
+        for frame in head, Part("shop/0"), *[Records([b"record"])] * 30, End():
+            yield frame
+
+    async def scenario():
+        engine = open_engine(database.url(tmp_path, more="&namespace=bulk"))
+        try:
+            await restore(frames(), engine, on_part=lambda _: None)
+            return await engine._connections.run("SELECT count(*), count(DISTINCT xmin::text) FROM ropewalk.records")
+        finally:
+            await engine.close()
+
+    assert asyncio.run(scenario()) == [(30, 1)]
 
 
 def test_a_refused_restore_does_not_join_the_cluster(
