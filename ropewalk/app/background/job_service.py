@@ -293,7 +293,10 @@ def command_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], 
 
 
 def _step_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Call]:
-    """Return the call of a step's job. Another release's unfit arguments are no refusal, which would undo the run."""
+    """Return the call of a step's job. Raises Declined if another release's arguments don't fit.
+
+    A refusal would compensate the run. A failure would also undo this step, which may never have run.
+    """
     step = msgspec.json.decode(leased.arguments, type=CommandStep)
     release, stored = leased.stamp[:RELEASE_BYTES], bytes(step.arguments)
     if step.command not in code.commands and release in leased.newer:
@@ -305,15 +308,19 @@ def _step_call(code: Registry, leased: LeasedJob) -> tuple[Command[Any, Any], Ca
     except Unconvertible as error:
         if error.is_newer:
             raise Declined(str(error)) from None
-        raise
+        raise _outdated_step(command.name, str(error)) from None
     except Refuse as refusal:
         if release == code.release:
             raise
         if release in leased.newer:
             raise Declined(refusal.detail) from None
-        advice = f"Deploy a Migration of {command.name}, or of the class that has changed."
-        raise ValueError(f"The stored arguments no longer fit. {refusal.detail} {advice}") from None
+        raise _outdated_step(command.name, refusal.detail) from None
     return command, command.as_step(call, is_migrated=step.is_migrated or arguments != stored)
+
+
+def _outdated_step(command: str, reason: str) -> Declined:
+    advice = f"It needs a Migration of {command}, or of the class that has changed."
+    return Declined(f"A step's stored arguments no longer fit. {advice} {reason}")
 
 
 def scheduled_options(leased: LeasedJob) -> Options:

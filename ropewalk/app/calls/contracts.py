@@ -201,13 +201,17 @@ class Contracts:
 
     @contextmanager
     def validating(self, caller: OtherCode, *, is_remote: bool) -> Iterator[None]:
-        """Validate converted arguments. A step's own code has accepted them, so a refusal must not undo its run."""
+        """Validate converted arguments. If a deploy has changed a step's types, no refusal may undo its run."""
         try:
             yield
         except Refuse as refusal:
+            contract = caller.contract
+            if not contract.is_exact or isinstance(refusal, OutdatedCaller):
+                raise
             # Another program may declare wider types on purpose, and catch the refusal.
-            is_own_step = caller.contract.is_exact and not (is_remote and caller.is_foreign)
-            if not is_own_step or isinstance(refusal, OutdatedCaller):
+            if is_remote and (caller.is_foreign or (self._code.tables and not contract.has_tables)):
+                raise
+            if is_current(contract.arguments, self._arguments.declared) and not caller.is_newer:
                 raise
             raise self._refusal(Unconvertible(refusal.detail, is_newer=caller.is_newer)) from refusal
 

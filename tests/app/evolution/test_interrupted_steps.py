@@ -2,10 +2,13 @@
 
 import asyncio
 from dataclasses import dataclass
+from datetime import timedelta
 from decimal import Decimal
 from types import SimpleNamespace
+from typing import Annotated
 
 import pytest
+from msgspec import Meta
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
@@ -144,9 +147,9 @@ def test_so_does_an_operators_retry_of_a_stuck_run(internal, partitions):
     assert run_virtual(main()) == (4_999, {1: 4_999})
 
 
-def test_an_enqueued_step_that_lacks_its_migration_is_not_refused(caplog):
-    old, new = billing(internal=True), billing(OF_INPUT, internal=True)
-    engine, interrupted, send = MemoryEngine(), [], EmbeddedBackend.call
+async def interrupted_run(app, engine, start):
+    """Start a run, and stop the app while the step `settle` is enqueued. Return the run's id."""
+    interrupted, send = [], EmbeddedBackend.call
 
     async def hang(backend, function, call, options):
         if function.name == "settle":
@@ -154,21 +157,77 @@ def test_an_enqueued_step_that_lacks_its_migration_is_not_refused(caplog):
             await asyncio.Future()
         return await send(backend, function, call, options)
 
-    async def main():
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(EmbeddedBackend, "call", hang)
-            async with old.app.open(engine, clock_ns=virtual_loop().now_ns):
-                run = await old.collect.start(1, old.bill(Decimal("49.99")))
-                await until(lambda: interrupted)
-        async with new.app.open(engine, clock_ns=virtual_loop().now_ns) as node:
-            run = new.collect.run_with_id(run.id)
-            with pytest.raises(Failed, match="stuck"):
-                await run.result()
-            await client.retry(node, run.id, who="ada")
-            return await run.result(), await new.balances.call()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(EmbeddedBackend, "call", hang)
+        async with app.open(engine, clock_ns=virtual_loop().now_ns):
+            run = await start()
+            await until(lambda: interrupted)
+    return run.id
 
-    assert run_virtual(main()) == (4_999, {101: 4_999})
-    assert "Deploy a Migration of settle" in caplog.text
+
+def settling(function, *migrations):
+    """Return an app with the default `on_failure`, whose step has an undo."""
+    app, refunds = App("billing", migrations=migrations), []
+    settle = app.command(name="settle", internal=True)(function)
+
+    async def refund(amount: int) -> None:
+        refunds.append(amount)
+
+    @app.workflow
+    async def collect(flow: Flow) -> int:
+        return await flow.do(settle, 200, undo=refund)
+
+    return SimpleNamespace(app=app, settle=settle, collect=collect, refunds=refunds)
+
+
+def by_amount(amount: int) -> int:
+    return amount
+
+
+def by_cents(cents: int) -> int:
+    return cents
+
+
+def by_duration(amount: timedelta) -> int:
+    return amount.days
+
+
+def bounded(amount: Annotated[int, Meta(le=100)]) -> int:
+    return amount
+
+
+@pytest.mark.parametrize("unfit", [by_cents, bounded, by_duration])
+def test_an_enqueued_step_waits_for_a_release_that_fits_and_is_not_undone(unfit):
+    old, bad = settling(by_amount), settling(unfit)
+    good, engine = settling(by_cents, Migration(1, "settle", renamed={"amount": "cents"})), MemoryEngine()
+
+    async def main():
+        id = await interrupted_run(old.app, engine, old.collect.start)
+        async with bad.app.open(engine, clock_ns=virtual_loop().now_ns):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(bad.collect.run_with_id(id).result(), 900)
+        async with good.app.open(engine, clock_ns=virtual_loop().now_ns):
+            return await good.collect.run_with_id(id).result()
+
+    assert run_virtual(main()) == 200
+    assert bad.refunds == good.refunds == []
+
+
+def test_a_bound_refuses_the_step_of_a_program_whose_stub_lacks_it():
+    def stub(amount: int) -> float: ...
+
+    def with_note(amount: Annotated[int, Meta(le=100)], note: str = "") -> int:
+        return amount
+
+    stamp = settling(stub).settle.contracts.for_server(is_exact=True)
+    first, second = settling(bounded), settling(with_note)
+    second.app.table(Account)
+    with first.app.test() as test:
+        with pytest.raises(Refuse, match="invalid_argument"):
+            first.settle.call_from(b'{"amount":200}', stamp)
+        test.restart(second.app)
+        with pytest.raises(Refuse, match="invalid_argument"):
+            second.settle.call_from(b'{"amount":200}', stamp)
 
 
 def test_an_old_nodes_or_workers_step_that_lacks_its_migration_is_left_to_new_code():
