@@ -382,8 +382,8 @@ def test_the_readme_repeats_the_headlines_of_the_last_benchmarks() -> None:
             "12,300 transfers/s | PostgreSQL 15 | 10,000 transfers/s | 1.2 times as fast",
         ),
         ("transfers/s", 500, 1_000, "500 transfers/s | PostgreSQL 15 | 1,000 transfers/s | **2 times slower**"),
-        ("µs a row", 6, 0.05, "6 µs a row | SQLite | 0.05 µs a row | **120 times slower**"),
-        ("µs a row", 1.02, 1, "1.02 µs a row | SQLite | 1 µs a row | about as fast"),
+        ("s", 6, 0.05, "6 s | PostgreSQL 15 | 0.05 s | **120 times slower**"),
+        ("s", 1.02, 1, "1.02 s | PostgreSQL 15 | 1 s | about as fast"),
     ],
 )
 def test_the_readme_has_both_figures_and_says_which_is_faster(

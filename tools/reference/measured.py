@@ -298,12 +298,6 @@ HEADLINES: Final = (
         Figure(_JOB_START, "ms"),
         Figure(_JOB_START, "Celery on Redis, ms"),
     ),
-    _rates(
-        "Reads of one row inside FastAPI",
-        "calls/s",
-        _FASTAPI,
-        f"app: reads of one row inside FastAPI, against {_FASTAPI}",
-    ),
     Headline(
         "One read from another process, such as Django",
         "ms",
@@ -312,11 +306,18 @@ HEADLINES: Final = (
         Figure("a lone read with psycopg"),
     ),
     Headline(
-        "Building an index on a million rows",
-        "µs a row",
-        "SQLite",
-        Figure("1,000,000 rows, index build: app"),
-        Figure("1,000,000 rows, index build: SQLite"),
+        "Converting a million orders in the background, under load",
+        "s",
+        "PostgreSQL 15",
+        Figure("1,000,000 orders, a conversion: duration"),
+        Figure("PostgreSQL, 1,000,000 orders, a conversion: duration"),
+    ),
+    Headline(
+        "A query that reads a million orders, under load",
+        "s",
+        "PostgreSQL 15",
+        Figure("1,000,000 orders, a report: duration"),
+        Figure("PostgreSQL, 1,000,000 orders, a report: duration"),
     ),
 )
 """The README's figures: common workloads, and then the worst losses."""
