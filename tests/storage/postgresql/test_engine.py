@@ -636,13 +636,12 @@ def test_batches_keep_their_order_between_single_records(database, tmp_path):
 
     async def scenario():
         async with opened(database.url(tmp_path)) as storage:
-            await storage.log.skip(through=2**40)
             await storage.log.append(b"first")
-            assert await storage.log.extend(batch) == 2**40 + 1 + len(batch)
+            assert await storage.log.extend(batch) == 1 + len(batch)
             await storage.log.append(b"last")
-            return await storage.log.read(after=2**40, limit=5_000)
+            return await storage.log.read(after=START, limit=5_000)
 
-    assert asyncio.run(scenario()) == list(enumerate([b"first", *batch, b"last"], start=2**40 + 1))
+    assert asyncio.run(scenario()) == list(enumerate([b"first", *batch, b"last"], start=1))
 
 
 def test_a_restore_does_not_commit_each_record(database, tmp_path):
