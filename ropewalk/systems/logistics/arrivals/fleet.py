@@ -69,7 +69,7 @@ class FleetRounds:
         if round_.drops:
             self._store(device, Vehicle(), replace(round_, late=None))
 
-    def follow(self, told: Told, received_ns: int, *, are_late: bool) -> None:
+    def follow(self, told: Told, received_ns: int, *, are_late: bool, ignores_loops: bool) -> None:
         """Advance the rounds of all devices in an event by their trusted fixes."""
         vehicles = pinned(self._state, VEHICLE)
         suspect = set(told.suspect)
@@ -81,7 +81,9 @@ class FleetRounds:
         legs = self._legs()
         for device, fixes in tracks.items():
             vehicle = cast(Vehicle, vehicles[VEHICLE + device])
-            tracker = RoundTracker(vehicle, partial(self.round_of, device), legs, self._with_range)
+            tracker = RoundTracker(
+                vehicle, partial(self.round_of, device), legs, self._with_range, ignores_loops=ignores_loops
+            )
             if are_late:
                 tracker.look_back(fixes, received_ns)
             else:

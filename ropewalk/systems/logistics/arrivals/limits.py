@@ -73,6 +73,9 @@ FLEET_WEIGHT: Final = 10
 MS_PER_KM_DEFAULT: Final = 180_000
 """The pace of a round before any is known: 20 km/h in a straight line, as in a city."""
 
+MS_PER_KM_MAX: Final = 1_000_000
+"""The slowest pace of a round, which is below walking. A vehicle seems slower after it has driven a loop."""
+
 STAY_MS_DEFAULT: Final = 120_000
 """The time at a stop before any is known."""
 

@@ -75,16 +75,17 @@ from ropewalk.systems.logistics.distance import metres_between
 from ropewalk.systems.logistics.shipments.messages import DELETED, PLANNED, UNLOADED, Place, Shipment
 from ropewalk.systems.logistics.tracks.messages import DEVICE_DELETED, FIXES, LATE_FIXES, Told
 
-VERSION: Final = 4
+VERSION: Final = 5
 """The version of the rules.
 
 In version 1, suspect fixes and standing time counted, and late fixes did not. Up to version 2, buffered fixes from
-before a shipment's departure counted. Up to version 3, stops were ignored.
+before a shipment's departure counted. Up to version 3, stops were ignored. In version 4, loops counted for the pace.
 """
 
 _SCREENS: Final = 2
 _HAS_DEPARTURES: Final = 3
 _HAS_ROUNDS: Final = 4
+_IGNORES_LOOPS: Final = 5
 
 
 class _Named(msgspec.Struct, frozen=True):
@@ -138,7 +139,7 @@ def _apply_fixes(state: State, event: ReceivedEvent, version: int) -> Applied[Va
         return applied
     writes = dict(applied.writes)
     rounds = FleetRounds(state, writes)
-    rounds.follow(told, event.time_ns, are_late=event.kind == LATE_FIXES)
+    rounds.follow(told, event.time_ns, are_late=event.kind == LATE_FIXES, ignores_loops=version >= _IGNORES_LOOPS)
     return Applied(None, writes, (*applied.effects, *rounds.events))
 
 

@@ -14,7 +14,14 @@ from typing import NamedTuple
 
 import msgspec
 
-from ropewalk.systems.logistics.arrivals.limits import FLEET_WEIGHT, LEG_CLASSES_M, LEGS_KEPT, STAY_MS_DEFAULT
+from ropewalk.systems.logistics.arrivals.limits import (
+    FLEET_WEIGHT,
+    LEG_CLASSES_M,
+    LEGS_KEPT,
+    MS_PER_KM_MAX,
+    STAY_MS_DEFAULT,
+    WAIT_MS_MAX,
+)
 
 
 class Total(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -55,14 +62,21 @@ class Paces(NamedTuple):
         return self.ms_per_km[bisect(LEG_CLASSES_M, metres)]
 
 
-def expected_paces(own: LegTotals, fleet: LegTotals, *, default_ms_per_km: int) -> Paces:
+def is_loop(metres: int, driven_ms: int) -> bool:
+    """Return True if a leg took longer than a walk and a wait, so that its straight distance gives no pace."""
+    return driven_ms > metres * MS_PER_KM_MAX // 1_000 + WAIT_MS_MAX
+
+
+def expected_paces(own: LegTotals, fleet: LegTotals, *, default_ms_per_km: int, ignores_loops: bool) -> Paces:
     """Return a round's paces. A class without any leg takes the pace of the nearest class that has one."""
     averages = enumerate(map(partial(_average, per=1_000), own.drives, fleet.drives))
-    known = {index: pace for index, pace in averages if pace is not None} or {0: default_ms_per_km}
+    known = {index: pace for index, pace in averages if pace is not None}
+    too_slow = [index for index, pace in known.items() if ignores_loops and pace > MS_PER_KM_MAX]
+    known = {index: pace for index, pace in known.items() if index not in too_slow} or {0: default_ms_per_km}
     paces = []
     for index in range(len(own.drives)):
         nearest = index if index in known else min([(abs(each - index), each) for each in known])[1]
-        paces.append(known[nearest])
+        paces.append(MS_PER_KM_MAX if index in too_slow else known[nearest])
     return Paces(paces, expected_stay_ms(own, fleet))
 
 

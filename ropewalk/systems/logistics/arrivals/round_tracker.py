@@ -10,7 +10,7 @@ Promise:    the arrivals are the same as if each fix were compared with each sto
 Checked by: tests/systems/logistics/arrivals/test_rounds.py
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from itertools import islice
 from typing import Final
@@ -29,7 +29,7 @@ from ropewalk.systems.logistics.arrivals.limits import (
     WAIT_MS_MAX,
 )
 from ropewalk.systems.logistics.arrivals.motion import Motion, moved
-from ropewalk.systems.logistics.arrivals.paces import LegTotals, expected_stay_ms
+from ropewalk.systems.logistics.arrivals.paces import LegTotals, expected_stay_ms, is_loop
 from ropewalk.systems.logistics.arrivals.rounds import (
     Drop,
     Round,
@@ -83,6 +83,8 @@ class RoundTracker:
         read_round: Callable[[], Round],
         fleet: LegTotals,
         with_range: Callable[[int, int], Estimate],
+        *,
+        ignores_loops: bool,
     ) -> None:
         self.vehicle = vehicle
         self.fleet = fleet
@@ -91,6 +93,7 @@ class RoundTracker:
         self.announcements: list[tuple[Drop, Estimate]] = []
         self._read_round = read_round
         self._with_range = with_range
+        self._ignores_loops = ignores_loops
         self._has_new_drops = False
 
     @cached_property
@@ -220,15 +223,19 @@ class RoundTracker:
         if motion.stop_m is not None:
             stay_ms = min(motion.stay_ms, max(WAIT_MS_MAX, _STAYS_MAX * expected_stay_ms(legs, self.fleet)))
         driven_ms = max(0, motion.driven_ms - min(stood_ms, motion.wait_ms_max))
-        if metres and (driven_ms or stay_ms is not None):
+        is_ignored = self._ignores_loops and is_loop(metres, driven_ms)
+        if metres and (driven_ms or stay_ms is not None) and not is_ignored:
             self.fleet = self.fleet.plus(metres, driven_ms, stay_ms)
             self.changed_round = replace(self._round, legs=legs.plus(metres, driven_ms, stay_ms))
         return replace(motion, origin=drop.point, stop_m=drop.metres, stay_ms=stood_ms, driven_ms=0)
 
+    def _timetable(self, motion: Motion) -> Iterator[tuple[Drop, int]]:
+        return timetable(self._round, motion, self.fleet, ignores_loops=self._ignores_loops)
+
     def _sample(self, motion: Motion) -> None:
         """Keep one drop's estimate, whose error will give later estimates their range."""
         position = _SAMPLED[self._round.legs.stays.count % len(_SAMPLED)] % max(1, len(self._round.drops))
-        for drop, due_ms in islice(timetable(self._round, motion, self.fleet), position, None):
+        for drop, due_ms in islice(self._timetable(motion), position, None):
             if drop.sample is None:
                 estimate = self._with_range(motion.time_ms, due_ms)
                 sample = Made(Point(motion.time_ms, 0), ahead_of(due_ms - motion.time_ms), estimate)
@@ -240,7 +247,7 @@ class RoundTracker:
         compares = _is_comparison_due(self.vehicle, motion)
         if not compares and not self._has_new_drops:
             return
-        times = list(timetable(self._round, motion, self.fleet))
+        times = list(self._timetable(motion))
         announced = {}
         for drop, due_ms in times:
             if drop.announced_ms is None or (compares and _is_large(drop.announced_ms, due_ms, motion.time_ms)):

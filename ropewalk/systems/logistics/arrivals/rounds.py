@@ -19,6 +19,7 @@ from ropewalk.systems.logistics.arrivals.limits import (
     FOLLOWED_MAX,
     LEG_CLASSES_M,
     MS_PER_KM_DEFAULT,
+    MS_PER_KM_MAX,
     PROGRESS_M_MIN,
     SKIPPED_MAX,
 )
@@ -102,7 +103,9 @@ def after_halt_at(round_: Round, drop: Drop) -> Round:
     return replace(round_, drops=tuple(sorted(drops, key=_ORDER)), is_on_detour=False)
 
 
-def timetable(round_: Round, motion: Motion, fleet: LegTotals) -> Iterator[tuple[Drop, int]]:
+def timetable(
+    round_: Round, motion: Motion, fleet: LegTotals, *, ignores_loops: bool = True
+) -> Iterator[tuple[Drop, int]]:
     """Yield each drop of the route with the time at which it is due, up to `AHEAD_MS_MAX` ahead."""
     route = round_.route
     if not route:
@@ -111,7 +114,11 @@ def timetable(round_: Round, motion: Motion, fleet: LegTotals) -> Iterator[tuple
     done_m = metres_apart(motion.origin, motion.point)
     left_m = metres_apart(motion.point, point)
     own_pace = 1_000 * motion.driven_ms // done_m if done_m > PROGRESS_M_MIN else 0
-    paces = expected_paces(round_.legs, fleet, default_ms_per_km=own_pace or MS_PER_KM_DEFAULT)
+    if ignores_loops and own_pace > MS_PER_KM_MAX:
+        own_pace = 0
+    paces = expected_paces(
+        round_.legs, fleet, default_ms_per_km=own_pace or MS_PER_KM_DEFAULT, ignores_loops=ignores_loops
+    )
     pace = paces.of_leg(done_m + left_m)
     if own_pace and done_m > LEG_CLASSES_M[-1]:
         pace = (own_pace * done_m + pace * left_m) // (done_m + left_m)

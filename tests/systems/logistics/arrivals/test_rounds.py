@@ -74,6 +74,28 @@ def test_loading_at_the_depot_does_not_slow_the_pace() -> None:
     assert street.minute("a") == 62
 
 
+def test_a_van_that_returns_near_its_start_gets_the_default_pace() -> None:
+    street = Street("ab")
+    street.drive((0, 0), (60, -30), (120, 0.2))
+    assert [street.minute(each) for each in "ab"] == [122.4, 127.4]
+
+
+def test_a_loop_between_two_stops_does_not_slow_the_pace() -> None:
+    street = Street("a")
+    street.plan("b", 1.3, 2)
+    street.plan("c", 1.7, 3)
+    assert street.drive((0, 0), (2, 1), (60, -30), (120, 1.3)) == "ab"
+    assert street.minute("c") == 122.8
+
+
+def test_a_long_wait_on_a_short_leg_does_not_slow_long_legs() -> None:
+    street = Street("")
+    street.plan("a", 0.3, 1)
+    street.plan("b", 30.3, 2)
+    assert street.drive((0, 0), (5, -1), (12, 0.3)) == "a"
+    assert street.minute("b") == 104
+
+
 def test_a_later_stop_is_reached_only_by_a_halt_and_the_skipped_one_comes_last() -> None:
     street = Street("abcd")
     assert street.drive((0, 0), (4, 3), (5, 3), (7, 2), (8, 2.02)) == ""

@@ -1,9 +1,12 @@
-"""The logs and values that the first version with rounds stored are read whole."""
+"""The logs and values that the versions with rounds stored are read whole."""
 
 from pathlib import Path
 
+import pytest
+
 from ropewalk.core import Machine, PartitionId, decode_value, encode_value
 from ropewalk.storage.memory import MemorySegmentStore
+from ropewalk.systems.logistics.arrivals import fleet
 from ropewalk.systems.logistics.arrivals.machine import answer
 from ropewalk.systems.logistics.arrivals.messages import Arrival, GetArrival
 from ropewalk.systems.logistics.arrivals.state import Value
@@ -14,7 +17,7 @@ from tests.stored import replay
 STORED = Path(__file__).parent / "stored"
 
 
-def replayed(name: str, version: int) -> Machine:
+def replayed(name: str, version: int | str) -> Machine:
     [service] = [each for each in logistics.together() if each.name == name]
     machine = service.machine(MemorySegmentStore(), PartitionId(name))
     replay(STORED / f"{name}-{version}.txt", machine)
@@ -32,3 +35,12 @@ def test_the_logs_of_the_stages_around_it_replay() -> None:
     replayed("notices", 3)
     shipment = decode_value(replayed("shipments", 4).read(encode_value(GetShipment("c"))), Shipment)
     assert (shipment.device, shipment.stop) == ("van", 3)
+
+
+@pytest.mark.parametrize(("version", "day"), [("4-loop", "2026-01-09"), ("5-loop", "2026-01-01")])
+def test_a_loop_replays_by_its_own_rules_and_gives_an_estimate_within_hours(version, day, monkeypatch) -> None:
+    announced, eta_data = [], fleet.eta_data
+    monkeypatch.setattr(fleet, "eta_data", lambda *given: announced.append(eta_data(*given)) or announced[-1])
+    arrival = decode_value(replayed("arrivals", version).read(encode_value(GetArrival("b"))), Arrival)
+    assert round((arrival.estimate.at_ms - arrival.fix_ms) / 60_000) == 92
+    assert [each["eta"][:10] for each in announced] == [day]
