@@ -29,12 +29,13 @@ gc.disable()
 
 @pytest.fixture
 def caplog(caplog, monkeypatch):
-    """The log, without the slow-command warning, which any command gets if the machine pauses it for 0.1 s.
+    """The log, without the slow-command warnings, which any command gets if the machine pauses it for 0.1 s.
 
     Garbage of earlier tests is collected first, because asyncio logs abandoned tasks when they are finalized.
     """
     gc.collect()
     monkeypatch.setattr("ropewalk.app.execution.evaluation.SLOW_COMMAND_S", math.inf)
+    monkeypatch.setattr("ropewalk.host.watchdog.STACK_AFTER_S", math.inf)
     return caplog
 
 
@@ -50,6 +51,14 @@ def records_without_time_budget():
     """Keep a pause of the machine from ending a record early, which changes the commands that commit together."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("ropewalk.app.execution.evaluation.RECORD_RUN_S", math.inf)
+        yield
+
+
+@pytest.fixture(autouse=True, scope="session")
+def commands_without_progress_lines():
+    """Keep a slow machine from adding lines to the output of commands that run in this process."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("ropewalk.cli_toolkit.progress.LINE_EVERY_S", math.inf)
         yield
 
 

@@ -48,8 +48,15 @@ FENCE = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL
 LINK = re.compile(r"\]\(([^)\s]+)\)|(?:src|href|srcset)=\"([^\"]+)\"")
 HEADING = re.compile(r"^#+ (.*)$", re.MULTILINE)
 COMMAND = re.compile(r"(?:^|[|;&({!]) *(?:(?:do|then|if|until|while|timeout \d+) )*([\w-]+)(?= [^=]|$)", re.MULTILINE)
-# A busy machine can cause this warning for any command.
-SLOW_COMMAND = re.compile(r"^.* ran for [\d.]+ s, and all other calls waited\..*\n", re.MULTILINE)
+SLOW_MACHINE_MESSAGES = (
+    r".* ran for [\d.]+ s, and all other calls waited\..*",
+    r".* has run for \d+ s, and all other calls wait\. Its stack:(\n  .*)*",
+    r".*Waiting for the NATS servers\..*",
+    r".*: [\d,]+( of [\d,]+)? are done(, with about .* left)?\.",
+    r"(Restoring|Checking|Finding cascades|Repair \S+|Undo of \S+): [\d,]+( of [\d,]+)? (rows|records and files)",
+    r"(Downloading|Copying|Applying|Indexing|The app is migrating) \S+: [\d,]+( of [\d,]+)?",
+)
+"""Warnings and progress lines that appear only after some time. They are not compared."""
 MARK = "=== end of command ==="
 PAGE_SECONDS = 180
 PORT = re.compile(
@@ -196,7 +203,8 @@ def run(page_steps: list[Step], folder: Path, shims: Path | None = None) -> list
     output, _ = bash.communicate()
     killed.cancel()
     assert bash.returncode == 0, output
-    output = SLOW_COMMAND.sub("", output)
+    for message in SLOW_MACHINE_MESSAGES:
+        output = re.sub(rf"^{message}\n", "", output, flags=re.MULTILINE)
     printed = replaced(output, {free: named for named, free in ports.items()}).split(f"{MARK}\n")[: len(page_steps)]
     return [without_blanks(each.splitlines()) for each in printed]
 
@@ -249,6 +257,17 @@ def test_python_blocks_with_output_are_one_script_up_to_the_next_command(tmp_pat
     blocks += ["python\nprint('n' in dir())", "output\nFalse"]
     page_steps = list(steps("".join(f"```{block}\n```\n" for block in blocks)))
     assert run(page_steps, tmp_path) == [step.printed for step in page_steps] == [["1", "2"], ["3"], ["False"]]
+
+
+def test_the_progress_of_a_slow_command_is_not_compared(tmp_path: Path) -> None:
+    page = """```python
+from ropewalk.cli_toolkit import progress
+progress.LINE_EVERY_S = 0
+with progress.showing_progress("Restoring", 2_000, "records and files") as advance:
+    advance(1_000)
+print("Restoring: failed")
+```"""
+    assert run(list(steps(page)), tmp_path) == [["Restoring: failed"]]
 
 
 def test_each_hunk_of_a_diff_must_match_once() -> None:

@@ -200,8 +200,9 @@ def test_a_started_app_is_closed_when_the_process_exits(tmp_path):
     script = f"""
 import atexit, threading
 from ropewalk.app.execution import evaluation
+from ropewalk.host import watchdog
 from tests.app.bank import bank
-evaluation.SLOW_COMMAND_S = 3_600
+evaluation.SLOW_COMMAND_S = watchdog.STACK_AFTER_S = 3_600
 b = bank()
 b.app.open("sqlite:{tmp_path}").start()
 b.register.call_sync("ada")

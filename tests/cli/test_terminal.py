@@ -111,8 +111,10 @@ def test_there_is_no_other_way_to_the_terminal() -> None:
     ("quiet", "every_s", "lines"),
     [(False, 0, ["Copying: 7 of 2,000 rows", "Copying: 1,007 of 2,000 rows"]), (False, 3_600, []), (True, 0, [])],
 )
-def test_a_log_gets_progress_as_lines(capsys, quiet, every_s, lines):
-    with showing_progress("Copying", 2_000, "rows", done=5, quiet=quiet, every_s=every_s) as advance:
+def test_a_log_gets_progress_as_lines(capsys, monkeypatch, quiet, every_s, lines):
+    monkeypatch.setattr("ropewalk.cli_toolkit.progress.LINE_EVERY_S", every_s)
+    with showing_progress("Copying", 2_000, "rows", done=5, quiet=quiet) as advance:
         advance(2)
         advance(1_000)
+        advance(993)
     assert capsys.readouterr().err.strip().splitlines() == lines

@@ -5,7 +5,6 @@ Checked by: tests/app/sql/test_commands.py
 
 import signal
 import sys
-import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -26,6 +25,7 @@ from ropewalk.app.sql.system_mirror import SystemMirror
 from ropewalk.app.sql.target import OtherMirror
 from ropewalk.cli_toolkit.client import NotDone, client_options, open_command_client, print_result
 from ropewalk.cli_toolkit.options import stacked
+from ropewalk.cli_toolkit.progress import ProgressLines
 from ropewalk.cli_toolkit.registry import INSTALLED, load_part
 from ropewalk.cli_toolkit.tables import moment
 from ropewalk.cli_toolkit.terminal import command_error, error_console, say
@@ -34,9 +34,6 @@ from ropewalk.net.urls import without_password
 from ropewalk.runtime.operations import BYTES
 from ropewalk.runtime.system_tables import SystemTables
 from ropewalk.storage.backup_format import Head, SnapshotsRequest, StepRequest
-
-_PROGRESS_S: Final = 5.0
-"""The time between two lines of progress, if standard error is not a terminal."""
 
 mirror_options: Final = stacked(
     click.option("--private", "with_private", is_flag=True, help="Include private fields and secrets."),
@@ -134,7 +131,7 @@ class _Display:
 
     def __init__(self) -> None:
         self.last_news = ""
-        self._activity, self._shown_s = "", 0.0
+        self._activity, self._lines = "", ProgressLines()
         columns = TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn()
         self._bar = Progress(*columns, console=error_console(), transient=True, redirect_stdout=False)
 
@@ -152,10 +149,9 @@ class _Display:
                 self._bar.start()
             self._bar.update(self._bar.task_ids[0], completed=done, total=total)
         elif not self._activity:
-            self._shown_s = time.monotonic()
-        elif time.monotonic() >= self._shown_s + _PROGRESS_S:
-            self._shown_s = time.monotonic()
-            say(f"{activity}: {done:,}" + (f" of {total:,}" if total else ""), err=True)
+            self._lines = ProgressLines()
+        else:
+            self._lines.show(activity, done, total)
         self._activity = activity
 
     def counted(self, pieces: Iterator[bytes]) -> Iterator[bytes]:
