@@ -82,6 +82,9 @@ _STEP_S: Final = 0.008
 _PAGE_ROWS: Final = 64
 """Rows that a step reads at once, since its time may end long before its `BACKFILL_ROWS`."""
 
+_INDEX_PAGE_ROWS: Final = 128
+"""The same for an index build, whose rows are cheaper."""
+
 _RETRY_SHARE: Final = 20
 """The pause before obstacles are tried again is at least this many times as long as trying them took."""
 
@@ -589,7 +592,7 @@ def _index_rows(
 ) -> bool:
     """Index rows until one must be rewritten or has failed, or the table ends. Return True if the step is full."""
     while batch.rows < rows_max and not batch.is_full:
-        limit = min(rows_max - batch.rows, BACKFILL_ROWS)
+        limit = min(rows_max - batch.rows, _INDEX_PAGE_ROWS, BACKFILL_ROWS)
         page = store.page(table.prefix + batch.start, table.prefix + END, limit=limit)
         if count := _index_page(table, batch, page, store, obstacles, timeout_s):
             batch.start, batch.rows = page[count - 1][0][PREFIX_BYTES:] + b"\0", batch.rows + count
