@@ -215,7 +215,8 @@ class AppMachine(AppState, ReportingMachine):
         name = needed.due_backfill(evaluation.time_ns)
         # A step that waits for locks has set a pause of its own, and must continue when they arrive.
         if may_pause and name is not None and not evaluation.pause_ns and is_on_real_loop():
-            throttle.end_step(needed.tables[name], self.place.partitions)
+            is_awaited = self.resharder.is_active or any(each.has_varied for each in self.code.tables.values())
+            throttle.end_step(needed, name, self.place.partitions, is_awaited=is_awaited)
             evaluation.pause_ns = throttle.pause_ns
 
     def _begin_leading(

@@ -4,7 +4,6 @@ import asyncio
 from contextlib import closing
 from enum import Enum
 from itertools import count
-from types import SimpleNamespace
 from typing import Annotated
 
 import msgspec
@@ -20,7 +19,7 @@ from ropewalk.app.preflight import jobs
 from ropewalk.app.sql.mirror import SqlMirror
 from ropewalk.app.sql.sqlite import open_sqlite
 from ropewalk.app.store.cursors import with_cursor
-from ropewalk.app.store.schema import CURSOR, Backfill, Schema, TableSchema
+from ropewalk.app.store.schema import CURSOR, Backfill, HistorySchema, IndexSchema, Schema, TableSchema
 from ropewalk.errors import Rejected
 from ropewalk.observability.function_meters import FunctionMeters
 from ropewalk.storage.memory import MemoryEngine
@@ -189,6 +188,11 @@ def test_waiting_runs_are_checked_once_for_a_stamp_or_else_to_the_last(noun, mon
     assert len(checked) == 1
 
 
+def passing_table(*, is_ready=True, history=None, **backfill):
+    indexes = {"n": IndexSchema(2, "n", is_ready=is_ready)}
+    return TableSchema(1, [], {}, indexes=indexes, history=history, backfill=Backfill(**backfill))
+
+
 @pytest.mark.parametrize(
     ("calls", "is_ready", "partitions", "step_ms", "pause_ms"),
     [(1, True, 1, 8, 16), (1, True, 64, 2, 16), (1, True, 1, 900, 50), (0, True, 1, 8, 0), (1, False, 1, 8, 0)],
@@ -199,10 +203,51 @@ def test_a_pass_pauses_only_for_callers_who_do_not_wait_for_it(calls, is_ready, 
     meters.of("query", "read").returned = calls
     throttle.begin_step()
     now_s += step_ms / 1e3
-    throttle.end_step(SimpleNamespace(indexes={"n": SimpleNamespace(is_ready=is_ready)}), partitions)
+    throttle.end_step(Schema({"Row": passing_table(is_ready=is_ready)}), "Row", partitions)
     assert throttle.pause_ns == pause_ms * 10**6
     now_s += pause_ms / 1e3
     assert throttle.pause_ns == 0
+
+
+def share_of_pass(loads, other_table, **options):
+    """Return a pass's share of a modelled loop, whose callers have wanted each of these shares in turn."""
+    now_s, cpu_s, meters, step_s = 0.0, 0.0, FunctionMeters(), 0.008
+    throttle = PassThrottle(meters, lambda: now_s, lambda: cpu_s)
+    schema = Schema({"Row": passing_table(), "Other": other_table})
+    for load in loads:
+        first_s = now_s
+        for _ in range(2_000):
+            began_s = now_s
+            meters.of("query", "read").returned += 1
+            throttle.begin_step()
+            now_s += step_s
+            throttle.end_step(schema, "Row", 1, **options)
+            while pause_ns := throttle.pause_ns:
+                assert pause_ns <= 16 * 10**6
+                now_s += pause_ns / 1e9
+            took_s = now_s - began_s
+            cpu_s += min(took_s, step_s + load * took_s)
+    return 2_000 * step_s / (now_s - first_s)
+
+
+@pytest.mark.parametrize(("loads", "share"), [([0.3], 1 / 3), ([0.7], 0.15), ([1], 1 / 17), ([1, 0.3], 1 / 3)])
+def test_a_pass_takes_the_time_that_callers_leave_and_never_starves(loads, share):
+    assert share_of_pass(loads, passing_table()) == pytest.approx(share, rel=0.1)
+
+
+@pytest.mark.parametrize(
+    "awaited", [{"is_ready": False}, {"varies": True}, {"migrates": True, "history": HistorySchema(3, 1)}]
+)
+def test_a_pass_does_not_back_off_while_calls_wait_for_another_table(awaited):
+    assert share_of_pass([1], passing_table(**awaited)) == pytest.approx(1 / 3)
+
+
+def test_an_awaited_pass_does_not_back_off():
+    assert share_of_pass([1], passing_table(), is_awaited=True) == pytest.approx(1 / 3)
+
+
+def test_an_index_that_is_stuck_on_duplicates_does_not_prevent_backoff():
+    assert share_of_pass([1], passing_table(is_ready=False, retry_ns=1)) < 0.1
 
 
 def test_a_mirror_that_waits_for_a_pass_shows_its_progress(tmp_path, monkeypatch):
@@ -228,7 +273,7 @@ def test_a_mirror_that_waits_for_a_pass_shows_its_progress(tmp_path, monkeypatch
     async def main():
         engine, first = MemoryEngine(), shop()
 
-        @first.app.command
+        @first.app.command(timeout_s=120)
         def fill() -> None:
             for each in range(3_000):
                 first.table.add(first.row(each, each, each, STATE.OPEN, []))

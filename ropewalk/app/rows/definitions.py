@@ -157,6 +157,8 @@ class TableDefinition(msgspec.Struct, eq=False, dict=True):
     """`Registry.report_migration` for this table."""
     misfit_errors: list[BaseException] = []
     """The exception of the row that the last deploy check could not read. Only a refused start logs it."""
+    has_varied: bool = False
+    """True once this process has migrated a row twice with different results. Queries then wait for the pass."""
 
     @property
     def referrer_names(self) -> list[str]:
@@ -354,7 +356,9 @@ class StoredTable(PlannedTable):
             return False
         if any(each.varies for each in self.missed_migrations(stored)):
             return True
-        return self.codec.clear_json(self.json_of(stored)) != self.codec.clear_json(json)
+        differs = self.codec.clear_json(self.json_of(stored)) != self.codec.clear_json(json)
+        self.definition.has_varied |= differs
+        return differs
 
     def uncertain_entries(self, key: bytes, stored: bytes) -> set[bytes]:
         """Return the index entries that a row of 0.3.0 has only before, or only after, a validator converts it."""
