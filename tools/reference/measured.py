@@ -84,7 +84,8 @@ SUBJECTS: Final = (
         "once each, and the conversion starts with `--check-rows sample`. Meanwhile callers read by key, look up by "
         "the unique index and insert, 100 times a second each, without retries. A latency counts from the time at "
         "which its call was due. PostgreSQL keeps the lines as `jsonb`, updates 500 rows at a time, and is called "
-        "directly, without HTTP. The report adds up all orders.",
+        "directly, without HTTP. The report adds up all orders. The p99 without a deploy covers the first three "
+        "seconds after a start, so it is higher than that of a warm process.",
     ),
     Subject(
         "The start of an ephemeral instance",
