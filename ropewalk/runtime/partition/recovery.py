@@ -242,14 +242,14 @@ async def borrow_snapshot(storage: Storage, *, behind: Position | None = None) -
     try:
         await storage.log.read(after=own, limit=1)
     except Trimmed as error:
-        position, is_silent = await _copy_newest(storage)
+        position, advice = await _copy_newest(storage)
         if position is not None:
             if storage.ephemeral:
                 # A purge doesn't wait for a frozen instance, so its files may have purged data.
                 await _remove_other_snapshots(storage, position)
             return True
-        if is_silent:
-            raise NotAccepted(f"{error} Other nodes may have a snapshot that includes them. Start them.") from error
+        if advice:
+            raise NotAccepted(f"{error} Other nodes may have a snapshot that includes them. {advice}") from error
         raise Damaged(f"{error} No other replica has a snapshot that includes them. Restore a backup.") from error
     if storage.ephemeral and own == START and behind is None:
         position, _ = await _copy_newest(storage._replace(others=()))
@@ -267,10 +267,10 @@ async def replace_snapshots(storage: Storage, damage: DamagedFile) -> None:
 
     Raises NotAccepted if a replica that may have one doesn't respond, and `damage` if there is none.
     """
-    position, is_silent = await _copy_newest(storage)
+    position, advice = await _copy_newest(storage)
     if position is None:
-        if is_silent:
-            raise NotAccepted(f"{damage} Other nodes may have an intact snapshot. Start them.") from damage
+        if advice:
+            raise NotAccepted(f"{damage} Other nodes may have an intact snapshot. {advice}") from damage
         raise damage
     LOG.warning("%s Copied an intact snapshot at position %d, so nothing needs to be restored.", damage, position)
     await _remove_other_snapshots(storage, position)
@@ -287,12 +287,12 @@ async def _remove_other_snapshots(storage: Storage, position: Position) -> None:
         storage.shelf.remove(name)
 
 
-async def _copy_newest(storage: Storage) -> tuple[Position | None, bool]:
-    """Copy an intact snapshot that the log continues. Return its position, and whether a source did not respond.
+async def _copy_newest(storage: Storage) -> tuple[Position | None, str]:
+    """Copy an intact snapshot that the log continues. Return its position, and advice if a later try may succeed.
 
     The engine is asked first: with its files, this node's later uploads send only what changes.
     """
-    is_silent = False
+    is_silent, failure = False, ""
     sources: list[SnapshotSource] = [*([storage.archive] if storage.archive else []), *storage.others]
     for source in sources:
         tried: set[Position] = set()
@@ -303,13 +303,15 @@ async def _copy_newest(storage: Storage) -> tuple[Position | None, bool]:
                     raise NotAccepted("Its snapshots are replaced faster than they are copied.")
                 tried.add(position := max(untried))
                 if await has_records_after(storage.log, position) and await _is_copied(source, position, storage):
-                    return position, is_silent
+                    return position, ""
         except (NotAccepted, OutcomeUnknown) as error:
             LOG.warning("Can't copy a snapshot now: %s", error)
-            is_silent = True
+            is_silent, failure = True, str(error)
         # Every other replica has some by now.
         is_silent |= not tried and source is not storage.archive
-    return None, is_silent
+    if failure:
+        return None, f"Start any that are down. The last copy failed: {failure}"
+    return None, "Start them." if is_silent else ""
 
 
 async def _is_copied(source: SnapshotSource, position: Position, storage: Storage) -> bool:

@@ -138,6 +138,20 @@ def test_a_missing_snapshot_is_copied_from_a_replica_that_answers(url: str) -> N
     run(url, body)
 
 
+def test_a_start_that_can_t_store_a_copied_snapshot_names_the_cause(url: str) -> None:
+    class FullDisk(MemorySnapshots):
+        async def write(self, *_: object) -> None:
+            raise NotAccepted("No space left on device")
+
+    async def body(storage: Storage) -> None:
+        others = [StoredSnapshots(storage.snapshots, storage.shelf)]
+        storage = storage._replace(snapshots=FullDisk(), others=others)
+        with pytest.raises(NotAccepted, match="The last copy failed: No space left on device"):
+            await recovered(storage)
+
+    run(url, body)
+
+
 def test_bytes_in_the_log_that_are_no_record_stop_it_with_their_place(url: str) -> None:
     async def body(storage: Storage) -> None:
         position = await storage.log.append(b"not a record")
