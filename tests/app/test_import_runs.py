@@ -133,7 +133,9 @@ def test_only_a_repeat_of_an_old_import_at_a_terminal_waits_for_ctrl_c(served, t
     monkeypatch.setattr(import_command._Import, "_find", lambda *_: set())
     (file := tmp_path / "weekly.csv").write_text("count\n2\n")
     assert "Imported 1 row." in served.cli("import", "register", file)
-    assert "Press Ctrl-C" in served.cli("import", "register", file, code=130)
+    interrupted = served.cli("import", "register", file, code=130)
+    assert "Press Ctrl-C" in interrupted
+    assert "Stopped before any row was sent." in interrupted
     assert "Skipped 1 " in served.cli("import", "register", file, "--resume")
     assert "Imported 1 row." in served.cli("import", "register", file, "--again")
     stderr.isatty = lambda: False
