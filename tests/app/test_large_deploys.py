@@ -1,6 +1,7 @@
 """A deploy reads only the rows and the waiting work that it must, and its pass takes short steps."""
 
 import asyncio
+import re
 from contextlib import closing
 from enum import Enum
 from itertools import count
@@ -11,6 +12,7 @@ import pytest
 
 from ropewalk import App, Flow
 from ropewalk.app import Migration
+from ropewalk.app.calls.contracts import NewerCaller
 from ropewalk.app.deploys import deploy_checks, migrations, progress
 from ropewalk.app.deploys.throttle import PassThrottle
 from ropewalk.app.exports.copies import AppCopy
@@ -121,10 +123,55 @@ def test_schema_check_converts_each_row_once_and_names_the_calls_that_would_be_r
     with (first := shop()).app.test() as test:
         first.do(filling(first))
         code = negating(lambda x: converted.append(x) or {"x": x}).app.code
-        start, background = rehearse(AppCopy("shop", 0, test._machines), code, partitions=1, with_samples=True).impact
+        rehearsal = rehearse(AppCopy("shop", 0, test._machines), code, partitions=1, with_samples=True)
+    start, background, _ = rehearsal.impact
     assert converted == [*range(ROWS)]
     assert start.startswith("The start first checks all rows of Row, for about ")
     assert background.endswith("lookups in the index by_x; inserts and other new values in the unique index by_x.")
+
+
+def with_commands(code):
+    """Add commands that return a row, and that use only its id."""
+
+    @code.app.command
+    def get_row(id: int) -> code.row:
+        return code.table[id]
+
+    @code.app.command
+    def get_number(id: int) -> int:
+        return code.table[id].n
+
+    return code
+
+
+@pytest.mark.parametrize(
+    ("new", "expected"),
+    [
+        (lambda: shop(state=Enum("State", ["OPEN", "PAID"])), ""),
+        (
+            lambda: shop(Migration(1, "Line", renamed={"units": "n"}), lines=list[data("Line", n=int)]),
+            "get_row, note",
+        ),
+        (negating, "get_row, note"),
+    ],
+)
+def test_schema_check_names_the_commands_that_the_old_release_would_refuse_in_an_overlap(new, expected):
+    old, new = with_commands(shop()), with_commands(new())
+    refused = []
+    with old.app.test() as test:
+        old.do(filling(old))
+        row = msgspec.json.encode({"value": {"id": 1, "x": 1, "n": 1, "state": 1, "lines": []}})
+        for name, arguments in {"get_number": b'{"id":1}', "get_row": b'{"id":1}', "note": row}.items():
+            contracts = old.app.code.commands[name].contracts
+            try:
+                if caller := contracts.caller_of(new.app.code.commands[name].contracts.for_leader()):
+                    contracts.check_result(caller)
+                    contracts.converted(arguments, caller)
+            except NewerCaller:
+                refused.append(name)
+        impact = rehearse(AppCopy("shop", 0, test._machines), new.app.code, partitions=1).impact
+    assert ", ".join(refused) == expected
+    assert "".join(re.findall(r"until the old ones stop: (.*?)\.", "\n".join(impact))) == expected
 
 
 def test_steps_end_with_their_time_reconcile_no_schema_and_go_on_after_a_restart(monkeypatch):

@@ -75,6 +75,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int, with_samples: bo
     if reasons := [each for trial in trials.values() for each in trial.refusals]:
         return Rehearsal(would_start=False, problems=list(dict.fromkeys(reasons)), changes=[], unchecked=omitted)
     problems = [each for trial in trials.values() for each in trial.problems]
+    overlap = list(_overlap_impact(copy.machines[0].schema, code))
     changes: list[str] = []
     obstacles: list[str] = []
     passes_s: dict[str, float] = {}
@@ -109,7 +110,7 @@ def rehearse(copy: AppCopy, code: Registry, *, partitions: int, with_samples: bo
         can_roll_back=not obstacles,
         rollback_obstacles=list(dict.fromkeys(obstacles)),
         samples=[each for trial in trials.values() for each in trial.samples],
-        impact=list(_impact(schemas, trials, {name for _, name in checked}, passes_s)),
+        impact=[*_impact(schemas, trials, {name for _, name in checked}, passes_s), *overlap],
     )
 
 
@@ -155,6 +156,24 @@ def _impact(
             refused.append("queries of rows that still lack their new, varying default")
         outcome = f"These calls are refused meanwhile: {'; '.join(refused)}." if refused else "No call is refused."
         yield f"The pass over {name} ends after {about(ends_s)}, or later under load. {outcome}"
+
+
+def _overlap_impact(stored: Schema, code: Registry) -> Iterator[str]:
+    """Name the commands that callers use already, and that the old release can't run for the new one."""
+    blocked = []
+    for name in sorted(code.commands.keys() & listed_in(stored.contracts).keys()):
+        command = code.commands[name]
+        contract = command.contracts.own()
+        if (
+            not command.is_internal
+            and max(contract.arguments.app.needs, contract.result.app.needs) > stored.migration
+        ):
+            blocked.append(name)
+    if blocked:
+        yield (
+            "If the releases overlap, these commands wait or get 503 on new nodes until the old ones stop: "
+            f"{', '.join(blocked)}. A new migration changes their arguments or results."
+        )
 
 
 class _WithReferencedRows:
