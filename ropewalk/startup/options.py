@@ -254,6 +254,8 @@ class NodeOptions(TypedDict, total=False):
             example='"eu-west-1"',
             flag="--region",
             part_of="placement",
+            notes="Replicas are spread over regions first, and then over machines. "
+            "[A home region](clusters.md#home-regions) decides where the leaders run.",
         ),
     ]
     machine: Annotated[
@@ -267,6 +269,7 @@ class NodeOptions(TypedDict, total=False):
             metavar="NAME",
             needs_cluster=True,
             part_of="placement",
+            notes="Set it if several containers share a host, since each has a host name of its own.",
         ),
     ]
     state_replicas: Annotated[
@@ -279,6 +282,8 @@ class NodeOptions(TypedDict, total=False):
             flag="--state-replicas",
             needs_cluster=True,
             part_of="placement",
+            notes="The highest value among the nodes counts. With fewer replicas no write is lost, but a takeover may "
+            "have to load the state.",
         ),
     ]
     replace_after_s: Annotated[
@@ -291,6 +296,8 @@ class NodeOptions(TypedDict, total=False):
             flag="--replace-after",
             needs_cluster=True,
             part_of="placement",
+            notes="A node that returns later joins the cluster again. `ropewalk drain --empty` waits up to this long "
+            "for a node that is down and should receive replicas.",
         ),
     ]
 
@@ -386,16 +393,24 @@ class NodeOptions(TypedDict, total=False):
         Option(
             "`region`, `machine`, `state_replicas` and `replace_after_s` as one object.",
             example="Placement(replicas=2)",
+            notes="Import `Placement` from `ropewalk.runtime`. Its fields have the names of these options, except "
+            "that `state_replicas` is `replicas`.",
         ),
     ]
     request_ids: Annotated[
         Retention | None,
-        Option("`request_ids_for_s` and `request_ids_mib` as one object.", example="keep_request_ids(for_s=3600)"),
+        Option(
+            "`request_ids_for_s` and `request_ids_mib` as one object.",
+            example="keep_request_ids(for_s=3600)",
+            notes="Import `keep_request_ids` from `ropewalk.runtime`.",
+        ),
     ]
     bounds: Annotated[
         Bounds | None,
         Option(
-            "The limits of each partition's queue and snapshots, for tests.", example="Bounds(queue_requests_max=10)"
+            "The limits of each partition's queue and snapshots, for tests.",
+            example="Bounds(queue_requests_max=10)",
+            notes="Import `Bounds` from `ropewalk.runtime`.",
         ),
     ]
     clock_ns: Annotated[

@@ -69,6 +69,8 @@ def _section(name: str, option: Option) -> str:
         facts.append(f"It takes {option.values.expected(None)}.")
     if option.needs:
         facts.append(f"It needs `{option.needs}`.")
+    if option.part_of:
+        facts.append(f"It can't be combined with [`{option.part_of}`](#{option.part_of}), which includes it.")
     keywords = ", ".join(f"{each}={OPTIONS[each].example}" for each in (option.needs, name) if each)
     example = f"```py\napp.open(engine, {keywords})\n```"
     paragraphs = [f"### `{name}`", " ".join(facts), _markdown(option.description), example, option.notes]
