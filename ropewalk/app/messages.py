@@ -66,15 +66,6 @@ class StampedCall(SeededCall, frozen=True, gc=False):
     stamp: bytes = b""
 
 
-class MigratedStep(StampedCall, frozen=True, gc=False):
-    """A workflow's command that an attempt before a migration may have sent with other arguments.
-
-    Its request id alone identifies it, so any reply under that id is its own. Only a node can send one.
-    """
-
-    is_migrated: bool = True
-
-
 class QueryCall(Call, frozen=True, gc=False):
     """A query with its caller and deadline. A command's caller is in its request instead.
 
@@ -125,19 +116,7 @@ class Results(msgspec.Struct, frozen=True, array_like=True):
 
 CALLS: Final = msgspec.msgpack.Decoder(Call)
 STAMPED_CALLS: Final = msgspec.msgpack.Decoder(StampedCall)
-MIGRATED_STEPS: Final = msgspec.msgpack.Decoder(MigratedStep)
 QUERY_CALLS: Final = msgspec.msgpack.Decoder(QueryCall)
-
-MIGRATED_TAG: Final = msgspec.msgpack.encode(MigratedStep("", b""))[0]
-"""The first byte of an encoded `MigratedStep`, which has its number of fields."""
-
-
-def decode_command(command: bytes) -> Call:
-    """Decode a request's command for sending it again."""
-    if command[0] == MIGRATED_TAG:
-        return MIGRATED_STEPS.decode(command)
-    call = STAMPED_CALLS.decode(command)
-    return call if call.stamp else CALLS.decode(command)
 
 
 def unstamped(call: Call) -> Call:

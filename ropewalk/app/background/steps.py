@@ -386,9 +386,11 @@ async def _call(function: Function[Any, Any], call: AppCall, is_migrated: bool) 
     options = Options(key=f"step\0{this_step().call}" if isinstance(function, Command) else None, is_step=True)
     if isinstance(function, Command) and (json := function.arguments.repeatable(call.arguments)) != call.arguments:
         call = function.stored_call(json)
-    call = function.as_step(call, is_migrated=is_migrated)
     try:
-        reply = await function._backend().call(function, call, options)
+        backend = function._backend()
+        # A server accepts this flag only from a node.
+        is_migrated = is_migrated and not getattr(backend, "is_remote", False)
+        reply = await backend.call(function, function.as_step(call, is_migrated=is_migrated), options)
     except Exception as error:
         _report(error)
         if isinstance(error, Rejected):

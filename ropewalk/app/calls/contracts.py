@@ -101,14 +101,23 @@ class Contract(msgspec.Struct, frozen=True, omit_defaults=True):
     handler: HandlerContract | None = None
     reads_marks: bool = False
     """True for a client that knows the marks of `calls.upgraded_rows`."""
+    is_migrated: bool = False
+    """True for a step that may have been sent with other arguments before a migration. Only a node sets it.
+
+    Any reply under its request id is its own. The flag is in the stamp, which no release counts in a call's checksum.
+    """
 
 
 class OtherCode(NamedTuple):
-    """A caller whose contract differs. It `is_foreign` if the app has never run with its types."""
+    """A caller whose contract differs.
+
+    It `is_foreign` if the app has never run with its types. Its release `has_led` if the app has run with its code.
+    """
 
     contract: Contract
     is_newer: bool
     is_foreign: bool
+    has_led: bool
 
 
 class Contracts:
@@ -123,9 +132,10 @@ class Contracts:
 
     # The caller's side.
 
-    def for_leader(self, is_exact: bool = False) -> bytes:
+    def for_leader(self, is_exact: bool = False, is_migrated: bool = False) -> bytes:
         """Return the stamp of this node's calls."""
-        own, schemas = replace(self.own(), is_exact=is_exact), [*self._code.stored_schemas.values()]
+        own = replace(self.own(), is_exact=is_exact, is_migrated=is_migrated)
+        schemas = [*self._code.stored_schemas.values()]
         is_listed = all(_reference(own) in map(_reference, self._listed(each)) for each in schemas)
         return self._code.release + (_reference(own) if is_listed and schemas and not is_exact else packed(own))
 
@@ -170,12 +180,15 @@ class Contracts:
         self, stamp: bytes | str, sent_ns: int | None = None, was_unknown: bool = False
     ) -> OtherCode | None:
         """Return the caller with a stamp, or None if it needs no conversion. Raises Unconvertible."""
+        is_remote = isinstance(stamp, str)
         stamp, code, listed = from_text(stamp), self._code, self._listed(self._code.accepted_schema)
         contract: Contract | None = next((each for each in listed if stamp[RELEASE_BYTES:] == _reference(each)), None)
         if len(stamp) != _REFERENCE_BYTES:
             contract = self._placed(unpacked(stamp[RELEASE_BYTES:], Contract), sent_ns, was_unknown=was_unknown)
         if contract is None:
             return None
+        if is_remote and contract.is_migrated:
+            raise Unconvertible("Its stamp is invalid.")
         has_same_result = contract.result == Stamp() or is_current(contract.result, self._results.declared)
         if has_same_result and is_current(contract.arguments, self._arguments.declared):
             return None
@@ -183,7 +196,9 @@ class Contracts:
         is_foreign = types_digest(contract.arguments.root, contract.arguments.shapes) not in known
         is_ahead = is_foreign and bool(listed) and contract.arguments.app.number >= code.chain.number
         is_ahead = is_ahead and (contract.has_tables or not code.tables) and not self._has_namesakes(contract)
-        return OtherCode(contract, is_ahead or code.is_newer(stamp[:RELEASE_BYTES], code.accepted_schema), is_foreign)
+        release, schema = stamp[:RELEASE_BYTES], code.accepted_schema
+        has_led = schema is not None and release in schema.releases
+        return OtherCode(contract, is_ahead or code.is_newer(release, schema), is_foreign, has_led)
 
     def caller_of(self, stamp: bytes | str) -> OtherCode | None:
         """Do as `other_code` does. Raises OutdatedCaller, or NewerCaller."""
@@ -209,7 +224,7 @@ class Contracts:
             if not contract.is_exact or isinstance(refusal, OutdatedCaller):
                 raise
             # Another program may declare wider types on purpose, and catch the refusal.
-            if is_remote and (caller.is_foreign or (self._code.tables and not contract.has_tables)):
+            if is_remote and (caller.is_foreign or not caller.has_led):
                 raise
             if is_current(contract.arguments, self._arguments.declared) and not caller.is_newer:
                 raise
@@ -378,6 +393,15 @@ class Contracts:
             )
         detail = f"The caller of {self._name} runs other code than the app. {error} Deploy the app's code there too."
         return OutdatedCaller(OUTDATED_CALLER, detail, 409)
+
+
+@lru_cache(64)
+def is_migrated_step(stamp: bytes) -> bool:
+    """Return `Contract.is_migrated` of a call's stamp."""
+    if len(stamp) > _REFERENCE_BYTES:
+        with suppress(Unconvertible):
+            return bool(unpacked(stamp[RELEASE_BYTES:], Contract).is_migrated)
+    return False
 
 
 @lru_cache(16)

@@ -19,14 +19,7 @@ import msgspec
 
 from ropewalk.app.calls.functions import Command, Function, Options
 from ropewalk.app.calls.rerouting import Rerouter, ask_map_version, reader_for_retry
-from ropewalk.app.messages import (
-    KEY_REUSED,
-    QUERY_CALLS,
-    REROUTE,
-    Call,
-    decode_command,
-    encode_query,
-)
+from ropewalk.app.messages import CALLS, KEY_REUSED, QUERY_CALLS, REROUTE, STAMPED_CALLS, Call, encode_query
 from ropewalk.app.sharding.routing import BATCH_KEY
 from ropewalk.core.earlier_ids import EarlierId, rekeyed
 from ropewalk.core.logged_callers import attributed
@@ -168,7 +161,8 @@ async def _resend(
     ends_s: float,
     priority: Priority,
 ) -> tuple[PartitionHandle, Answers]:
-    call = decode_command(request.command)
+    call: Call = STAMPED_CALLS.decode(request.command)
+    call = call if call.stamp else CALLS.decode(request.command)
     call = _with_key(command := commands[call.name], call)
     request = msgspec.structs.replace(request, command=msgspec.msgpack.encode(call))
 

@@ -19,7 +19,7 @@ from typing import Final, Protocol, Self, TypeVar
 import msgspec
 
 from ropewalk.app import messages
-from ropewalk.app.calls.contracts import OutdatedCaller
+from ropewalk.app.calls.contracts import OutdatedCaller, is_migrated_step
 from ropewalk.app.calls.event_handlers import is_event, run_handler
 from ropewalk.app.calls.load import LoadMeter
 from ropewalk.app.deploys import migrations
@@ -76,8 +76,8 @@ Tables = Mapping[TableDefinition, StoredTable]
 STOPPING: Final = (Bug, DamagedFile, KeyboardInterrupt)
 """Errors that are not a command's own, and stop the partition."""
 
-_STAMPED: Final = (msgspec.msgpack.encode(messages.StampedCall("", b""))[0], messages.MIGRATED_TAG)
-"""The first bytes of requests with a stamp, which doesn't count when retries are compared."""
+_STAMPED: Final = msgspec.msgpack.encode(messages.StampedCall("", b""))[0]
+"""The first byte of a request with a stamp, which doesn't count when retries are compared."""
 
 _ERROR_CHARS_MAX: Final = 1_000
 
@@ -390,8 +390,7 @@ class AppEvaluation:
         self, command: bytes, caller: Caller | None = None, waiter: Waiter | None = None, request_id: bytes = NO_ID
     ) -> bytes | Waiter | None:
         """Run the next request's command: see `core.proposal.Evaluation`."""
-        decoder = messages.MIGRATED_STEPS if command[0] == messages.MIGRATED_TAG else messages.STAMPED_CALLS
-        call, replies = decoder.decode(command), self.results.replies
+        call, replies = messages.STAMPED_CALLS.decode(command), self.results.replies
         commands, name = self.code.commands, call.name
         if call.stamp and name not in commands:
             replies.append(messages.NOT_DEPLOYED)
@@ -452,7 +451,7 @@ class AppEvaluation:
 
     def canonical(self, command: bytes) -> bytes:
         """Return the form of a command that all equal commands have."""
-        if command[0] in _STAMPED:
+        if command[0] == _STAMPED:
             command = msgspec.msgpack.encode(messages.CALLS.decode(command))
         if command.find(b"[") < 0 and command.count(b"{") == 1:
             return command
@@ -482,8 +481,8 @@ class AppEvaluation:
                 yield from (msgspec.msgpack.encode(Call(call.name, arguments, key)) for key in keys)
 
     def may_differ(self, command: bytes) -> bool:
-        """Return True for a `MigratedStep`."""
-        return command[0] == messages.MIGRATED_TAG
+        """Return True for a step whose arguments may have been migrated since its first attempt."""
+        return is_migrated_step(messages.STAMPED_CALLS.decode(command).stamp)
 
     def withheld(self, reply: bytes | None) -> bytes | None:
         """Return the refusal in place of a reply that may be another tenant's, or None if that changed nothing."""

@@ -19,8 +19,9 @@ from typing import Any, Final
 
 import msgspec
 
+from ropewalk.app.calls.contracts import is_migrated_step
 from ropewalk.app.calls.functions import Command
-from ropewalk.app.messages import Call, MigratedStep
+from ropewalk.app.messages import Call
 from ropewalk.app.sharding.routing import BATCH_KEY, VALIDATED, RoutingRule, hinted_rule, possible_rules
 from ropewalk.app.store.overlay import Overlay, Readable
 from ropewalk.app.store.schema import ROUTES, SCHEMA, decode_schema
@@ -102,7 +103,7 @@ class RuleHistory:
         """Return the other partitions that may have a call's reply."""
         if (rule := self._routes.current.get(call.name)) is None or call.partition_key == BATCH_KEY:
             return ()
-        if type(call) is MigratedStep and call.name in self._routes.others:
+        if call.name in self._routes.others and is_migrated_step(call.stamp):
             # The argument that an earlier rule has read may be gone.
             return [each for each in range(count_of(self._partitions)) if each != self._own]
         if call.name not in self._routes.others and rule.kind != VALIDATED:

@@ -8,11 +8,12 @@ from types import SimpleNamespace
 from typing import Annotated
 
 import pytest
-from msgspec import Meta
+from msgspec import Meta, msgpack
 
 from ropewalk import App, Flow, Refuse
 from ropewalk.app import Migration
-from ropewalk.app.calls.contracts import OutdatedCaller
+from ropewalk.app.background import steps
+from ropewalk.app.calls.contracts import OutdatedCaller, as_text
 from ropewalk.app.calls.functions import Options
 from ropewalk.app.embedded import EmbeddedBackend
 from ropewalk.app.exports.copies import AppCopy
@@ -21,9 +22,11 @@ from ropewalk.app.jobs import step_result
 from ropewalk.app.messages import StampedCall
 from ropewalk.coordination.jobs.messages import Declined
 from ropewalk.coordination.workflows import client
+from ropewalk.coordination.workflows.flow import STEP, Step
 from ropewalk.errors import Failed
 from ropewalk.storage.memory import MemoryEngine
 from ropewalk.testing.virtual_time import run_virtual, virtual_loop
+from tests.app.evolution.test_callers import connected
 from tests.app.evolution.test_matrix import data
 from tests.waiting import until
 
@@ -213,15 +216,20 @@ def test_an_enqueued_step_waits_for_a_release_that_fits_and_is_not_undone(unfit)
     assert bad.refunds == good.refunds == []
 
 
-def test_a_bound_refuses_the_step_of_a_program_whose_stub_lacks_it():
+@pytest.mark.parametrize("client_has_table", [False, True])
+@pytest.mark.parametrize("server_has_table", [False, True])
+def test_a_bound_refuses_the_step_of_a_program_whose_stub_lacks_it(client_has_table, server_has_table):
     def stub(amount: int) -> float: ...
 
     def with_note(amount: Annotated[int, Meta(le=100)], note: str = "") -> int:
         return amount
 
-    stamp = settling(stub).settle.contracts.for_server(is_exact=True)
-    first, second = settling(bounded), settling(with_note)
-    second.app.table(Account)
+    other, first, second = settling(stub), settling(bounded), settling(with_note)
+    if client_has_table:
+        other.app.table(Account)
+    if server_has_table:
+        second.app.table(Account)
+    stamp = other.settle.contracts.for_server(is_exact=True)
     with first.app.test() as test:
         with pytest.raises(Refuse, match="invalid_argument"):
             first.settle.call_from(b'{"amount":200}', stamp)
@@ -243,6 +251,30 @@ def test_an_old_nodes_or_workers_step_that_lacks_its_migration_is_left_to_new_co
             new.settle.call_from(arguments, contracts.for_server(is_exact=True))
         with pytest.raises(Refuse, match="invalid_argument"):
             new.settle.call_from(arguments, contracts.for_server())
+
+
+def test_a_migrated_step_has_only_the_fields_that_release_0_6_leaves_out_of_a_checksum():
+    code = billing(OF_COMMAND, internal=False)
+    with code.app.test():
+        call = code.settle.call_from(b'{"account":1,"cents":5}')
+        name, arguments, key, seed, stamp = msgpack.decode(
+            msgpack.encode(code.settle.as_step(call, is_migrated=True))
+        )
+        assert (name, arguments, key, seed) == (call.name, call.arguments, call.partition_key, b"")
+        with pytest.raises(OutdatedCaller, match="Its stamp is invalid"):
+            code.settle.call_from(call.arguments, as_text(stamp))
+
+
+def test_a_separate_worker_can_send_a_migrated_step(tmp_path):
+    worker, server = (billing(OF_COMMAND, internal=False) for _ in range(2))
+
+    async def send_step():
+        STEP.set(Step("step:1", None, "step:1"))
+        await steps._call(worker.settle, worker.settle.call_from(b'{"account":1,"cents":5}'), is_migrated=True)
+
+    with connected(worker, server, tmp_path):
+        asyncio.run(send_step())
+        assert worker.balances.call_sync() == {1: 5}
 
 
 @pytest.mark.parametrize(("migration", "warns"), [(OF_INPUT, True), (OF_COMMAND, False)])
