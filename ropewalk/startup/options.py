@@ -64,7 +64,9 @@ class NodeOptions(TypedDict, total=False):
             example="4",
             flag="--partitions",
             commands="serve",
-            notes="Existing data refuses a number that it never had.",
+            notes="Existing data refuses a number that it never had. Give all first nodes of a cluster the same "
+            "number. A process uses one core for all its partitions, so more cores need [workers or "
+            "nodes](../guides/app-partitions.md#set-the-number) too.",
         ),
     ]
     ephemeral: Annotated[
@@ -75,7 +77,9 @@ class NodeOptions(TypedDict, total=False):
             default=False,
             flag="--ephemeral",
             notes="It adds `ephemeral=on` to the engine's URL, so a platform's `DATABASE_URL` needs no editing. "
-            "Other engines refuse it. See [ephemeral instances](ephemeral-instances.md).",
+            "Other engines refuse it. No node of the cluster may have `checkpoints=off`. Web workers [share a "
+            "node](web-frameworks.md#several-workers) only if they run the same code in the same web server. See "
+            "[ephemeral instances](ephemeral-instances.md).",
         ),
     ]
     cache_mb: Annotated[
@@ -86,7 +90,9 @@ class NodeOptions(TypedDict, total=False):
             WholeNumber(1, CACHE_MB_MAX),
             example="1024",
             flag="--cache-mb",
-            notes="All apps of a process share one cache. Embedded apps read this variable too.",
+            notes="All apps of a process share one cache. Embedded apps read this variable too. On a small machine, "
+            "the default is a quarter of the machine's or container's memory, divided by `--workers` and `--nodes`, "
+            "but at least 8. See [when to raise it](../guides/large-state.md#the-cache).",
         ),
     ]
     archive: Annotated[
@@ -97,7 +103,10 @@ class NodeOptions(TypedDict, total=False):
             example='"s3://backups/shop"',
             flag="--archive",
             metavar="WHERE",
-            notes="See [the archive](archive.md).",
+            notes="S3 needs the extra `s3`. In a cluster, give all nodes the same archive. With `access`, the "
+            "archive is encrypted, so switching `access` on or off needs a new archive. **Run a trial copy of your "
+            "data without this option**, or the archive may take the copy for the original's replacement. See [the "
+            "archive](archive.md).",
         ),
     ]
     archive_keep: Annotated[
@@ -110,6 +119,9 @@ class NodeOptions(TypedDict, total=False):
             flag="--archive-keep",
             metavar="PERIOD",
             needs="archive",
+            notes="A running node [deletes older data](archive.md#retention-encryption-and-purges) up to about a day "
+            "later. Purged data stays in the archive until then. Shortening the period begins [a new "
+            "timeline](archive.md#outages-and-timelines).",
         ),
     ]
     request_ids_for_s: Annotated[
@@ -121,7 +133,9 @@ class NodeOptions(TypedDict, total=False):
             example="3600",
             flag="--request-ids-for",
             part_of="request_ids",
-            notes="In a cluster, the setting of a partition's leader counts.",
+            notes="In a cluster, the setting of a partition's leader counts. A retry after this period takes effect "
+            "again. The period also applies to the claims of [`unique_key`](commands.md#unique_key), and to "
+            "[repeated imports](imports.md#runs-of-an-import).",
         ),
     ]
     request_ids_mib: Annotated[
@@ -133,6 +147,9 @@ class NodeOptions(TypedDict, total=False):
             example="512",
             flag="--request-ids-mib",
             part_of="request_ids",
+            notes="An id takes 28 bytes plus its reply, and up to three times that on disk. If this limit [shortens "
+            "the period](../concepts/exactly-once.md#how-long-request-ids-are-kept), the node's log and `/health` "
+            "warn. In a cluster, the setting of a partition's leader counts.",
         ),
     ]
 
@@ -149,7 +166,11 @@ class NodeOptions(TypedDict, total=False):
             variable="ROPEWALK_ACCESS",
             is_secret=True,
             notes="In an embedded app it guards `app.router`, `app.asgi` and `port`, but not calls from your own "
-            "code. See [access control](../guides/access-control.md).",
+            "code. `app.router` needs a [strict folder](access.md#strict-folders), as a new one is. Such a folder "
+            "marks the data as secured, which then opens only with this option or [`no_access`](#no_access). "
+            "Idempotency keys from before you [turned the option "
+            "on](../guides/access-control.md#switch-it-on-for-a-running-cluster) don't match afterwards. The option "
+            "also encrypts the [`archive`](#archive). See [access control](../guides/access-control.md).",
         ),
     ]
     no_access: Annotated[
@@ -159,7 +180,8 @@ class NodeOptions(TypedDict, total=False):
             Switch(is_strict=False),
             default=False,
             flag="--no-access",
-            notes="Without this option or `access`, secured data doesn't open.",
+            notes="Without this option or `access`, secured data doesn't open. Data that you restore from its "
+            "backups is [secured too](access.md#strict-folders). You can't combine this option with `access`.",
         ),
     ]
 
@@ -174,7 +196,9 @@ class NodeOptions(TypedDict, total=False):
             example="False",
             flag="--no-work",
             commands="serve",
-            notes="That is the effect of `work=False`. By default a node runs its app's jobs and workflows.",
+            notes="That is the effect of `work=False`. By default a node runs its app's jobs and workflows. With "
+            "`work=False`, it leaves both to [workers](jobs.md#workers). Scheduled and internal commands still run "
+            "on the nodes.",
         ),
     ]
     link: Annotated[
@@ -188,7 +212,10 @@ class NodeOptions(TypedDict, total=False):
             metavar="[APP=]URL",
             commands="serve",
             variable="ROPEWALK_LINK",
-            notes="For several apps, pass a dict of URLs by the apps' names.",
+            notes="For several apps, pass a dict of URLs by the apps' names. On the command line, repeat `--link "
+            "APP=URL`. An app has one link. `ropewalk serve` needs an explicit `--engine` with a link. `off` is "
+            "refused while the app follows a table. If a linked app starts without the option, it runs, and "
+            "[`/health` warns](link.md#monitoring). See [the link](link.md).",
         ),
     ]
     mirror: Annotated[
@@ -201,7 +228,11 @@ class NodeOptions(TypedDict, total=False):
             metavar="[APP=]URL",
             commands="serve",
             variable="ROPEWALK_MIRROR",
-            notes="For several apps, pass a dict of URLs by the apps' names.",
+            notes="For several apps, pass a dict of URLs by the apps' names. On the command line, repeat `--mirror "
+            "APP=URL`. The variable has one such value a line. Give all nodes the same option. PostgreSQL needs the "
+            "extra `postgresql`. A SQLite file is on the leader's machine, so use PostgreSQL with several machines. "
+            "Serve a copied folder without the option, or the copy can take over the mirror. See [a node's "
+            "mirror](sql.md#a-nodes-mirror).",
         ),
     ]
     mirror_private: Annotated[
@@ -212,6 +243,8 @@ class NodeOptions(TypedDict, total=False):
             default=False,
             flag="--mirror-private",
             commands="serve",
+            notes="It needs [`mirror`](#mirror). Anybody who can read the mirror's database can then read [these "
+            "fields](sql.md#private-fields).",
         ),
     ]
 
@@ -223,7 +256,10 @@ class NodeOptions(TypedDict, total=False):
             "Keep traces for the console, and export traces, metrics and logs as OpenTelemetry's variables ask.",
             Switch(),
             default=False,
-            notes="`ropewalk serve` always does. See [tracing](../guides/tracing.md#inside-your-own-program).",
+            notes="`ropewalk serve` always does. Without the option, an embedded app ignores those variables, but "
+            "your program's own tracer provider still exports Ropewalk's spans. Of an embedded app's logs, only "
+            "those of the logger `ropewalk` are exported. See "
+            "[tracing](../guides/tracing.md#inside-your-own-program).",
         ),
     ]
     liveness_timeout_s: Annotated[
@@ -236,10 +272,13 @@ class NodeOptions(TypedDict, total=False):
             example="60",
             flag="--liveness-timeout",
             variable="ROPEWALK_LIVENESS_TIMEOUT",
-            notes="The whole process exits with code 1, so that its supervisor can restart it. The check watches "
-            "the app's event loop: your server's under `lifespan`, and the background thread's under `start()`. "
-            "Under gevent, any greenlet that blocks counts, and `timeout_s` adds no time. A process that is frozen "
-            "for this long may exit when it wakes.",
+            notes="The whole process exits with code 1, so that its supervisor can restart it. The check watches the "
+            "app's event loop: your server's under `lifespan`, and the background thread's under `start()`. Under "
+            "gevent, any greenlet that blocks counts, and `timeout_s` adds no time. A process that is frozen for "
+            "this long may exit when it wakes. So don't set it on [a platform that throttles idle "
+            "instances](hosting-platforms.md#idle-instances). One call into C that holds the GIL for this long ends "
+            "the process even within its `timeout_s`. [A start's check of rows](migrations.md#the-starts-check) ends "
+            "it only if one row takes this long.",
         ),
     ]
 
@@ -282,8 +321,8 @@ class NodeOptions(TypedDict, total=False):
             flag="--state-replicas",
             needs_cluster=True,
             part_of="placement",
-            notes="The highest value among the nodes counts. With fewer replicas no write is lost, but a takeover may "
-            "have to load the state.",
+            notes="The highest value among the nodes counts. With fewer replicas no write is lost, but a takeover "
+            "may have to load the state.",
         ),
     ]
     replace_after_s: Annotated[
@@ -314,7 +353,10 @@ class NodeOptions(TypedDict, total=False):
             flag="--check-rows",
             commands="serve",
             variable="ROPEWALK_CHECK_ROWS",
-            notes="See [migrations](migrations.md).",
+            notes="With `sample`, the start converts only the first and last 100 rows of a table in each partition. "
+            "If another row fails later, it stays as it is, and `/health` names it. Some changes [still read all "
+            "rows](migrations.md#check-only-a-sample). In a cluster, `sample` also makes a new node [copy fewer "
+            "partitions](deploys.md#the-check-of-a-new-node).",
         ),
     ]
     check: Annotated[
@@ -325,6 +367,9 @@ class NodeOptions(TypedDict, total=False):
             default=False,
             flag="--check",
             commands="serve",
+            notes="The node stops with `NotDeterministic` at [the first "
+            "difference](../guides/fault-injection.md#clocks-random-values-and-changes-in-place). On the engine "
+            "`memory:`, `open_node` makes this check by default, but `app.open` and `ropewalk serve` don't.",
         ),
     ]
     accept_replay: Annotated[
@@ -334,6 +379,8 @@ class NodeOptions(TypedDict, total=False):
             Switch(is_strict=False),
             default=False,
             flag="--accept-replay",
+            notes="Start with it only once. [The causes](../guides/service-versioning.md#shop-is-not-deterministic) "
+            "are a state machine that is not deterministic, or a rule that changed without a new `version`.",
         ),
     ]
 
@@ -345,7 +392,9 @@ class NodeOptions(TypedDict, total=False):
             "Serve the console and the other routes of `app.asgi` on this port, in a program without an ASGI server.",
             WholeNumber(1, 65_535),
             example="8081",
-            notes="Of several web workers, the one that runs the node listens.",
+            notes="Of several web workers, the one that runs the node listens. If another worker takes over, it "
+            "opens the same port. The start fails if the port is in use. With `access`, the port requires "
+            "credentials, and uses the access folder's TLS settings.",
         ),
     ]
     host: Annotated[
@@ -356,6 +405,7 @@ class NodeOptions(TypedDict, total=False):
             default="127.0.0.1",
             example='"10.0.0.5"',
             needs="port",
+            notes="Callers on other machines also need [`access`](#access) or [`allow`](#allow).",
         ),
     ]
     allow: Annotated[
@@ -365,7 +415,10 @@ class NodeOptions(TypedDict, total=False):
             Satisfying(callable, "a function of the request"),
             example="is_staff",
             needs="port",
-            notes="By default, callers on this machine are admitted. With `access`, credentials decide instead.",
+            notes="The function may be async. Without it, only requests from this machine that have no forwarding "
+            "headers are admitted, or with `access` those that have a credential. With both options, a request must "
+            "pass both checks. **Behind a local proxy that adds no forwarding headers, [every request counts as "
+            "local](web-frameworks.md#who-reaches-ops).**",
         ),
     ]
     imports: Annotated[
@@ -383,6 +436,8 @@ class NodeOptions(TypedDict, total=False):
             "How long a start waits for a process that has the node's folder and can't share it.",
             default=WAIT_S,
             example="30",
+            notes="The start fails if that process hasn't ended by then. `ropewalk serve` never shares its folder, "
+            "and neither does [another program with other code](web-frameworks.md#several-workers).",
         ),
     ]
 
