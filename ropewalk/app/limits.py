@@ -111,7 +111,7 @@ SLOW_COMMAND_S: Final = 0.1
 """Duration from which a command or query is named in the log. All other calls of its process wait for it."""
 
 COMMAND_TIMEOUT_S: Final = 10.0
-"""Default `timeout_s` of a command in a cluster of several nodes. A lone node has no default."""
+"""Default `timeout_s` of a command in a cluster. On a lone node, it begins at a read of another partition."""
 
 RECORD_RUN_S: Final = 0.5
 """Running time of commands at which a record takes no further call, so that its callers get their replies."""
