@@ -293,7 +293,9 @@ class NodeOptions(TypedDict, total=False):
             example='"eu-west-1"',
             flag="--region",
             part_of="placement",
-            notes="Replicas are spread over regions first, and then over machines. "
+            notes="Replicas of the state are spread over regions first, and then over machines, as far as possible. "
+            "The log's copies follow [the tags of the NATS servers](../guides/clusters.md#several-regions), which "
+            "you must set before the first start. "
             "[A home region](clusters.md#home-regions) decides where the leaders run.",
         ),
     ]
@@ -308,7 +310,7 @@ class NodeOptions(TypedDict, total=False):
             metavar="NAME",
             needs_cluster=True,
             part_of="placement",
-            notes="Set it if several containers share a host, since each has a host name of its own.",
+            notes="Give containers on one host the same value, since each has a host name of its own.",
         ),
     ]
     state_replicas: Annotated[
@@ -457,7 +459,8 @@ class NodeOptions(TypedDict, total=False):
         Option(
             "`request_ids_for_s` and `request_ids_mib` as one object.",
             example="keep_request_ids(for_s=3600)",
-            notes="Import `keep_request_ids` from `ropewalk.runtime`.",
+            notes="Import `keep_request_ids` from `ropewalk.runtime`. It takes `for_s`, and the size in bytes as "
+            "`bytes_max`.",
         ),
     ]
     bounds: Annotated[
