@@ -114,7 +114,7 @@ class Evaluation(Protocol):
         ...
 
     def may_differ(self, command: bytes) -> bool:
-        """Return True if a command is a retry of whichever command has used its request id."""
+        """Return True if a command without a caller is a retry of whichever command has used its request id."""
         ...
 
     def withheld(self, reply: bytes | None) -> bytes | None:
@@ -318,19 +318,20 @@ class Proposal:
             return None
         if is_purged(entry):
             return self.evaluation.withheld(None)
-        if (reply := reply_to_retry(self.evaluation, request.command, entry)) == REUSED:
+        if (reply := reply_to_retry(self.evaluation, request.command, request.caller, entry)) == REUSED:
             return None
         return reply if request.earlier.names_owner else self.evaluation.withheld(reply)
 
     def _reply_to_retry(self, request: Request, summary: bytes) -> bytes:
         entry = _entry_of(self._own, self._unapplied, self._replies, request.id) or b""
         reply = reply_in(entry, summary)
-        return reply_to_retry(self.evaluation, request.command, entry) if reply is None else reply
+        return reply_to_retry(self.evaluation, request.command, request.caller, entry) if reply is None else reply
 
 
-def reply_to_retry(evaluation: Evaluation, command: bytes, entry: bytes) -> bytes:
+def reply_to_retry(evaluation: Evaluation, command: bytes, caller: Caller | None, entry: bytes) -> bytes:
     """Return the reply in a reply store's entry, or REUSED if that is another command's."""
-    if evaluation.may_differ(command):
+    # A caller may share its keys with other tenants, and a node of 0.6.0 forwards whatever stamp it sends.
+    if caller is None and evaluation.may_differ(command):
         return any_reply_in(entry) or REUSED
     forms = chain([evaluation.canonical(command)], evaluation.spellings(command))
     replies = (reply_in(entry, checksum(each)) for each in forms)

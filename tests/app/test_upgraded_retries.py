@@ -116,6 +116,23 @@ async def test_leaving_a_field_is_no_retry_of_clearing_it(kind):
             await c.call(None, "ada", Filter(year=1))
 
 
+async def test_a_callers_stamp_of_a_migrated_step_gets_no_other_calls_reply():
+    c = canteen("command")
+
+    async def as_forwarded_by_release_0_6(caller, card):
+        call = c.function.call_from(msgspec.json.encode({"card": card, "what": 6}))
+        step = c.function.as_step(call, is_migrated=True)
+        reply = await c.function._backend().call(c.function, step, Options("k", caller=caller))
+        return int(value_in(reply))
+
+    async with c.app.open("memory:"):
+        assert await c.call(EARLIER_ADA, "ada", 5) == 1
+        assert await as_forwarded_by_release_0_6(BOB, "bob") == 2
+        with pytest.raises(Refuse, match="key_reused"):
+            await as_forwarded_by_release_0_6(replace(BOB, shares_keys=True), "bob")
+    assert c.runs == ["ada", "bob"]
+
+
 async def test_a_follower_forwards_the_earlier_key():
     c = canteen("command")
     call = c.function.call_from(b'{"card": "ada", "what": 5}')

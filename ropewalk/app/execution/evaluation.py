@@ -418,7 +418,7 @@ class AppEvaluation:
         except MustWait as waiting:
             return waiting.waiter
         except AnsweredElsewhere as answered:
-            self.reply(self.repeated(command, reply_to_retry(self, command, answered.entry)))
+            self.reply(self.repeated(command, reply_to_retry(self, command, caller, answered.entry)))
             return None
         except (OutdatedCaller, KeyClaimed) as refusal:
             replies.append(messages.refusal(refusal))
