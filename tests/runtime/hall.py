@@ -48,9 +48,9 @@ def hall(choose: Callable[[set[str]], str]) -> Service:
     return Service.keyed("hall", commands=Come, value=str, reply=str, apply=apply)
 
 
-def apply_silently(taken: Mapping[str, str], entry: Entry[Come]) -> Applied[str]:
-    """The answers are right, and only the state differs."""
-    return Applied("yours", {entry.command.buyer: any_of_a_set(SEATS - {*taken.values()})})
+def apply_silently(_: Mapping[str, str], entry: Entry[Come]) -> Applied[str]:
+    """Only the state differs. It has five seats, because two processes agree on one seat once in 1,000 runs."""
+    return Applied("yours", {entry.command.buyer: " ".join([*SEATS][:5])})
 
 
 sound, of_a_set, of_hash, of_chance, of_the_clock = map(hall, (first, any_of_a_set, by_hash, by_chance, by_the_clock))
