@@ -45,6 +45,11 @@ WAYS = {
     "asyncio": lambda function, *arguments: asyncio.run(function.call(*arguments)),
     "uvloop": lambda function, *arguments: uvloop.run(function.call(*arguments)),
 }
+STARTS = {
+    "thread": lambda job, *arguments: job.start_sync(*arguments),
+    "asyncio": lambda job, *arguments: asyncio.run(job.start(*arguments)),
+    "uvloop": lambda job, *arguments: uvloop.run(job.start(*arguments)),
+}
 FULL = problem_response(NotAccepted("Full.", retry_after_s=999))
 
 
@@ -171,7 +176,7 @@ def right_and_wrong_calls(way):
         outcomes = [outcome(way, *each) for each in calls]
         outcomes.append(len(outcome(way, b.rename, "ben", 200_000)))
         later = b.greet.using(key="once", after=timedelta(days=1))
-        outcomes.append(later.start_sync("Ada").id == asyncio.run(later.start("Ada")).id)
+        outcomes.append(STARTS[way](later, "Ada").id == STARTS[way](later, "Ada").id)
         compressing = GZipMiddleware(Response(b'{"reply":"packed"}'), minimum_size=1)
         scripts = [
             [FULL],
@@ -205,6 +210,7 @@ def test_right_and_wrong_calls_have_the_same_requests_and_answers_on_both_paths(
         assert endings.total() == len(expected[0]) + 2
         assert endings["finish"] > endings["resume"] > 0
         endings.clear()
+    # Only a thread then never reads. A task reads once at its timeout, and may find the answer.
     monkeypatch.setattr(first_attempts, "_WAIT_S", 0)
     assert right_and_wrong_calls("thread") == expected
     assert {*endings} == {"resume"}
