@@ -1,6 +1,7 @@
 """A retry meets its reply although its key or its arguments had another form, and never another tenant's reply."""
 
 import asyncio
+from decimal import Decimal
 from types import SimpleNamespace
 
 import msgspec
@@ -21,7 +22,9 @@ from ropewalk.core.machine import NO_ID, AttributedRequest, Request
 from ropewalk.core.mailbox import Callers
 from ropewalk.http.endpoints import operations_of
 from ropewalk.http.router import Router
-from tests.access.secured import secured
+from ropewalk.storage.memory import MemoryEngine
+from tests.access.secured import access_folder, secured
+from tests.app.evolution.test_interrupted_steps import OF_COMMAND, billing
 from tests.runtime.served import Add, counters, with_operations
 from tests.runtime.test_replicas import two_nodes
 
@@ -131,6 +134,38 @@ async def test_a_callers_stamp_of_a_migrated_step_gets_no_other_calls_reply():
         with pytest.raises(Refuse, match="key_reused"):
             await as_forwarded_by_release_0_6(replace(BOB, shares_keys=True), "bob")
     assert c.runs == ["ada", "bob"]
+
+
+async def test_a_callers_stamp_of_a_migrated_step_gets_no_reply_from_another_partition():
+    old, new = billing(internal=False), billing(OF_COMMAND, internal=False)
+    engine, shop = MemoryEngine(), Caller("key:shop", ("client",))
+    async with old.app.open(engine, partitions=4):
+        assert await old.settle.using(key="k", caller=shop).call(1, Decimal(5)) == 500
+    async with new.app.open(engine, partitions=4):
+        for account in range(12):
+            call = new.settle.call_from(msgspec.json.encode({"account": account, "cents": 1}))
+            step = new.settle.as_step(call, is_migrated=True)
+            reply = await new.settle._backend().call(new.settle, step, Options("k", caller=shop))
+            with pytest.raises(Refuse, match="key_reused"):
+                value_in(reply)
+
+
+@pytest.mark.parametrize("in_batch", [False, True])
+async def test_an_anonymous_request_to_a_secured_node_is_never_a_migrated_step(tmp_path, monkeypatch, in_batch):
+    async def charge(card):
+        arguments = {"card": card, "what": 5}
+        if in_batch:
+            batch = [{"name": "charge", "arguments": arguments, "key": '"k"'}]
+            return await site.http.post("/commands/-/batch", json=batch)
+        return await site.http.post("/commands/charge", json=arguments, headers={"idempotency-key": '"k"'})
+
+    # As if each stamp had the flag, and had come through a node of 0.6.0.
+    monkeypatch.setattr(AppEvaluation, "may_differ", lambda *_: True)
+    c = canteen("command")
+    async with secured(c.app.service(), access_folder(tmp_path, anonymous='["client"]')) as site:
+        await charge("ada")
+        assert "key_reused" in (await charge("bob")).text
+    assert c.runs == ["ada"]
 
 
 async def test_a_follower_forwards_the_earlier_key():
