@@ -17,6 +17,7 @@ from ropewalk.storage.files import FileSegmentStore, FileSnapshots
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.storage.snapshots import read_snapshot, write_snapshot
+from tests.waiting import until
 
 S = 1_000_000_000
 IN_MEMORY = 16
@@ -116,7 +117,8 @@ def test_no_file_stays_open_for_events_that_nobody_reads(tmp_path: Path, monkeyp
         await write_snapshot(snapshots, shelf, position=Position(1), saved=saved)
         assert len(saved.blobs) == 25
         assert all_behind(feed, 0) == list(range(1, 101))
-        assert mapped_in(tmp_path) == []
+        # The thread that has synced a blob may still hold it.
+        await until(lambda: not mapped_in(tmp_path))
         with monkeypatch.context() as patched:
             # Neither the next snapshot nor the next start opens what the last snapshot had.
             patched.setattr(mmap, "mmap", None)
