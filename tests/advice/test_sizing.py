@@ -5,7 +5,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from ropewalk.advice.advisor import STAGES, advise, design_of, stage_of
@@ -13,7 +13,7 @@ from ropewalk.advice.cli.summary import summary
 from ropewalk.advice.profile import TYPICAL
 from ropewalk.advice.rules import Case
 from ropewalk.advice.sensitivity import HARDER, changed
-from ropewalk.advice.sizing import LARGE_CORES, NODES_MAX, Size, fits
+from ropewalk.advice.sizing import LARGE_CORES, NODES_MAX, Load, Size, fits
 from ropewalk.advice.workload_file import workload_of
 from ropewalk.cli.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
@@ -43,22 +43,43 @@ LADDER: list[tuple[dict[str, Any], dict[str, Any]]] = [
 ]
 
 
-@pytest.mark.parametrize(("stage", "example"), list(zip(STAGES, LADDER, strict=True)))
+@pytest.mark.parametrize(("stage", "stated"), list(zip(STAGES, LADDER, strict=True)))
 def test_each_design_is_advised_with_options_that_serve_has(
-    stage: str, example: Any, monkeypatch: pytest.MonkeyPatch
+    stage: str, stated: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("ropewalk.advice.sizing.measured_costs", lambda: COSTS)
-    design = design_of(Case(workload(example[0], **example[1]), TYPICAL))
+    design = design_of(Case(workload(stated[0], **stated[1]), TYPICAL))
     assert design.stage == stage
     options = {word for word in shlex.split(design.command) if word.startswith("--")}
     assert options <= {name for option in serve.params for name in option.opts}
 
 
+def largest_size(load: Load) -> tuple[int, int]:
+    """Return the most nodes and workers. With a home region, the nodes are a multiple of three."""
+    step = 3 if load.has_home else 1
+    return (3, 1) if load.is_site else (NODES_MAX // step * step, LARGE_CORES)
+
+
+NEEDS_49_NODES = workload(
+    POST,
+    PAY,
+    writes_per_s=0,
+    reads_per_s=415_820,
+    data_gb=7_143,
+    peak_over_mean=1,
+    growth=1,
+    write_pause_s=1e6,
+    loss_s=3_600,
+    survive_region_loss=True,
+)
+
+
+@example(Case(NEEDS_49_NODES, SLOW), "data_gb", 7)
 @given(cases, st.sampled_from(["writes_per_s", "reads_per_s", "data_gb"]), st.floats(1, 30))
 def test_more_load_never_gives_a_simpler_design(case: Case, key: str, factor: float) -> None:
     more = changed(case, {key: getattr(case.workload, key) * factor})
     assert stage_of(more) >= stage_of(case)
-    assert more.size[:2] >= case.size[:2]
+    assert more.size[:2] >= min(case.size[:2], largest_size(more.load()))
 
 
 @given(cases, st.sampled_from(["write_pause_s", "loss_s"]), st.floats(0, 1))
@@ -72,8 +93,7 @@ def test_a_design_carries_its_load_and_would_not_with_one_node_or_worker_less(ca
     size, load = Size(design.nodes, design.workers, design.partitions), case.load(is_cached=design.has_cache)
     assert size.partitions <= PARTITIONS_MAX
     step = 3 if load.has_home else 1
-    largest = (3, 1) if load.is_site else (NODES_MAX // step * step, LARGE_CORES)
-    assert fits(load, size, case.profile) or size[:2] == largest
+    assert fits(load, size, case.profile) or size[:2] == largest_size(load)
     if size.nodes > 3:
         assert not fits(load, size._replace(nodes=size.nodes - step), case.profile)
     elif size.workers > 1:
