@@ -59,14 +59,22 @@ class NodeOptions(TypedDict, total=False):
     partitions: Annotated[
         int | None,
         Option(
-            "Partitions of an app's new data (default: 1). Existing data knows its own: see `ropewalk split`.",
+            "The number of partitions of an app's new data (default: 1). To add partitions later, use `ropewalk "
+            "split`.",
             WholeNumber(1, PARTITIONS_MAX),
             example="4",
             flag="--partitions",
             commands="serve",
-            notes="Existing data refuses a number that it never had. Give all first nodes of a cluster the same "
-            "number. A process uses one core for all its partitions, so more cores need [workers or "
-            "nodes](../guides/app-partitions.md#set-the-number) too.",
+            notes="- Existing data needs no number, and refuses a wrong one. After you [split a running "
+            "app](../guides/app-partitions.md#split-a-running-app), it accepts any number from the original to the "
+            "current one.\n"
+            "- Give all first nodes of a cluster the same number.\n"
+            "- A process uses one core for all its partitions. To use more cores, add "
+            "[workers](deployment.md#use-several-cores) or nodes too.\n"
+            "- The keyword applies only to the app that you open, and not to those in `together`. The flag applies "
+            "to all apps that you serve, and is refused if there is none. A `Service` sets its number in its code.\n"
+            "- Prefer this option to [`App(partitions=…)`](app.md#partitions), which also selects older rules for "
+            "scans. If you set both, this option decides the number.",
         ),
     ]
     ephemeral: Annotated[
@@ -76,10 +84,8 @@ class NodeOptions(TypedDict, total=False):
             Switch(),
             default=False,
             flag="--ephemeral",
-            notes="It adds `ephemeral=on` to the engine's URL, so a platform's `DATABASE_URL` needs no editing. "
-            "Other engines refuse it. No node of the cluster may have `checkpoints=off`. Web workers [share a "
-            "node](web-frameworks.md#several-workers) only if they run the same code in the same web server. See "
-            "[ephemeral instances](ephemeral-instances.md).",
+            notes="Use it on a hosting platform, where no disk lasts. The page [Ephemeral "
+            "instances](ephemeral-instances.md) has all rules of this option.",
         ),
     ]
     cache_mb: Annotated[
@@ -90,9 +96,14 @@ class NodeOptions(TypedDict, total=False):
             WholeNumber(1, CACHE_MB_MAX),
             example="1024",
             flag="--cache-mb",
-            notes="All apps of a process share one cache. Embedded apps read this variable too. On a small machine, "
-            "the default is a quarter of the machine's or container's memory, divided by `--workers` and `--nodes`, "
-            "but at least 8. See [when to raise it](../guides/large-state.md#the-cache).",
+            notes="- The keyword and the flag override the variable. Embedded apps read this variable too.\n"
+            "- The default is at most a quarter of the machine's or container's memory, divided by `--workers` and "
+            "`--nodes`, but at least 8.\n"
+            "- All apps of a process share one cache. If you open several with this option, the last value counts.\n"
+            "- A cached row takes its stored size plus 256 bytes. Data that is read once, as by a scan, doesn't "
+            "evict data in use.\n"
+            "- Raise the size if `ropewalk_store_cache_evictions_total` in `/metrics` keeps growing under normal "
+            "load.",
         ),
     ]
     archive: Annotated[
@@ -103,10 +114,8 @@ class NodeOptions(TypedDict, total=False):
             example='"s3://backups/shop"',
             flag="--archive",
             metavar="WHERE",
-            notes="S3 needs the extra `s3`. In a cluster, give all nodes the same archive. With `access`, the "
-            "archive is encrypted, so switching `access` on or off needs a new archive. **Run a trial copy of your "
-            "data without this option**, or the archive may take the copy for the original's replacement. See [the "
-            "archive](archive.md).",
+            notes="The page [Archive storage and timelines](archive.md) has all rules of this option. **Run a trial "
+            "copy of your data without it**, or the archive may take the copy for the original's replacement.",
         ),
     ]
     archive_keep: Annotated[
@@ -119,9 +128,16 @@ class NodeOptions(TypedDict, total=False):
             flag="--archive-keep",
             metavar="PERIOD",
             needs="archive",
-            notes="A running node [deletes older data](archive.md#retention-encryption-and-purges) up to about a day "
-            "later. Purged data stays in the archive until then. Shortening the period begins [a new "
-            "timeline](archive.md#outages-and-timelines).",
+            notes="The keyword takes a `timedelta` from one second to 36,500 days. The flag takes a whole number "
+            "with the unit `s`, `m`, `h` or `d`.\n\n"
+            "- A running node deletes older data, up to about a day after the period has passed. Data that "
+            "`ropewalk purge` has erased stays in the archive until then.\n"
+            "- If nothing was archived for over 25 hours, the longest such pause doesn't count toward the period. "
+            "So a clock that jumps far ahead deletes nothing early.\n"
+            "- Shortening the period begins [a new timeline](archive.md#outages-and-timelines). The old timeline "
+            "keeps its longer period.\n"
+            "- A bucket with [versioning or Object Lock](archive.md#retention-encryption-and-purges) keeps what the "
+            "node deletes.",
         ),
     ]
     request_ids_for_s: Annotated[
@@ -133,23 +149,32 @@ class NodeOptions(TypedDict, total=False):
             example="3600",
             flag="--request-ids-for",
             part_of="request_ids",
-            notes="In a cluster, the setting of a partition's leader counts. A retry after this period takes effect "
-            "again. The period also applies to the claims of [`unique_key`](commands.md#unique_key), and to "
-            "[repeated imports](imports.md#runs-of-an-import).",
+            notes="A *request id* is an idempotency key. A retry after this period takes effect again.\n\n"
+            "- [`request_ids_mib`](#request_ids_mib) shortens the period if the stored replies exceed it.\n"
+            "- In a cluster, the setting of a partition's leader counts. The leader writes it to the log, so all "
+            "replicas forget the same ids.\n"
+            "- The period also applies to the claims of [`unique_key`](commands.md#unique_key), to [repeated "
+            "imports](imports.md#runs-of-an-import), and to the ids of [ended transactions and "
+            "sagas](../concepts/exactly-once.md#how-long-request-ids-are-kept).\n"
+            "- [A purge](access.md#purges) deletes the stored replies early. A retry is then refused with "
+            "`key_reused`.",
         ),
     ]
     request_ids_mib: Annotated[
         int,
         Option(
-            "The most that a partition stores of request ids and their replies. Beyond it the oldest are forgotten.",
+            "How many MiB of request ids and their replies each partition stores. Beyond that, it forgets the "
+            "oldest.",
             WholeNumber(1, 2**40),
             default=REQUEST_IDS_BYTES_MAX // _MIB,
             example="512",
             flag="--request-ids-mib",
             part_of="request_ids",
-            notes="An id takes 28 bytes plus its reply, and up to three times that on disk. If this limit [shortens "
-            "the period](../concepts/exactly-once.md#how-long-request-ids-are-kept), the node's log and `/health` "
-            "warn. In a cluster, the setting of a partition's leader counts.",
+            notes="- An id takes 28 bytes plus its reply, and up to three times that on disk. The ids of ended "
+            "transactions and sagas don't count.\n"
+            "- If this limit shortens [the period](#request_ids_for_s), a late retry takes effect again. The node's "
+            "log and `/health` then warn, and the metric `ropewalk_request_ids_kept_seconds` falls.\n"
+            "- In a cluster, the setting of a partition's leader counts.",
         ),
     ]
 
@@ -165,12 +190,8 @@ class NodeOptions(TypedDict, total=False):
             metavar="FOLDER",
             variable="ROPEWALK_ACCESS",
             is_secret=True,
-            notes="In an embedded app it guards `app.router`, `app.asgi` and `port`, but not calls from your own "
-            "code. `app.router` needs a [strict folder](access.md#strict-folders), as a new one is. Such a folder "
-            "marks the data as secured, which then opens only with this option or [`no_access`](#no_access). "
-            "Idempotency keys from before you [turned the option "
-            "on](../guides/access-control.md#switch-it-on-for-a-running-cluster) don't match afterwards. The option "
-            "also encrypts the [`archive`](#archive). See [access control](../guides/access-control.md).",
+            notes="Without it, anybody who reaches a node's port can do anything. The [reference on access "
+            "control](access.md#turn-it-on) has all rules of this option.",
         ),
     ]
     no_access: Annotated[
@@ -180,8 +201,14 @@ class NodeOptions(TypedDict, total=False):
             Switch(is_strict=False),
             default=False,
             flag="--no-access",
-            notes="Without this option or `access`, secured data doesn't open. Data that you restore from its "
-            "backups is [secured too](access.md#strict-folders). You can't combine this option with `access`.",
+            notes="Data is *secured* once a node has opened it with a [strict access "
+            "folder](access.md#strict-folders), as a new folder is. Data that you restore from its backups is "
+            "secured too. A node refuses to open secured data without `access` or this option.\n\n"
+            "- The data stays secured, so each start without `access` needs the option again. The node's log and "
+            "`/health` warn while it serves such data.\n"
+            "- You can't combine this option with `access`.\n"
+            "- `ropewalk serve` and `ropewalk up` still refuse to start while another node of the cluster runs with "
+            "`access`.",
         ),
     ]
 
@@ -190,15 +217,17 @@ class NodeOptions(TypedDict, total=False):
     work: Annotated[
         bool,
         Option(
-            "Run no jobs here: leave them to `ropewalk work`.",
+            "With --no-work, the node runs no jobs or workflows, and leaves them to `ropewalk work`.",
             Switch(is_strict=False),
             default=True,
             example="False",
             flag="--no-work",
             commands="serve",
-            notes="That is the effect of `work=False`. By default a node runs its app's jobs and workflows. With "
-            "`work=False`, it leaves both to [workers](jobs.md#workers). Scheduled and internal commands still run "
-            "on the nodes.",
+            notes="In Python, pass `work=False` for that. By default every node runs jobs and workflows.\n\n"
+            "- Jobs and workflows then wait until [a worker](jobs.md#workers) or another node runs them. Scheduled "
+            "and internal commands still run on this node.\n"
+            "- The option applies to all apps of the node.\n"
+            "- `ropewalk serve` refuses the flag if nothing that it serves has jobs.",
         ),
     ]
     link: Annotated[
@@ -212,27 +241,21 @@ class NodeOptions(TypedDict, total=False):
             metavar="[APP=]URL",
             commands="serve",
             variable="ROPEWALK_LINK",
-            notes="For several apps, pass a dict of URLs by the apps' names. On the command line, repeat `--link "
-            "APP=URL`. An app has one link. `ropewalk serve` needs an explicit `--engine` with a link. `off` is "
-            "refused while the app follows a table. If a linked app starts without the option, it runs, and "
-            "[`/health` warns](link.md#monitoring). See [the link](link.md).",
+            notes="The page [The link to PostgreSQL](link.md) has all rules of this option.",
         ),
     ]
     mirror: Annotated[
         str | Mapping[str, str] | None,
         Option(
-            "Keep an app's tables in sqlite:FILE or postgresql://USER@HOST/DATABASE. May be repeated.",
+            "Keep a copy of an app's tables in sqlite:FILE or postgresql://USER@HOST/DATABASE. Repeat the flag for "
+            "several mirrors.",
             Databases(),
             example='"sqlite:reports.db"',
             flag="--mirror",
             metavar="[APP=]URL",
             commands="serve",
             variable="ROPEWALK_MIRROR",
-            notes="For several apps, pass a dict of URLs by the apps' names. On the command line, repeat `--mirror "
-            "APP=URL`. The variable has one such value a line. Give all nodes the same option. PostgreSQL needs the "
-            "extra `postgresql`. A SQLite file is on the leader's machine, so use PostgreSQL with several machines. "
-            "Serve a copied folder without the option, or the copy can take over the mirror. See [a node's "
-            "mirror](sql.md#a-nodes-mirror).",
+            notes="The page [SQL and mirrors](sql.md#a-nodes-mirror) has all rules of this option.",
         ),
     ]
     mirror_private: Annotated[
@@ -243,8 +266,10 @@ class NodeOptions(TypedDict, total=False):
             default=False,
             flag="--mirror-private",
             commands="serve",
-            notes="It needs [`mirror`](#mirror). Anybody who can read the mirror's database can then read [these "
-            "fields](sql.md#private-fields).",
+            notes="By default, a mirror leaves out the fields in a table's `private=`, and those that hold one of "
+            "Pydantic's secrets. With this option, **anybody who can read the mirror's database can read them**.\n\n"
+            "- The option is refused without [`mirror`](#mirror), and applies to all mirrors of the node.\n"
+            "- When you turn it on or off, the mirror copies the tables again.",
         ),
     ]
 
@@ -256,10 +281,16 @@ class NodeOptions(TypedDict, total=False):
             "Keep traces for the console, and export traces, metrics and logs as OpenTelemetry's variables ask.",
             Switch(),
             default=False,
-            notes="`ropewalk serve` always does. Without the option, an embedded app ignores those variables, but "
-            "your program's own tracer provider still exports Ropewalk's spans. Of an embedded app's logs, only "
-            "those of the logger `ropewalk` are exported. See "
-            "[tracing](../guides/tracing.md#inside-your-own-program).",
+            notes="`ropewalk serve` always does this. Without the option, an embedded app ignores [those "
+            "variables](../guides/tracing.md), and its console shows no traces.\n\n"
+            "- Requests to `app.router` get spans. Your own routes need OpenTelemetry's instrumentation for your "
+            "framework.\n"
+            "- An embedded app exports only the logs of the logger `ropewalk`.\n"
+            "- With several web workers, the one that runs the node exports the metrics. The console shows that "
+            "worker's spans.\n"
+            "- If your program has its own tracer provider, set it before you open the app. It exports Ropewalk's "
+            "spans, with or without this option. The option then adds those spans to the console, and doesn't "
+            "export them twice.",
         ),
     ]
     liveness_timeout_s: Annotated[
@@ -272,13 +303,17 @@ class NodeOptions(TypedDict, total=False):
             example="60",
             flag="--liveness-timeout",
             variable="ROPEWALK_LIVENESS_TIMEOUT",
-            notes="The whole process exits with code 1, so that its supervisor can restart it. The check watches the "
-            "app's event loop: your server's under `lifespan`, and the background thread's under `start()`. Under "
-            "gevent, any greenlet that blocks counts, and `timeout_s` adds no time. A process that is frozen for "
-            "this long may exit when it wakes. So don't set it on [a platform that throttles idle "
-            "instances](hosting-platforms.md#idle-instances). One call into C that holds the GIL for this long ends "
-            "the process even within its `timeout_s`. [A start's check of rows](migrations.md#the-starts-check) ends "
-            "it only if one row takes this long.",
+            notes="The whole process prints `Timeout` and exits with code 1, so that its supervisor can restart it. "
+            "The templates in `deploy/` set 120 seconds.\n\n"
+            "- The check watches the app's event loop: your server's under `lifespan`, and the background thread's "
+            "under `start()`. An outage of the engine doesn't end the process.\n"
+            "- Time within a function's [`timeout_s`](commands.md#timeout_s) doesn't count. But one call into C "
+            "that holds the GIL for this long always ends the process.\n"
+            "- Under gevent, any greenlet that blocks counts, and so does the time within `timeout_s`.\n"
+            "- A process that is frozen for this long may exit when it wakes. So don't set the option on [a "
+            "platform that throttles idle instances](hosting-platforms.md#idle-instances).\n"
+            "- While [a start checks the stored rows](migrations.md#the-starts-check), the process exits only if "
+            "one row takes this long.",
         ),
     ]
 
@@ -293,10 +328,12 @@ class NodeOptions(TypedDict, total=False):
             example='"eu-west-1"',
             flag="--region",
             part_of="placement",
-            notes="Replicas of the state are spread over regions first, and then over machines, as far as possible. "
-            "The log's copies follow [the tags of the NATS servers](../guides/clusters.md#several-regions), which "
-            "you must set before the first start. "
-            "[A home region](clusters.md#home-regions) decides where the leaders run.",
+            notes="A region's name has up to 64 letters, digits, dots, underscores and hyphens.\n\n"
+            "- Replicas of the state are spread over regions first, and then over machines, as far as possible.\n"
+            "- The option doesn't place the copies of the log. On NATS, those follow [the servers' "
+            "tags](../guides/clusters.md#several-regions), which you must set before the first start.\n"
+            "- Any region may lead a partition, until you choose [a home region](clusters.md#home-regions). For "
+            "that purpose, a NATS server belongs to the region of the nodes that list it first in their engine URL.",
         ),
     ]
     machine: Annotated[
@@ -310,7 +347,10 @@ class NodeOptions(TypedDict, total=False):
             metavar="NAME",
             needs_cluster=True,
             part_of="placement",
-            notes="Give containers on one host the same value, since each has a host name of its own.",
+            notes="- Give containers on one host the same value, since each has a host name of its own.\n"
+            "- Replicas are spread over [regions](#region) first, and then over machines, as far as possible.\n"
+            "- On `sqlite:` and `memory:`, the flag is refused, and the keyword has no effect. The flag can't be "
+            "combined with `--nodes` either.",
         ),
     ]
     state_replicas: Annotated[
@@ -323,8 +363,13 @@ class NodeOptions(TypedDict, total=False):
             flag="--state-replicas",
             needs_cluster=True,
             part_of="placement",
-            notes="The highest value among the nodes counts. With fewer replicas no write is lost, but a takeover "
-            "may have to load the state.",
+            notes="- The highest value among the nodes counts. If the cluster has fewer nodes than that, each node "
+            "has every partition.\n"
+            "- With fewer replicas no write is lost, but a takeover may have to load the state.\n"
+            "- Some partitions, such as those of access control, are on every node regardless.\n"
+            "- On NATS, [`replicas`](engines.md#replicas) in the engine's URL sets the number of copies of each "
+            "log.\n"
+            "- On `sqlite:` and `memory:`, the flag is refused, and the keyword has no effect.",
         ),
     ]
     replace_after_s: Annotated[
@@ -337,8 +382,14 @@ class NodeOptions(TypedDict, total=False):
             flag="--replace-after",
             needs_cluster=True,
             part_of="placement",
-            notes="A node that returns later joins the cluster again. `ropewalk drain --empty` waits up to this long "
-            "for a node that is down and should receive replicas.",
+            notes="- A node that returns in time under its old name gets its replicas back, even with an empty "
+            "folder. One that returns later joins the cluster again.\n"
+            "- If all nodes that have a partition are down, another node doesn't wait this long. It loads the "
+            "partition from the engine after 10 seconds or more.\n"
+            "- An ephemeral instance is replaced as soon as it [stops being a "
+            "member](ephemeral-instances.md#membership).\n"
+            "- `ropewalk drain --empty` waits up to this long for a node that is down and should receive replicas.\n"
+            "- On `sqlite:` and `memory:`, the flag is refused, and the keyword has no effect.",
         ),
     ]
 
@@ -347,31 +398,56 @@ class NodeOptions(TypedDict, total=False):
     check_rows: Annotated[
         Literal["all", "sample"],
         Option(
-            "The rows that a start converts first, if a migration can fail on one. Use `sample` after `ropewalk "
-            "schema check` has passed.",
+            "Which rows a start checks, if a migration can fail on a row. Use `sample` after `ropewalk schema "
+            "check` has passed.",
             OneOf(("all", "sample")),
             default="all",
             example='"sample"',
             flag="--check-rows",
             commands="serve",
             variable="ROPEWALK_CHECK_ROWS",
-            notes="With `sample`, the start converts only the first and last 100 rows of a table in each partition. "
-            "If another row fails later, it stays as it is, and `/health` names it. Some changes [still read all "
-            "rows](migrations.md#check-only-a-sample). In a cluster, `sample` also makes a new node [copy fewer "
-            "partitions](deploys.md#the-check-of-a-new-node).",
+            notes="With `all`, a start with a wrong migration is refused, and changes nothing. But the process "
+            "serves nothing during [that check](migrations.md#the-starts-check). With `sample`:\n\n"
+            "- The start converts only the first and last 100 rows of a table in each partition.\n"
+            "- If another row fails later, it stays as it is, and `/health` names it.\n"
+            "- The start still reads all rows if a field gets another type without a migration, or a unique field "
+            "gets a new validator.\n"
+            "- In a cluster, a new node doesn't copy [further partitions for the "
+            "check](deploys.md#the-check-of-a-new-node). If it has replicas, it checks only their rows.",
         ),
     ]
     check: Annotated[
         bool | None,
         Option(
-            "Apply every record in a second process too, and stop if the results differ.",
+            "Check that a Service's `apply` is deterministic, and stop if it isn't. An App needs no such check.",
             Switch(is_strict=False),
             default=False,
             flag="--check",
             commands="serve",
-            notes="The node stops with `NotDeterministic` at [the first "
-            "difference](../guides/fault-injection.md#clocks-random-values-and-changes-in-place). On the engine "
-            "`memory:`, `open_node` makes this check by default, but `app.open` and `ropewalk serve` don't.",
+            notes="**The option doesn't check an `App`.** An app's commands run only at the leader, which logs "
+            "their results, so they need not be deterministic. The option is for a `Service`, whose `apply` runs on "
+            "every replica and in every replay. So `app.open` checks only the services in `together`.\n\n"
+            "The node stops with `NotDeterministic` at the first difference in replies, stored values, messages, "
+            "events or timers. Only different results count, so `apply` may log the time, or seed a generator from "
+            "its arguments.\n\n"
+            "| mistake in `apply` | how the check finds it |\n"
+            "| --- | --- |\n"
+            "| reading a clock | it repeats `apply` with clocks ten years ahead and behind |\n"
+            "| using a random value | it repeats `apply` up to 16 times |\n"
+            "| changing a stored value in place | it compares the values that `apply` reads, before and after |\n"
+            "| depending on set order, `hash()`, a global variable, or a `default_factory` that reads a clock | a "
+            "second process with another hash seed and clock applies the same records |\n\n"
+            "- The first three checks name the line. A repeated `apply` logs nothing, but its `print` calls run "
+            "again.\n"
+            "- The second process must import the service as a module's global variable. If it can't, that check is "
+            "skipped, with only a debug message.\n"
+            "- That check is also skipped for a service in `together`, for one whose snapshot has blobs, and with "
+            "`--allow-origin`, `--no-work` or `--site`.\n"
+            "- The check misses a date that a module reads at import.\n"
+            "- On the engine `memory:`, `open_node` checks by default, but `app.open` and `ropewalk serve` "
+            "don't.\n\n"
+            "[Fault injection](../guides/fault-injection.md#clocks-random-values-and-changes-in-place) says how to "
+            "correct each mistake.",
         ),
     ]
     accept_replay: Annotated[
@@ -381,8 +457,18 @@ class NodeOptions(TypedDict, total=False):
             Switch(is_strict=False),
             default=False,
             flag="--accept-replay",
-            notes="Start with it only once. [The causes](../guides/service-versioning.md#shop-is-not-deterministic) "
-            "are a state machine that is not deterministic, or a rule that changed without a new `version`.",
+            notes="Start with it only once. The node logs each difference that it accepts, and saves a snapshot, so "
+            "the next start doesn't need the option.\n\n"
+            "- [Replies differ](../guides/service-versioning.md#shop-is-not-deterministic) if a state machine is "
+            "not deterministic, or a rule changed without a new `version`. The node then continues with the new "
+            "results.\n"
+            "- The option also lets an older program replay records of a newer one. **The newer program's fields "
+            "are then lost.** To keep them, [stop that program normally "
+            "first](../guides/service-versioning.md#going-back-to-an-older-program).\n"
+            "- The start doesn't check that the partitions agree on the messages between them. So it may miss a "
+            "partition with outdated data.\n"
+            "- Don't use it on a node that has stopped because [a newer release of Ropewalk "
+            "leads](earlier-releases.md#from-020). Upgrade that node instead.",
         ),
     ]
 
@@ -394,9 +480,14 @@ class NodeOptions(TypedDict, total=False):
             "Serve the console and the other routes of `app.asgi` on this port, in a program without an ASGI server.",
             WholeNumber(1, 65_535),
             example="8081",
-            notes="Of several web workers, the one that runs the node listens. If another worker takes over, it "
-            "opens the same port. The start fails if the port is in use. With `access`, the port requires "
-            "credentials, and uses the access folder's TLS settings.",
+            notes="The port serves the console, health, metrics, backups, events and webhooks, so `ropewalk "
+            "backup`, `sql`, `mirror` and `export` work at its URL. It serves no commands or queries, unless you "
+            "pass [`imports`](#imports).\n\n"
+            "- By default it listens on [`127.0.0.1`](#host), and [admits only local requests](#allow).\n"
+            "- With `access`, it requires credentials instead, and uses the access folder's TLS settings.\n"
+            "- Of several web workers, the one that runs the node listens. If another worker takes over, it opens "
+            "the same port.\n"
+            "- The start fails if the port is in use.",
         ),
     ]
     host: Annotated[
@@ -407,7 +498,8 @@ class NodeOptions(TypedDict, total=False):
             default="127.0.0.1",
             example='"10.0.0.5"',
             needs="port",
-            notes="Callers on other machines also need [`access`](#access) or [`allow`](#allow).",
+            notes="`0.0.0.0` listens on all addresses. Callers on other machines also need [`access`](#access) or "
+            "[`allow`](#allow).",
         ),
     ]
     allow: Annotated[
@@ -417,10 +509,13 @@ class NodeOptions(TypedDict, total=False):
             Satisfying(callable, "a function of the request"),
             example="is_staff",
             needs="port",
-            notes="The function may be async. Without it, only requests from this machine that have no forwarding "
-            "headers are admitted, or with `access` those that have a credential. With both options, a request must "
-            "pass both checks. **Behind a local proxy that adds no forwarding headers, [every request counts as "
-            "local](web-frameworks.md#who-reaches-ops).**",
+            notes="The function gets a Starlette `Request`, and may be async. It guards every path, also `/health`. "
+            "A request that it refuses gets 403.\n\n"
+            "- Without `allow` or `access`, the port admits only requests from this machine that have no forwarding "
+            "headers. **Behind a local proxy that adds no such headers, every request counts as local.**\n"
+            "- With both options, a request must pass the function and have a credential.\n"
+            "- The console still [asks remote users to sign in](web-frameworks.md#who-reaches-ops).\n"
+            "- The option doesn't apply to a mount. For that, write `app.asgi(allow=is_staff)`.",
         ),
     ]
     imports: Annotated[
@@ -430,16 +525,23 @@ class NodeOptions(TypedDict, total=False):
             Switch(),
             default=False,
             needs="port",
+            notes="Every caller that the port [admits](#allow) can then run such commands. With `access`, [an "
+            "import](imports.md#import) needs the permission `write` and the command's own permission, and limited "
+            "callers can't import.\n\n"
+            "The option doesn't apply to a mount. For that, write `app.asgi(imports=True)`.",
         ),
     ]
     wait_s: Annotated[
         float,
         Option(
-            "How long a start waits for a process that has the node's folder and can't share it.",
+            "How many seconds a start waits for a process that has locked the node's folder and can't share it.",
             default=WAIT_S,
             example="30",
-            notes="The start fails if that process hasn't ended by then. `ropewalk serve` never shares its folder, "
-            "and neither does [another program with other code](web-frameworks.md#several-workers).",
+            notes="The start fails if that process hasn't ended by then. It waits for `ropewalk serve`, for another "
+            "app, or for another program with other code. It doesn't wait for [a process that can share the "
+            "node](web-frameworks.md#several-workers), such as a worker of the same web server.\n\n"
+            "The option applies only to a `sqlite:` or `postgresql://` URL. With `ephemeral`, a process that can't "
+            "share a node starts its own instead.",
         ),
     ]
 
@@ -450,8 +552,8 @@ class NodeOptions(TypedDict, total=False):
         Option(
             "`region`, `machine`, `state_replicas` and `replace_after_s` as one object.",
             example="Placement(replicas=2)",
-            notes="Import `Placement` from `ropewalk.runtime`. Its fields have the names of these options, except "
-            "that `state_replicas` is `replicas`.",
+            notes="Import `Placement` from `ropewalk.runtime`. Its fields have the names, defaults and effects of "
+            "these options, except that `state_replicas` is `replicas`. You can't combine it with any of the four.",
         ),
     ]
     request_ids: Annotated[
@@ -459,8 +561,9 @@ class NodeOptions(TypedDict, total=False):
         Option(
             "`request_ids_for_s` and `request_ids_mib` as one object.",
             example="keep_request_ids(for_s=3600)",
-            notes="Import `keep_request_ids` from `ropewalk.runtime`. It takes `for_s`, and the size in bytes as "
-            "`bytes_max`.",
+            notes="Import `keep_request_ids` from `ropewalk.runtime`. It takes the period as `for_s`, and the size "
+            "as `bytes_max`, which is in bytes and at least 1 MiB. Both have the defaults and effects of these "
+            "options. You can't combine `request_ids` with either option.",
         ),
     ]
     bounds: Annotated[
@@ -468,13 +571,20 @@ class NodeOptions(TypedDict, total=False):
         Option(
             "The limits of each partition's queue and snapshots, for tests.",
             example="Bounds(queue_requests_max=10)",
-            notes="Import `Bounds` from `ropewalk.runtime`.",
+            notes="Import `Bounds` from `ropewalk.runtime`. A field such as `queue_requests_max` defaults to [the "
+            "limit](limits.md) of the same name in capitals.\n\n"
+            "One field is also for production. A partition [accepts only what it can "
+            "answer](../guides/load-shedding.md#admission-control) within `answer_target_s`, by default 0.015 "
+            "seconds. Raise it if your engine's appends always take longer.",
         ),
     ]
     clock_ns: Annotated[
         Callable[[], int] | None,
         Option(
-            "A clock in place of the system's, for tests. It returns nanoseconds since 1970.", example="clock.now_ns"
+            "A clock in place of the system's, for tests. It returns nanoseconds since 1970.",
+            example="clock.now_ns",
+            notes="The function must return an `int`, as `time.time_ns` does. The node follows each forward jump of "
+            "this clock at once, unlike [a jump of the system's clock](../guides/runbook.md#when-a-clock-is-wrong).",
         ),
     ]
 

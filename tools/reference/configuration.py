@@ -33,18 +33,43 @@ _ARGUMENTS: Final = """\
 
 ### `engine`
 
-Where the data is: `sqlite:FOLDER`, `postgresql://HOST/DATABASE`, `nats://HOST,HOST,HOST` or `memory:`. It is the
-first argument in Python, and `--engine` on the command line, where `ropewalk serve` defaults to `memory:`.
+Default: none in Python, where it is the required first argument. On the command line it is `--engine`, for which
+`ropewalk serve` defaults to `memory:`.
+
+The URL of the storage: `sqlite:FOLDER`, `postgresql://HOST/DATABASE`, `nats://HOST,HOST,HOST` or `memory:`.
 
 ```py
 app.open("sqlite:/var/lib/shop/data")
 ```
 
+The page [Engine URLs](engines.md) has all rules of this option, and the options within each URL.
+
 ### `together`
 
-Default: none. Other apps and services that run on the same node, as in `together=[mail]`. They can subscribe and
-enqueue among each other. On the command line, list them all: `ropewalk serve shop:app mail:app`.
+Default: none. It takes a list of apps and services, whose names must all differ.
+
+Run other apps and services on the same node. They can then [subscribe to each other's events](events.md), and
+[enqueue each other's functions](events.md#functions-of-other-apps).
+
+```py
+app.open(engine, together=[mail])
+```
+
+- Don't open or connect the listed apps yourself. They are open for as long as `app` is.
+- `asgi()` works only for `app`, and not for the listed apps.
+- `partitions` applies only to `app`. So does a single URL in `link` or `mirror`.
+  The other options apply to the whole node.
+- Each app keeps its own [edition](edition.md).
+- To check a deploy, check each app, and name the others: `ropewalk schema check shop:app --together mail:app`.
+
+On the command line, list all apps: `ropewalk serve shop:app mail:app`. Each then has its name as [a path
+prefix](deployment.md#several-apps-on-one-port).
 """
+
+_ARGUMENT_ROWS: Final = (
+    ("[`engine`](#engine)", "`--engine`", "", "required in Python"),
+    ("[`together`](#together)", "", "", "none"),
+)
 
 _CODE: Final = re.compile(r"`[^`]*`|(--[a-z-]+|\b[a-z0-9]+:[/A-Z][/@A-Z]+|\b\w+_\w+)")
 """Matches a flag, URL or identifier in a flag's help, unless it is already in backticks."""
@@ -58,7 +83,7 @@ def configuration_page() -> str:
         (f"[`{name}`](#{name})", _code(option.flag), _code(option.variable), _default(option))
         for name, option in OPTIONS.items()
     ]
-    overview = table(("Python keyword", "flag", "variable", "default"), rows)
+    overview = table(("Python keyword", "flag", "variable", "default"), [*_ARGUMENT_ROWS, *rows])
     sections = [_section(name, option) for name, option in OPTIONS.items()]
     return "\n".join([_INTRODUCTION, overview, _ARGUMENTS, *sections, _server_flags()])
 
