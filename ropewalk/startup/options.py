@@ -513,7 +513,8 @@ class NodeOptions(TypedDict, total=False):
             "A request that it refuses gets 403.\n\n"
             "- Without `allow` or `access`, the port admits only requests from this machine that have no forwarding "
             "headers. **Behind a local proxy that adds no such headers, every request counts as local.**\n"
-            "- With both options, a request must pass the function and have a credential.\n"
+            "- With both options, a request must pass the function. It also needs a credential, unless its route is "
+            "public.\n"
             "- The console still [asks remote users to sign in](web-frameworks.md#who-reaches-ops).\n"
             "- The option doesn't apply to a mount. For that, write `app.asgi(allow=is_staff)`.",
         ),
@@ -562,8 +563,8 @@ class NodeOptions(TypedDict, total=False):
             "`request_ids_for_s` and `request_ids_mib` as one object.",
             example="keep_request_ids(for_s=3600)",
             notes="Import `keep_request_ids` from `ropewalk.runtime`. It takes the period as `for_s`, and the size "
-            "as `bytes_max`, which is in bytes and at least 1 MiB. Both have the defaults and effects of these "
-            "options. You can't combine `request_ids` with either option.",
+            "as `bytes_max`, which is in bytes and at least 1 MiB. They work like `request_ids_for_s` and "
+            "`request_ids_mib`, and default to a day and 8 GiB. You can't combine `request_ids` with either option.",
         ),
     ]
     bounds: Annotated[

@@ -57,8 +57,8 @@ app.open(engine, together=[mail])
 
 - Don't open or connect the listed apps yourself. They are open for as long as `app` is.
 - `asgi()` works only for `app`, and not for the listed apps.
-- `partitions` applies only to `app`. So does a single URL in `link` or `mirror`.
-  The other options apply to the whole node.
+- `partitions`, `port` and `imports` apply only to `app`. So does a single URL in `link` or `mirror`.
+  `work` applies to all apps, but not to a listed `Service`. The other options apply to the whole node.
 - Each app keeps its own [edition](edition.md).
 - To check a deploy, check each app, and name the others: `ropewalk schema check shop:app --together mail:app`.
 

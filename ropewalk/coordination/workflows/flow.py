@@ -183,7 +183,8 @@ class Flow:
                 task repeats are numbered: `poll`, `poll#2`.
             undo: Reverses the step if the run is compensated. It gets the same arguments.
             tries: The number of attempts. By default a step tries for about eight hours in an app with an edition,
-                and otherwise 10 times. A job, an internal command and a child workflow ignore this and `pause_s`.
+                and otherwise 10 times. The attempts of a job, an internal command or a child workflow don't follow
+                this or `pause_s`.
             pause_s: The pause after the first failure. It doubles up to a minute, or up to ten minutes if the step
                 tries for eight hours.
             after_archive: Delays each attempt of the step and its undo until the archive can restore the journal.
