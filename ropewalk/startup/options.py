@@ -426,7 +426,8 @@ class NodeOptions(TypedDict, total=False):
             commands="serve",
             notes="**The option doesn't check an `App`.** An app's commands run only at the leader, which logs "
             "their results, so they need not be deterministic. The option is for a `Service`, whose `apply` runs on "
-            "every replica and in every replay. So `app.open` checks only the services in `together`.\n\n"
+            "every replica and in every replay. So `app.open` checks only the services in `together`, and only for "
+            "the first three mistakes below.\n\n"
             "The node stops with `NotDeterministic` at the first difference in replies, stored values, messages, "
             "events or timers. Only different results count, so `apply` may log the time, or seed a generator from "
             "its arguments.\n\n"
