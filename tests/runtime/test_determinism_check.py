@@ -4,6 +4,7 @@ import asyncio
 import os
 import subprocess
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -14,7 +15,7 @@ from ropewalk.core.codec import Kind, Record, decode_record, encode_record, enco
 from ropewalk.core.machine import NO_ID, Request
 from ropewalk.core.partition import Partition
 from ropewalk.core.partitioning import PartitionId
-from ropewalk.errors import NotDeterministic
+from ropewalk.errors import NotDeterministic, OutcomeUnknown
 from ropewalk.runtime.determinism_check import DeterminismChecker, Difference
 from ropewalk.runtime.service_loader import origin_of
 from ropewalk.storage.memory import MemorySegmentStore
@@ -86,7 +87,9 @@ def test_a_state_that_depends_on_the_process_is_found_behind_right_answers() -> 
 def test_a_node_finds_stored_values_that_depend_on_the_process_or_the_day(name: str) -> None:
     async def main() -> None:
         async with open_node(getattr(hall, name), open_engine("memory:")) as node:
-            await node.call(Come("ada"))
+            # A quick second process stops the partition before it has answered.
+            with suppress(OutcomeUnknown):
+                await node.call(Come("ada"))
 
     with pytest.raises(NotDeterministic, match="stored other values in another process"):
         asyncio.run(main())
