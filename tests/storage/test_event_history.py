@@ -4,6 +4,7 @@ import asyncio
 import math
 import mmap
 from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -17,7 +18,6 @@ from ropewalk.storage.files import FileSegmentStore, FileSnapshots
 from ropewalk.storage.memory import MemorySegmentStore
 from ropewalk.storage.segment_store import SegmentStore
 from ropewalk.storage.snapshots import read_snapshot, write_snapshot
-from tests.waiting import until
 
 S = 1_000_000_000
 IN_MEMORY = 16
@@ -109,6 +109,8 @@ def mapped_in(folder: Path) -> list[str]:
 
 def test_no_file_stays_open_for_events_that_nobody_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
+        # A thread still holds a blob just after syncing it. With one thread, that ends before the snapshot's write.
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
         shelf, snapshots = FileSegmentStore(tmp_path / "shelf"), FileSnapshots(tmp_path / "snapshots")
         feed = feed_on(shelf)
         add(feed, range(1, 101))
@@ -117,8 +119,7 @@ def test_no_file_stays_open_for_events_that_nobody_reads(tmp_path: Path, monkeyp
         await write_snapshot(snapshots, shelf, position=Position(1), saved=saved)
         assert len(saved.blobs) == 25
         assert all_behind(feed, 0) == list(range(1, 101))
-        # The thread that has synced a blob may still hold it.
-        await until(lambda: not mapped_in(tmp_path))
+        assert mapped_in(tmp_path) == []
         with monkeypatch.context() as patched:
             # Neither the next snapshot nor the next start opens what the last snapshot had.
             patched.setattr(mmap, "mmap", None)
