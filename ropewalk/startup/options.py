@@ -65,14 +65,18 @@ class NodeOptions(TypedDict, total=False):
             example="4",
             flag="--partitions",
             commands="serve",
-            notes="- Existing data needs no number, and refuses a wrong one. After you [split a running "
-            "app](../guides/app-partitions.md#split-a-running-app), it accepts any number from the original to the "
-            "current one.\n"
-            "- Give all first nodes of a cluster the same number.\n"
+            notes="- You can omit the option for existing data. If you set it, it must match the data, or the node "
+            "refuses to start.\n"
+            "- After you [split a running app](../guides/app-partitions.md#split-a-running-app), any number from "
+            "the original to the current one matches.\n"
+            "- When you create a cluster, give all its nodes the same number.\n"
             "- A process uses one core for all its partitions. To use more cores, add "
             "[workers](deployment.md#use-several-cores) or nodes too.\n"
-            "- The keyword applies only to the app that you open, and not to those in `together`. The flag applies "
-            "to all apps that you serve, and is refused if there is none. A `Service` sets its number in its code.\n"
+            "- In Python, the option applies only to the app that you open. It doesn't affect the apps in "
+            "`together`.\n"
+            "- `--partitions` applies to every app that `ropewalk serve` runs.\n"
+            "- A `Service` declares its number of partitions in its code. So `ropewalk serve` refuses the flag if "
+            "it runs only services.\n"
             "- Prefer this option to [`App(partitions=…)`](app.md#partitions), which also selects older rules for "
             "scans. If you set both, this option decides the number.",
         ),

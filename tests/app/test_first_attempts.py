@@ -210,7 +210,7 @@ def test_right_and_wrong_calls_have_the_same_requests_and_answers_on_both_paths(
         assert endings.total() == len(expected[0]) + 2
         assert endings["finish"] > endings["resume"] > 0
         endings.clear()
-    # Only a thread then never reads. A task reads once at its timeout, and may find the answer.
+    # With no wait, a blocking call never reads its answer. An async call still reads once, and may find it.
     monkeypatch.setattr(first_attempts, "_WAIT_S", 0)
     assert right_and_wrong_calls("thread") == expected
     assert {*endings} == {"resume"}
