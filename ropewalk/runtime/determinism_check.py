@@ -10,7 +10,7 @@ The other process has another hash seed, a clock that is ten years ahead, and it
 variables. So a machine that depends on one of them is found at once, and not after the first crash.
 
 Where the service can't be made again (`ropewalk.runtime.service_loader`) nothing is compared: `unavailable` says why,
-and so does one debug line. `watch` (`ropewalk.runtime.purity`) works for such a service too.
+and so does one log line. `watch` (`ropewalk.runtime.purity`) works for such a service too.
 
 Promise:    a machine that depends only on what it is given has no difference.
 Not given:  that a machine without a difference is deterministic: two hash seeds may order a small set alike. What a
@@ -125,15 +125,22 @@ class _Loaded(msgspec.Struct, frozen=True):
 
 
 class DeterminismChecker:
-    """A second process that applies the records of one node, to compare the results."""
+    """A second process that applies the records of one node, to compare the results.
 
-    def __init__(self, service: Service) -> None:
+    If the user has asked for the check (`is_requested`), it logs a warning when it can't run.
+    """
+
+    def __init__(self, service: Service, *, is_requested: bool = False) -> None:
+        self._log_level = logging.WARNING if is_requested else logging.DEBUG
         self.difference: Difference | None = None
         self.unavailable = ""
         self._told: queue.SimpleQueue[tuple[_Message, _Made] | None] = queue.SimpleQueue()
         origin = origin_of(service)
         if origin is None:
-            self._give_up(f"{service.name} is not a global variable of a module that can be imported.")
+            self._give_up(
+                f"{service.name} is not a global variable of a module that can be imported. "
+                "It may be an App, or a Service that an option such as --allow-origin has copied."
+            )
             return
         self._process = _process_of(origin)
         self._session = self._process.next_session()
@@ -190,8 +197,9 @@ class DeterminismChecker:
         return self.difference
 
     def _give_up(self, why: str) -> None:
-        self.unavailable = why
-        LOG.debug("No check in a second process: %s", why)
+        if not self.unavailable:
+            self.unavailable = why
+            LOG.log(self._log_level, "No check in a second process: %s", why)
 
     def _compare(self) -> None:
         while (told := self._told.get()) is not None:

@@ -186,7 +186,8 @@ async def open_nodes(
         if access is not None and isinstance(rpc := getattr(engine, "switchboard", None), ListeningRpcTransport):
             # A command that arrives there is applied without any further check.
             await rpc.require_group_key(partial(access.derived_keys, "node rpc"))
-        opinions = _opinions(services) if check or (check is None and isinstance(engine, MemoryEngine)) else {}
+        is_checked = check or (check is None and isinstance(engine, MemoryEngine))
+        opinions = _opinions(services, is_requested=bool(check)) if is_checked else {}
         for opinion in opinions.values():
             stack.push_async_exit(partial(_conclude, opinion))
         process = _Process(
@@ -412,14 +413,14 @@ class _Process:
             await self._stack.enter_async_context(watch.running(logs=not self.is_apart))
 
 
-def _opinions(services: Sequence[Service]) -> Mapping[str, "DeterminismChecker"]:
+def _opinions(services: Sequence[Service], *, is_requested: bool) -> Mapping[str, "DeterminismChecker"]:
     """Start a determinism checker for each service, shared with its companions."""
     # Imported where it is needed: it starts processes.
     from ropewalk.runtime.determinism_check import DeterminismChecker
 
     opinions: dict[str, DeterminismChecker] = {}
     for service in services:
-        opinion = DeterminismChecker(service)
+        opinion = DeterminismChecker(service, is_requested=is_requested)
         for each in service.together():
             opinions.setdefault(each.name, opinion)
     return opinions

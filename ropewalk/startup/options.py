@@ -445,7 +445,7 @@ class NodeOptions(TypedDict, total=False):
             "- The first three checks name the line. A repeated `apply` logs nothing, but its `print` calls run "
             "again.\n"
             "- The second process must import the service as a module's global variable. If it can't, that check is "
-            "skipped, with only a debug message.\n"
+            "skipped. If you have set the option, the node then logs a warning.\n"
             "- That check is also skipped for a service in `together`, for one whose snapshot has blobs, and with "
             "`--allow-origin`, `--no-work` or `--site`.\n"
             "- The check misses a date that a module reads at import.\n"

@@ -103,6 +103,17 @@ def test_a_service_that_is_made_in_a_function_is_not_judged(caplog: pytest.LogCa
     assert "No check in a second process: hall is not a global variable" in caplog.text
 
 
+@pytest.mark.parametrize(("is_global", "check", "warnings"), [(False, True, 1), (False, None, 0), (True, True, 0)])
+def test_a_node_warns_if_it_skips_a_check_that_was_requested(caplog, is_global, check, warnings):
+    async def main() -> None:
+        service = hall.sound if is_global else hall.hall(hall.first)
+        async with open_node(service, open_engine("memory:"), check=check) as node:
+            await node.call(Come("ada"))
+
+    asyncio.run(main())
+    assert caplog.text.count("No check in a second process") == warnings
+
+
 def test_a_service_is_found_where_it_is_made_and_not_where_it_is_imported() -> None:
     origin = origin_of(sound)
     assert origin is not None
