@@ -146,7 +146,7 @@ def test_each_attempt_carries_the_trace_of_the_request_that_caused_the_event() -
         (answer(404), "answered 404"),
         (answer(301, "location: /"), "answered 301"),
         (CLOSED, "the receiver closed the connection"),
-        (None, "no answer within 1 s"),
+        (None, "no answer within 3 s"),
     ],
 )
 def test_what_is_not_taken_is_sent_again_with_the_same_id_and_holds_nothing_else_up(
@@ -159,10 +159,8 @@ def test_what_is_not_taken_is_sent_again_with_the_same_id_and_holds_nothing_else
         await shop.add(receiver)
         await shop.pay(*numbered(20))
         state = await shop.wait_behind()
-        # With the short timeout, a pause of the machine can fail other deliveries too.
-        [letter] = (each for each in state.progress.waiting if told is not None or each.subject == "order-3")
+        [letter] = state.progress.waiting
         assert (letter.subject, letter.attempts) == ("order-3", 1)
-        await receiver.wait_until(lambda: len(receiver.subjects) == 20)
         assert why in letter.why
         receiver.answers = lambda _: TAKEN
         clock.added_s += RETRY_DELAYS_S[0] + 1
@@ -174,7 +172,7 @@ def test_what_is_not_taken_is_sent_again_with_the_same_id_and_holds_nothing_else
         assert int(second.headers["webhook-timestamp"]) > int(first.headers["webhook-timestamp"])
         assert verify(second.body, second.headers, [SECRET], now_s=clock() / 1e9) == letter.event_id
 
-    play(story, clock=clock, service=orders(clock, timeout_s=1 if told is None else 30))
+    play(story, clock=clock, service=orders(clock, timeout_s=3 if told is None else 30))
 
 
 def test_one_endpoint_that_hangs_does_not_hold_up_another() -> None:
