@@ -138,8 +138,9 @@ class DeterminismChecker:
         origin = origin_of(service)
         if origin is None:
             self._give_up(
-                f"{service.name} is not a global variable of a module that can be imported. "
-                "It may be an App, or a Service that an option such as --allow-origin has copied."
+                f"{service.name} is not a global variable of type Service in a module that can be imported. "
+                "The services in its `together` are skipped too. To check a Service, define it at module level, "
+                "and run it without `together`, --allow-origin, --no-work or --site. An App needs no such check."
             )
             return
         self._process = _process_of(origin)
