@@ -537,7 +537,7 @@ class _Run:
             elif what is What.CONTINUED:
                 # Its input is checked, so the leader doesn't know this entry.
                 self._declined[""] = (
-                    f"`flow.continue_as_new` waits until all nodes run a release after 0.7.0: {error}"
+                    f"`flow.continue_as_new` waits until all nodes run 0.8.0 or later: {error}"
                 )
                 noted(0)
             else:
