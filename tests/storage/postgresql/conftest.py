@@ -47,14 +47,15 @@ def database() -> Iterator[Server]:
 
 
 @contextmanager
-def running_server() -> Iterator[Server]:
+def running_server(**settings: str) -> Iterator[Server]:
     with tempfile.TemporaryDirectory() as made, ExitStack() as stack:
         Path(made).chmod(0o755)
         [port] = claim_ports(1)
         with pytest.MonkeyPatch.context() as patch:
             # The server and all that looks for it take it from here.
             patch.setenv("PGPORT", str(port))
-            sockets = stack.enter_context(server(Path(made), installed(), {"listen_addresses": "127.0.0.1"}))
+            settings["listen_addresses"] = "127.0.0.1"
+            sockets = stack.enter_context(server(Path(made), installed(), settings))
         yield Server(Path(made), sockets, port)
 
 

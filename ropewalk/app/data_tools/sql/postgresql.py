@@ -308,7 +308,20 @@ class PostgresTarget(SqlTarget):
             self.execute(f"{change} ADD {name} {kind} DEFAULT {literal}::{kind}")
             # The existing rows keep it.
             self.execute(f"{change} ALTER {name} DROP DEFAULT")
+        self._publish_defaults(self.name(table), [column for column, cell in cells.items() if cell is not None])
         self.execute("SET CONSTRAINTS ALL DEFERRED")
+
+    def _publish_defaults(self, table: str, columns: Sequence[str]) -> None:
+        """Write new columns to all rows if the server allows logical replication, which misses a column's default.
+
+        A missing slot proves nothing, because a standby may have one.
+        """
+        [[wal_level]] = self.execute("SELECT current_setting('wal_level')")
+        if not columns or wal_level != "logical":
+            return
+        assignments = ", ".join(f"{name} = {name}" for name in map(self.name, columns))
+        with self._without_triggers(table):
+            self.execute(f"UPDATE {table} SET {assignments}")
 
     def _alter(self, table: str, staging: str, old: SqlLayout, new: SqlLayout, key: Sequence[str]) -> None:
         name = self.name(table)

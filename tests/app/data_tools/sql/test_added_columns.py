@@ -18,6 +18,7 @@ from ropewalk.app.data_tools.sql.mirror import SqlMirror
 from ropewalk.runtime.backup import open_step_or_backup
 from ropewalk.storage.memory import MemoryEngine
 from tests.app.data_tools.sql.conftest import Target
+from tests.storage.postgresql.conftest import running_server
 
 STATE, MORE_STATES = (StrEnum("State", names) for names in ("NEW", "NEW PAID"))
 TEXT = "'); \\ %s $1 ?"
@@ -87,6 +88,19 @@ def test_a_new_field_or_member_needs_no_copy_and_gives_what_a_copy_would(target,
     assert [row[0] for row in fresh(query)] == [TEXT] * 6 + ["later"]
     if target.is_sqlite:
         assert target("SELECT * FROM Row ORDER BY id") == fresh("SELECT * FROM Row ORDER BY id")
+
+
+def test_logical_replication_of_a_mirror_gets_a_new_fields_default_for_the_old_rows():
+    with running_server(wal_level="logical") as server:
+        target = Target.in_new_schema(server)
+        (shop := Releases()).run([], range(3), target)
+        target.audit("Row", "AFTER UPDATE", "updated")
+        target("SELECT pg_create_logical_replication_slot('consumer', 'test_decoding')")
+        assert shop.run([("currency", str, "EUR")], [], target) == []
+        target("CHECKPOINT")  # The mirror commits asynchronously, and only flushed changes are decoded.
+        changes = target("SELECT data FROM pg_logical_slot_get_changes('consumer', NULL, NULL)")
+        assert sum("UPDATE" in each and "currency[text]:'EUR'" in each for [each] in changes) == 3
+        assert target.events() == {}
 
 
 @pytest.mark.parametrize(("kind", "default"), [(int, 10**30), (str, "a\0b")])
