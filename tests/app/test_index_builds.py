@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from ropewalk import App
+from ropewalk.app.database.rows.behaviors import behavior_of
 from ropewalk.app.state_machine.deploys import index_build, migrations
 
 
@@ -143,3 +144,15 @@ def test_a_key_function_may_use_a_class_that_lists_its_subclasses():
     with code.app.test():
         code.fill.call_sync(5)
         assert code.indexed.call_sync() == [0, 1, 2, 3, 4]
+
+
+def test_each_of_many_listed_subclasses_counts_for_a_key_function():
+    def checksum(last_limit):
+        class Size:
+            def fits(self): ...
+
+        limits = [*range(30), last_limit]
+        Size.ALL = tuple(type("Sized", (Size,), {"fits": lambda self, limit=limit: limit}) for limit in limits)
+        return behavior_of([lambda: [each().fits() for each in Size.ALL]]).checksum
+
+    assert checksum(100) == checksum(100) != checksum(101)

@@ -45,7 +45,7 @@ def behavior_of(
 ) -> Behavior:
     """Describe functions with the constants, helper functions and methods of `row_type` that they name."""
     seen: set[int] = set()
-    entered: list[tuple[int, int]] = []
+    guard = _CycleGuard()
     text_of = _body_of if only_bodies else read_source or source_of
 
     def describe(value: Any, names: list[str], folder: str) -> Any:
@@ -59,12 +59,10 @@ def behavior_of(
         if isinstance(value, type | ModuleType):
             is_own = isinstance(value, type) or not _is_foreign(getattr(value, "__file__", None) or "<", folder)
             members = [inspect.getattr_static(value, name, None) for name in names if is_own]
-            # A class may list its subclasses in a tuple. Then it is reached again, and nothing new has been seen.
-            if (visit := (id(value), len(seen))) in entered:
+            if not guard.enter(value, names, len(seen)):
                 return ""
-            entered.append(visit)
             parts = [inner(each) for each in members if each is not None and not isinstance(each, type | ModuleType)]
-            entered.pop()
+            guard.leave()
             return parts
         seen.add(id(value))
         if isinstance(value, list | set | dict):
@@ -89,6 +87,33 @@ def behavior_of(
 
     text = msgspec.json.encode([describe(each, [], "") for each in functions])
     return Behavior(checksum(text).hex(), frozenset(re.findall(r"\w+", text.decode())))
+
+
+class _CycleGuard:
+    """A bound on the walk through classes that refer to each other, as one that lists its subclasses in a tuple does.
+
+    Until a cycle is found, a class is described each time that it is reached, because stored checksums depend on that.
+    """
+
+    def __init__(self) -> None:
+        self._path: list[tuple[int, int]] = []
+        """The classes that are being described, each with the number of objects that had been seen before."""
+        self._visited: set[tuple[int, tuple[str, ...]]] = set()
+        """All classes that were entered, each with the names that were looked up in it."""
+        self._has_cycle = False
+
+    def enter(self, value: object, names: Iterable[str], seen_count: int) -> bool:
+        """Return False if a class or module must be skipped. Otherwise, call `leave` after describing it."""
+        step, visit = (id(value), seen_count), (id(value), tuple(names))
+        self._has_cycle |= step in self._path
+        if self._has_cycle and visit in self._visited:
+            return False
+        self._path.append(step)
+        self._visited.add(visit)
+        return True
+
+    def leave(self) -> None:
+        self._path.pop()
 
 
 def hooks_of(row_type: type, words: frozenset[str], fields: Iterable[str]) -> list[object]:
