@@ -5,6 +5,7 @@ Checked by: tests/runtime/test_wrong_values.py
 
 import inspect
 from collections.abc import Iterator
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -39,11 +40,11 @@ def check_types(owner: str, **types: object) -> None:
         if isinstance(given, list | tuple | set | dict):
             raise invalid(f"`{name}` of {owner}:", given, "a type, or a union such as Add | Reset")
         try:
-            described = msgspec.inspect.type_info(given)
+            described, custom_types = _inspected(given) if _is_hashable(given) else _inspected.__wrapped__(given)
         except (TypeError, NameError):
             # An annotation may name a class that is defined later. The start reports what is still wrong then.
             continue
-        for kind in _custom_types(described, set()):
+        for kind in custom_types:
             if hasattr(kind, "__pydantic_fields__") or hasattr(kind, "__fields__"):
                 raise Rejected(
                     f"`{name}` of {owner} uses the Pydantic model {kind.__name__}, which can't be stored. Define it "
@@ -51,6 +52,21 @@ def check_types(owner: str, **types: object) -> None:
                 )
         if isinstance(described, msgspec.inspect.CustomType) and not _is_readable(described.cls):
             raise invalid(f"`{name}` of {owner}:", given, "a msgspec.Struct, a dataclass, or a built-in type")
+
+
+@lru_cache(maxsize=256)
+def _inspected(given: object) -> tuple[msgspec.inspect.Type, tuple[type, ...]]:
+    """Describe a type, and list its custom types. That takes milliseconds for the commands that all apps share."""
+    described = msgspec.inspect.type_info(given)
+    return described, tuple(_custom_types(described, set()))
+
+
+def _is_hashable(given: object) -> bool:
+    try:
+        hash(given)
+    except TypeError:
+        return False
+    return True
 
 
 def _is_readable(kind: object) -> bool:

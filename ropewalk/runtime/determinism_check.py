@@ -141,7 +141,7 @@ class DeterminismChecker:
         self.difference: Difference | None = None
         self.unavailable = ""
         self._told: queue.SimpleQueue[tuple[_Message, _Made] | None] = queue.SimpleQueue()
-        origin = origin_of(service)
+        origin = origin_of(service, rescans=is_requested)
         if origin is None:
             self._give_up(
                 f"{service.name} is not a global variable of type Service in a module that can be imported. "

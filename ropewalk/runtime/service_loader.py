@@ -13,8 +13,6 @@ import importlib
 import logging
 import os
 import sys
-from itertools import repeat
-from operator import is_
 from types import ModuleType
 from typing import Final
 
@@ -28,6 +26,9 @@ LOG = logging.getLogger("ropewalk")
 _ACTS: Final = ("socket.", "subprocess.", "shutil.", "os.", "sqlite3.", "tempfile.")
 _LOOKS: Final = ("os.listdir", "os.scandir", "os.walk", "os.fwalk", "os.putenv", "os.unsetenv")
 """The `os` audit events that change nothing, and so don't stop the loading of a script."""
+
+_WITHOUT_SERVICE: Final[dict[str, object]] = {}
+"""The fully imported modules that hold no service, by name. A test suite has thousands, and starts many nodes."""
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -46,17 +47,23 @@ class Origin(msgspec.Struct, frozen=True):
     peers: tuple[str, ...] = ()
 
 
-def origin_of(service: Service) -> Origin | None:
-    """Find the module and global variable that hold a service, or return None if there is none."""
+def origin_of(service: Service, *, rescans: bool = False) -> Origin | None:
+    """Find the module and global variable that hold a service, or return None if there is none.
+
+    Unless it `rescans`, a module that once had no service is skipped. Only its import could rebuild one.
+    """
     # The newest module first: a module that only imports the service was there before the one that makes it.
     for module_name, module in reversed(list(sys.modules.items())):
-        variables = getattr(module, "__dict__", {})
-        # A process may have thousands of modules, and this test runs no Python code for their variables.
-        if not any(map(is_, list(variables.values()), repeat(service))):
+        if _WITHOUT_SERVICE.get(module_name) is module and not rescans:
             continue
-        for name, value in list(variables.items()):
+        variables = getattr(module, "__dict__", {})
+        is_imported = module_name != "__main__" and not getattr(variables.get("__spec__"), "_initializing", False)
+        services = {name: value for name, value in list(variables.items()) if issubclass(type(value), Service)}
+        for name, value in services.items():
             if value is service:
                 return _script(module, name) if module_name == "__main__" else Origin(module_name, name)
+        if is_imported and not services:
+            _WITHOUT_SERVICE[module_name] = module
     return None
 
 
