@@ -152,7 +152,7 @@ def test_each_of_many_listed_subclasses_counts_for_a_key_function():
             def fits(self): ...
 
         limits = [*range(30), last_limit]
-        Size.ALL = tuple(type("Sized", (Size,), {"fits": lambda self, limit=limit: limit}) for limit in limits)
+        Size.ALL = tuple(type("Sized", (Size,), {"fits": lambda _, limit=limit: limit}) for limit in limits)
         return behavior_of([lambda: [each().fits() for each in Size.ALL]]).checksum
 
     assert checksum(100) == checksum(100) != checksum(101)

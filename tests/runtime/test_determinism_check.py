@@ -1,6 +1,7 @@
 """Another process comes to the same, or tells what is not deterministic."""
 
 import asyncio
+import importlib
 import os
 import subprocess
 import sys
@@ -120,6 +121,22 @@ def test_a_service_is_found_where_it_is_made_and_not_where_it_is_imported() -> N
     origin = origin_of(sound)
     assert origin is not None
     assert (origin.module, origin.name) == ("tests.runtime.hall", "sound")
+
+
+def test_a_module_is_searched_again_while_it_is_imported_or_if_the_check_is_requested(tmp_path, monkeypatch):
+    source = """
+from ropewalk.runtime.service_loader import origin_of
+from tests.runtime.served import counters
+
+assert origin_of(counters()) is None
+late = counters()
+"""
+    (tmp_path / "late_service.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path)
+    assert origin_of(importlib.import_module("late_service").late).name == "late"
+    monkeypatch.setattr(pytest, "assigned", service := sys.modules.pop("late_service").late, raising=False)
+    assert origin_of(service) is None
+    assert origin_of(service, rescans=True).name == "assigned"
 
 
 SCRIPT = """

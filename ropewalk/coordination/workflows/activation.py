@@ -536,9 +536,7 @@ class _Run:
                 noted(0)
             elif what is What.CONTINUED:
                 # Its input is checked, so the leader doesn't know this entry.
-                self._declined[""] = (
-                    f"`flow.continue_as_new` waits until all nodes run 0.8.0 or later: {error}"
-                )
+                self._declined[""] = f"`flow.continue_as_new` waits until all nodes run 0.8.0 or later: {error}"
                 noted(0)
             else:
                 self._notes -= 1

@@ -92,7 +92,7 @@ def behavior_of(
 class _CycleGuard:
     """A bound on the walk through classes that refer to each other, as one that lists its subclasses in a tuple does.
 
-    Until a cycle is found, a class is described each time that it is reached, because stored checksums depend on that.
+    Until a cycle is found, a class is described each time that it is reached: stored checksums depend on that.
     """
 
     def __init__(self) -> None:
