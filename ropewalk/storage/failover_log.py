@@ -143,7 +143,7 @@ class FailoverLog:
                         raise NotAccepted("To take the lead of this log, both of its streams must answer.")
                     case Refuse.OVERTAKEN:
                         self._courses.note(self._claim.course)
-                        raise Overtaken("Another process writes to this log. Read what it has written.")
+                        raise Overtaken("Another process writes to this log now.")
                     case Refuse.UNKNOWN:
                         raise OutcomeUnknown("The log can't be read behind the record now. The record may be in it.")
                     case Append():

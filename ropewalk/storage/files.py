@@ -63,8 +63,9 @@ def usable(folder: Path) -> Iterator[Path]:
             raise NotAccepted(
                 f"{folder} can't be used now: {error.strerror}. Nothing was written there.", retry_after_s=1.0
             ) from error
+        reason = "it is a file, not a folder" if os.path.isfile(folder) else error.strerror
         raise Rejected(
-            f"{folder} can't be used: {error.strerror}. Nothing was written there. Use a folder that this "
+            f"{folder} can't be used: {reason}. Nothing was written there. Use a folder that this "
             "user may write to, on a disk with free space."
         ) from error
 

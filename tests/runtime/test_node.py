@@ -275,3 +275,9 @@ def test_a_node_stops_although_a_companion_fails_in_its_cleanup() -> None:
         assert all(each.has_ended for each in node.replicas)
 
     run_virtual(scenario())
+
+
+def test_a_file_in_place_of_the_data_folder_is_named_as_the_cause(tmp_path):
+    (tmp_path / "data.db").touch()
+    with pytest.raises(Rejected, match="it is a file, not a folder"):
+        open_engine(f"sqlite:{tmp_path / 'data.db'}")

@@ -646,7 +646,7 @@ class Leader:
             if isinstance(appended, RopewalkError):
                 raise appended
             counted = await self.writer.read_through(appended, draft, is_last=is_last)
-        deposed = Deposed(f"Another process leads {self._identity.log_name}. Ask that one.")
+        deposed = Deposed(f"Another process leads {self._identity.log_name} now.")
         if not counted or counted[0].link.checksum != draft.checksum:
             # They are the new leader's. This replica follows it from here.
             for stored in counted:
@@ -853,7 +853,7 @@ class Leader:
         self._looked_at_s, self._has_looked = self._loop.time(), True
         await self._replica.catch_up()
         if self._partition.term != self._term:
-            raise Deposed(f"Another process leads {self._identity.log_name}. Ask that one.")
+            raise Deposed(f"Another process leads {self._identity.log_name} now.")
         if self._replica.readers.waiting:
             await asyncio.sleep(_POLL_S)
 

@@ -433,8 +433,8 @@ async def check_none_lost(
     # In a new cluster, the node that has written the other services is about to start this one.
     if len(empty) == len(storages) and has_older_data and await _still_empty({empty[0]: storages[0]}, _STARTING_S):
         LOG.warning(
-            "%s has no data, but services on the same node do. If it ran before, its log is missing: "
-            "stop, and restore it from a backup.",
+            "%s has no data, but services on the same node do. That is normal if it is new. If it ran before, its "
+            "log is missing: stop, and restore it from a backup.",
             service,
         )
 

@@ -274,4 +274,4 @@ class Writer:
             await catch_up(self._partition, self._log)
             if yields and self._partition.term >= draft.record.term:
                 break
-        raise NotAccepted(f"Another process leads {self._identity.log_name}. Ask that one.", retry_after_s=1.0)
+        raise NotAccepted(f"Another process leads {self._identity.log_name} now.", retry_after_s=1.0)
