@@ -50,7 +50,8 @@ from ropewalk.host.tasks import background_tasks, open_tasks
 from ropewalk.http import event_routes
 from ropewalk.http.client import WAIT_S, Reachable, ServiceClient, connect
 from ropewalk.http.companions import at_each_site
-from ropewalk.http.event_routes import FeedState, GetEvents, GetFeeds
+from ropewalk.http.event_routes import Feeds, FeedState, GetEvents, GetFeeds
+from ropewalk.http.httpx_clients import API_KEY_VARIABLE
 from ropewalk.http.problems import Problem
 from ropewalk.http.typed_routes import members
 from ropewalk.observability.metrics import SubscriberMetrics
@@ -214,6 +215,9 @@ class Subscription:
         del trace, stamp
         return _receiver_of(event, self.own), encode_message(event)
 
+    def note_source(self, feeds: Feeds) -> None:
+        """Take the source's description of itself, which each poll repeats. Earlier releases give none."""
+
     async def processed(self) -> None:
         """Wait until the delivered events have taken effect. A service applies them as they arrive."""
 
@@ -324,7 +328,10 @@ async def _follow(subscription: Subscription, client: ServiceClient, retries: Re
     async with open_tasks() as tasks:
         while True:
             ends_s = now_s() + _WAIT_S
-            feeds = (await client.ask(event_routes.FEEDS, GetFeeds(len(logs), _WAIT_S if logs else 0.0))).partitions
+            request = GetFeeds(len(logs), _WAIT_S if logs else 0.0, describe=True)
+            response = await _ask_feeds(client, request)
+            subscription.note_source(response)
+            feeds = response.partitions
             if len(feeds) < len(logs):
                 raise NotAccepted(f"It had {len(logs)} partitions, and now has another number.")
             subscription.check(len(feeds))
@@ -336,6 +343,16 @@ async def _follow(subscription: Subscription, client: ServiceClient, retries: Re
             for feed in feeds[len(logs) :]:
                 logs.append(_Followed(subscription, client, feed, source))
                 tasks.create_task(logs[-1].run())
+
+
+async def _ask_feeds(client: ServiceClient, request: GetFeeds) -> Feeds:
+    """Ask for the source's feeds. If it wants a credential, say where a subscriber takes one from."""
+    try:
+        return await client.ask(event_routes.FEEDS, request)
+    except Problem as error:
+        if error.name != "not_signed_in":
+            raise
+        raise Rejected(f"{sentence(error)} A subscriber sends the one in {API_KEY_VARIABLE}.") from error
 
 
 class _Source:
@@ -512,7 +529,8 @@ class _Followed:
     def _replaced(self, number: int, mismatch: str) -> Rejected:
         return Rejected(
             f"Event {number} of {self._log} was already processed, but {mismatch}. It is another log, or was "
-            "restored from an older backup. Use another name, or say with `after` where to begin."
+            "restored from an older backup, or the URL has changed to another feed. To read it from its first "
+            "event, give the source another name. To begin later, give `after` a number that you haven't used."
         )
 
     async def _wait_for_predecessors(self, number: int) -> None:

@@ -49,9 +49,10 @@ def with_derived_feed(
     """
     feed = DerivedFeed(name, kinds, encode)
 
-    async def ranges(node: ServiceHandle, _: GetFeeds, __: CallOptions) -> Feeds:
+    async def ranges(node: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Feeds:
         pages = (await feed.read_ranges(node)).values()
-        return Feeds([FeedState(number, page.oldest, page.last) for number, page in enumerate(pages)])
+        states = [FeedState(number, page.oldest, page.last) for number, page in enumerate(pages)]
+        return Feeds(states, name, sorted(kinds)) if asked.describe else Feeds(states)
 
     async def events(node: ServiceHandle, asked: GetEvents, options: CallOptions) -> Events:
         subject = None if options.caller is None else options.caller.only.get(owner)

@@ -13,7 +13,7 @@ Checked by: tests/http/test_event_routes.py
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from contextlib import suppress
 from http import HTTPStatus
 from typing import Annotated, Final
@@ -31,6 +31,7 @@ from ropewalk.http.endpoints import CallOptions, operations_of
 from ropewalk.http.problems import Problem, not_found
 from ropewalk.http.router import Router
 from ropewalk.observability.traces import told_headers
+from ropewalk.runtime.derived_feeds import DERIVED_FEED
 from ropewalk.runtime.event_feeds import is_interleaved, predecessors_of, read_ends, read_feeds
 from ropewalk.runtime.event_readers import commit_cursor
 from ropewalk.runtime.extensions import ExtensionKey, extend
@@ -44,6 +45,9 @@ GONE: Final = "events_gone"
 _PUBLISHER: Final = ExtensionKey[str]("ropewalk.publisher", default="")
 """The name of the companion whose events a service shows as its own."""
 
+DECLARED_KINDS: Final = ExtensionKey[Set[str] | None]("ropewalk.declared_kinds", default=None)
+"""All kinds of a service's events, including those of its derived feed. None if it hasn't declared them."""
+
 
 class GetFeeds(msgspec.Struct, frozen=True):
     """Get the range of retained events of each partition.
@@ -53,6 +57,7 @@ class GetFeeds(msgspec.Struct, frozen=True):
 
     more_than: Annotated[int, msgspec.Meta(ge=0, le=PARTITIONS_MAX)] = 0
     wait_s: Annotated[float, msgspec.Meta(ge=0, le=DEADLINE_MAX_S)] = 0.0
+    describe: bool = False
 
 
 class GetEvents(msgspec.Struct, frozen=True):
@@ -94,9 +99,14 @@ class FeedState(msgspec.Struct, frozen=True):
 
 
 class Feeds(msgspec.Struct, frozen=True):
-    """The range of retained events of every partition."""
+    """The range of retained events of every partition.
+
+    With `describe`, it also has the feed's `name`, and the `kinds` of its events if they are declared.
+    """
 
     partitions: Sequence[FeedState]
+    name: str | msgspec.UnsetType = msgspec.UNSET
+    kinds: Sequence[str] | msgspec.UnsetType = msgspec.UNSET
 
 
 class EventView(msgspec.Struct, frozen=True):
@@ -154,8 +164,8 @@ def _publisher(node: ServiceHandle) -> ServiceHandle:
     return node.companions[name]
 
 
-async def _feeds(service: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Feeds:
-    service = _publisher(service)
+async def _feeds(node: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Feeds:
+    service = _publisher(node)
     first = await service.partitions[0].read_events(None)
     if asked.wait_s and first.topology is not None:
         with suppress(TimeoutError):
@@ -165,12 +175,20 @@ async def _feeds(service: ServiceHandle, asked: GetFeeds, _: CallOptions) -> Fee
         not asked.wait_s and first.topology is not None and max(first.topology.logs, len(service.partitions)) > 1
     )
     pages = await read_ends(service) if is_horizon else [*(await read_feeds(service)).values()]
-    return Feeds(
-        [
-            FeedState(number, page.oldest, page.last, await predecessors_of(service, page, pages) or msgspec.UNSET)
-            for number, page in enumerate(pages)
-        ]
-    )
+    states = [
+        FeedState(number, page.oldest, page.last, await predecessors_of(service, page, pages) or msgspec.UNSET)
+        for number, page in enumerate(pages)
+    ]
+    return Feeds(states, node.name, _kinds_of(service)) if asked.describe else Feeds(states)
+
+
+def _kinds_of(node: ServiceHandle) -> Sequence[str] | msgspec.UnsetType:
+    """Return the declared kinds of a service's own feed."""
+    service = getattr(node, "service", None)
+    if not isinstance(service, Service) or (kinds := DECLARED_KINDS.of(service)) is None:
+        return msgspec.UNSET
+    derived = DERIVED_FEED.of(service)
+    return sorted(kinds if derived is None else kinds - derived.kinds)
 
 
 async def find_partition(service: ServiceHandle, number: int) -> PartitionHandle:
@@ -232,6 +250,7 @@ def _view_of(numbered: NumberedEvent, context: bytes, *, with_stamp: bool) -> Ev
 
 _MEANINGS: Final = {
     "stamps": "For subscribing apps: include the types with which an app has written each event.",
+    "describe": "Include the feed's name and its kinds of events, so that a subscriber can check its settings.",
     "partition": "Number of the partition, from 0.",
     "after": "Number of the last event that the caller has processed.",
     "limit": "How many events to return at most.",

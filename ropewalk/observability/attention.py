@@ -46,6 +46,7 @@ NOTICE_KINDS: Final = (
     "emergency_access",
     "fhir_subscription",
     "held_jobs",
+    "subscriber_kinds",
     "webhook_kinds",
 )
 """The kinds of Ropewalk's own notices. A user's system may have others."""

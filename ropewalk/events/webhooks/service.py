@@ -22,6 +22,7 @@ from ropewalk.events.webhooks.routes import webhook_operations
 from ropewalk.events.webhooks.sources import COMPANION_KINDS
 from ropewalk.host.system import now_ns, random_below
 from ropewalk.http.companions import at_each_site
+from ropewalk.http.event_routes import DECLARED_KINDS
 from ropewalk.net.http_client.client import HttpSender
 from ropewalk.net.http_client.sender import Sender
 from ropewalk.runtime.extensions import INTERNAL_EVENTS, extend
@@ -59,7 +60,8 @@ def with_webhooks(
     custom `sender` must handle proxies and addresses itself. `through(service, sender)` returns a wrapped sender, for
     example to add another kind of signature.
 
-    `kinds` are all kinds of events that endpoints can get. An endpoint that names another one gets a warning.
+    `kinds` are all kinds of events that endpoints can get. An endpoint or subscribing app that names another one
+    gets a warning.
     `companion_kinds` maps names of companions to kinds of their events, which endpoints also get by naming them.
 
     Under access control, private addresses are always blocked, except those in `webhook_networks`.
@@ -76,6 +78,8 @@ def with_webhooks(
 
         await deliver(followed, own, DeliveryEnvironment(to_send, clock_ns, draw), internal=internal)
 
+    if kinds is not None:
+        service = extend(service, DECLARED_KINDS.to({*kinds, *internal}))
     if companion_kinds:
         service = extend(service, COMPANION_KINDS.to(companion_kinds))
     own = endpoint_service(service.name)

@@ -18,12 +18,14 @@ from ropewalk.app.callables.registry import Registry
 from ropewalk.app.database.store.schema import QUEUE, QUEUE_END
 from ropewalk.app.database.transactions import queue
 from ropewalk.app.database.transactions.inbox import ENTRIES, INBOX, ORDERED
+from ropewalk.app.node.background.source_check import SourceCheck
 from ropewalk.app.state_machine.followed_tables.messages import LINK_STEP, is_linked_command
 from ropewalk.app.state_machine.machine import AppMachine
 from ropewalk.errors import NotAccepted
 from ropewalk.events.messages import ReceivedEvent
 from ropewalk.events.subscriptions import Subscription
 from ropewalk.host.tasks import open_tasks
+from ropewalk.http.event_routes import Feeds
 from ropewalk.runtime.cluster.purge import PATIENCE_S
 from ropewalk.runtime.handles import PartitionHandle
 from ropewalk.runtime.inspections import Inspection
@@ -40,6 +42,7 @@ _SCAN_PAGES: Final = (1, 256)
 @dataclass(eq=False, kw_only=True)
 class _AppSubscription(Subscription):
     code: Registry
+    source_check: SourceCheck
     _done_ns: int = 0
     """The events that arrived before this time have run."""
 
@@ -49,6 +52,9 @@ class _AppSubscription(Subscription):
 
     def route(self, event: ReceivedEvent, trace: Mapping[str, str], stamp: bytes) -> tuple[int, bytes] | None:
         return (0, message) if (message := message_for(self.code, self.name, event, trace, stamp)) else None
+
+    def note_source(self, feeds: Feeds) -> None:
+        self.source_check.compare(feeds)
 
     async def processed(self) -> None:
         handlers = [each.name for (source, _), each in self.code.handlers.items() if source == self.name]
@@ -65,9 +71,17 @@ async def deliver_events(code: Registry, node: Node) -> None:
     async with AsyncExitStack() as stack, open_tasks() as tasks:
         for source in code.sources.values():
             at = source.at or node.colocated[source.name]
+            check = SourceCheck(node.name, source.name, {kind for name, kind in code.handlers if name == source.name})
             subscription = _AppSubscription(
-                node, source.name, at, after=source.after, accept_missed=source.accept_missed, code=code
+                node,
+                source.name,
+                at,
+                after=source.after,
+                accept_missed=source.accept_missed,
+                code=code,
+                source_check=check,
             )
+            stack.enter_context(node.cluster.attention.watching(check.findings))
             stack.enter_context(node.cluster.reading_events(subscription))
             tasks.create_task(subscription.run())
 
