@@ -14,6 +14,12 @@ def test_partitions_change_no_answer(seed):
     assert history.serial.commands
 
 
+def test_versions_that_lack_a_new_field_are_compared_with_its_default():
+    history = GeneratedHistory(19)
+    assert any(each.has_history and each.change == "field" for each in history.shape.tables)
+    assert violations(history) == {}
+
+
 def test_a_seed_repeats_its_history():
     first, second = GeneratedHistory(9), GeneratedHistory(9)
     assert first.run() == second.run()

@@ -241,16 +241,19 @@ def _queue_in(store: Readable) -> Iterable[tuple[str, bytes, bytes]]:
 
 
 def _contents(store: Readable, table: StoredTable) -> Iterator[tuple[str, bytes, bytes]]:
-    """Yield a table's keys and values without their prefixes and generations, which depend on its deploys."""
+    """Yield a table's keys and values without their prefixes and generations, which depend on its deploys.
+
+    Rows get the fields that were added without a pass.
+    """
     name = table.definition.name
     for key, row in scan(store, table.prefix, table.prefix + END):
-        yield name, key[PREFIX_BYTES:], row.removeprefix(table.generation)
+        yield name, key[PREFIX_BYTES:], table.completed(row).removeprefix(table.generation)
     for index in table.indexes:
         for key, value in scan(store, index.prefix, index.prefix + END):
             yield f"the index {index.definition.name} of {name}", key[PREFIX_BYTES:], value
     for key, value in scan(store, table.history.earlier, table.history.earlier + END) if table.history else ():
         version = decode_version(value)
-        version = msgspec.structs.replace(version, row=version.row.removeprefix(table.generation))
+        version = msgspec.structs.replace(version, row=table.completed(version.row).removeprefix(table.generation))
         yield f"the history of {name}", key[PREFIX_BYTES:], encode_version(version)
 
 
