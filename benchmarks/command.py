@@ -19,7 +19,7 @@ from benchmarks.comparison import compare, ratio_table
 from benchmarks.environment import Environment, look_around
 from benchmarks.measures import FULL, QUICK, Result, Scale
 from benchmarks.picture import draw
-from benchmarks.report import Report, merged, resumed, to_checkpoint, to_json
+from benchmarks.report import Report, merged, points_in, resumed, to_checkpoint, to_json
 from benchmarks.rows import MAIN_ROWS, ROWS
 from benchmarks.table import table
 
@@ -115,6 +115,9 @@ def main(
     elif save:
         RESULTS.write_bytes(merged(RESULTS.read_bytes(), report))
         console.print(f"updated {RESULTS.relative_to(_ROOT)}")
+        if report.points:
+            draw(points_in(RESULTS.read_bytes()), PICTURE)
+            console.print(f"updated {PICTURE.relative_to(_ROOT)}")
     if as_json:
         sys.stdout.buffer.write(to_json(report))
     sys.exit(1 if report.failures else 0)

@@ -78,24 +78,38 @@ def to_json(report: Report) -> bytes:
     content = {
         "environment": report.environment,
         "measures": lines,
-        "points": [
-            msgspec.structs.replace(p, per_second=_short(p.per_second), p99_ms=_short(p.p99_ms))
-            for p in report.points
-        ],
+        "points": _points(report),
         "failures": report.failures,
     }
     return _formatted(content)
 
 
 def merged(stored: bytes, report: Report) -> bytes:
-    """The stored results, with the report's measures in place of those of the same name, and new ones at the end."""
+    """The stored results, with the report's measures in place of those of the same name, and new ones at the end.
+
+    The report's series of points replace the stored ones too.
+    """
     content = msgspec.json.decode(stored)
     lines = {line["name"]: line for line in content["measures"]}
     here = {"processor": report.environment.processor, "python": report.environment.python}
     differences = {name: value for name, value in here.items() if value != content["environment"][name]}
     for measure in report.measures:
         lines[measure.name] = msgspec.structs.replace(_line(report, measure), **differences)
-    return _formatted({**content, "measures": list(lines.values())})
+    new_series = {point.series for point in report.points}
+    kept_points = [point for point in content["points"] if point["series"] not in new_series]
+    return _formatted({**content, "measures": list(lines.values()), "points": kept_points + _points(report)})
+
+
+def points_in(stored: bytes) -> list[Point]:
+    """Return the picture's points from stored results."""
+    return msgspec.convert(msgspec.json.decode(stored)["points"], list[Point])
+
+
+def _points(report: Report) -> list[Point]:
+    return [
+        msgspec.structs.replace(each, per_second=_short(each.per_second), p99_ms=_short(each.p99_ms))
+        for each in report.points
+    ]
 
 
 def _formatted(content: object) -> bytes:
