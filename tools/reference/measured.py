@@ -224,8 +224,7 @@ SUBJECTS: Final = (
         "Clinical exchange",
         "records-created records-read records-loaded records-searched records-exported records-file records-chained "
         "records-catching-up records-calls match-febrl match-scaling",
-        "Records are FHIR Observations of seven elements, and each request is in the audit trail before its answer. "
-        "The search returns the newest ten of a patient's 500 that have one code.",
+        "Records are FHIR Observations of seven elements, and each request is in the audit trail before its answer.",
     ),
     Subject(
         "Logistics",
@@ -252,7 +251,7 @@ SUBJECTS: Final = (
         "Advisor and console",
         "advice console",
         "A prediction's error is the largest among the rate and the median latency of 1, 16 and 256 callers. Pages "
-        "are timed in Chromium, and their cost is against a node without a console.",
+        "are timed in Chromium. Their cost is against a node without a console, and varies twofold between runs.",
     ),
     Subject("The disk", "disk", "Appends to one file, each followed by `fdatasync`. No log on this disk is faster."),
 )
@@ -432,7 +431,7 @@ def measured_page() -> str:
         "before it was answered, by the peers too.\n\n"
         f"Machine: {on.processor}, {on.cores} cores, {on.memory_gib:.0f} GiB, {on.filesystem}, Python {on.python}."
         " It is virtual, and its speed has varied more than twofold between days. So don't compare the rates of rows "
-        "from different commits. The pre-releases of 0.5.0 are two builds whose commits are not in the history."
+        "from different commits."
         + (f" Figures with a † are from another processor: {', '.join(others)}." if others else "")
     )
     return "\n".join([f"{begin}\n", *(_section(each, results.measures) for each in SUBJECTS)])
@@ -447,7 +446,7 @@ def _section(subject: Subject, measures: Sequence[_Measure]) -> str:
     commits = {each.row: each.commit + (f" on Python {each.python}" if each.python else "") for each in measures}
     groups: dict[str, list[str]] = {}
     for row in rows:
-        groups.setdefault(commits[row] or "an earlier commit", []).append(f"`{row}`")
+        groups.setdefault(commits[row], []).append(f"`{row}`")
     origins = "; ".join(f"{', '.join(names)} at {commit}" for commit, names in groups.items())
     return f"## {subject.title}\n\n{subject.method}\n\n{figures}\nRows: {origins}.\n"
 
