@@ -156,3 +156,17 @@ def test_each_of_many_listed_subclasses_counts_for_a_key_function():
         return behavior_of([lambda: [each().fits() for each in Size.ALL]]).checksum
 
     assert checksum(100) == checksum(100) != checksum(101)
+
+
+def test_the_order_of_a_set_of_subclasses_does_not_count_for_a_key_function():
+    def checksum(hashes):
+        class Placed(type):
+            def __hash__(cls):
+                return hashes.get(cls.__name__, 7)
+
+        class Size(metaclass=Placed): ...
+
+        Size.ALL = frozenset(Placed(name, (Size,), {"code": name}) for name in hashes)
+        return behavior_of([lambda: {each.code for each in Size.ALL}]).checksum
+
+    assert checksum({"S": 1, "M": 2}) == checksum({"S": 2, "M": 1}) != checksum({"S": 1, "L": 2})

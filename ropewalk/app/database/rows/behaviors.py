@@ -52,8 +52,10 @@ def behavior_of(
         if value is None or isinstance(value, _CONSTANTS + _GETTERS):
             return _ADDRESS.sub("", repr(value))
         inner = partial(describe, names=names, folder=folder)
-        if isinstance(value, tuple | frozenset):
-            return list(map(inner, value)) if isinstance(value, tuple) else sorted(map(inner, value), key=repr)
+        if isinstance(value, tuple):
+            return list(map(inner, value))
+        if isinstance(value, frozenset):
+            return sorted(map(inner, sorted(value, key=_class_name)), key=repr)
         if id(value) in seen or (isinstance(value, list | set | dict) and not with_mutable):
             return ""
         if isinstance(value, type | ModuleType):
@@ -87,6 +89,11 @@ def behavior_of(
 
     text = msgspec.json.encode([describe(each, [], "") for each in functions])
     return Behavior(checksum(text).hex(), frozenset(re.findall(r"\w+", text.decode())))
+
+
+def _class_name(value: object) -> str:
+    """Return the key that orders a set's classes, whose own order depends on their addresses."""
+    return f"{value.__module__}.{value.__qualname__}" if isinstance(value, type) else ""
 
 
 class _CycleGuard:
