@@ -28,7 +28,10 @@ _LOOKS: Final = ("os.listdir", "os.scandir", "os.walk", "os.fwalk", "os.putenv",
 """The `os` audit events that change nothing, and so don't stop the loading of a script."""
 
 _WITHOUT_SERVICE: Final[dict[str, object]] = {}
-"""The fully imported modules that hold no service, by name. A test suite has thousands, and starts many nodes."""
+"""The specs of fully imported modules that hold no service, by name. A reload replaces a module's spec.
+
+A test suite has thousands of modules, and starts many nodes.
+"""
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -54,16 +57,17 @@ def origin_of(service: Service, *, rescans: bool = False) -> Origin | None:
     """
     # The newest module first: a module that only imports the service was there before the one that makes it.
     for module_name, module in reversed(list(sys.modules.items())):
-        if _WITHOUT_SERVICE.get(module_name) is module and not rescans:
-            continue
         variables = getattr(module, "__dict__", {})
-        is_imported = module_name != "__main__" and not getattr(variables.get("__spec__"), "_initializing", False)
+        spec = variables.get("__spec__")
+        if spec is not None and _WITHOUT_SERVICE.get(module_name) is spec and not rescans:
+            continue
+        is_imported = module_name != "__main__" and not getattr(spec, "_initializing", False)
         services = {name: value for name, value in list(variables.items()) if issubclass(type(value), Service)}
         for name, value in services.items():
             if value is service:
                 return _script(module, name) if module_name == "__main__" else Origin(module_name, name)
         if is_imported and not services:
-            _WITHOUT_SERVICE[module_name] = module
+            _WITHOUT_SERVICE[module_name] = spec
     return None
 
 

@@ -123,6 +123,16 @@ def test_a_service_is_found_where_it_is_made_and_not_where_it_is_imported() -> N
     assert (origin.module, origin.name) == ("tests.runtime.hall", "sound")
 
 
+def test_a_reloaded_module_is_searched_again(tmp_path, monkeypatch):
+    (file := tmp_path / "reloaded_service.py").write_text("")
+    monkeypatch.syspath_prepend(tmp_path)
+    module = importlib.import_module("reloaded_service")
+    assert origin_of(importlib.import_module("tests.runtime.served").counters()) is None
+    file.write_text("from tests.runtime.served import counters\nadded = counters()")
+    assert origin_of(importlib.reload(module).added).name == "added"
+    del sys.modules["reloaded_service"]
+
+
 def test_a_module_is_searched_again_while_it_is_imported_or_if_the_check_is_requested(tmp_path, monkeypatch):
     source = """
 from ropewalk.runtime.service_loader import origin_of
