@@ -59,6 +59,16 @@ def test_each_option_has_one_section_with_its_default_and_an_example(function: C
 
 
 @for_each_function
+def test_a_section_begins_with_the_default_of_the_signature(function: Callable[..., object]) -> None:
+    parameters = inspect.signature(function).parameters
+    for option in options_of(function):
+        default, [section] = parameters[option].default, sections_of(option, PAGES[function])
+        # The function resolves None, perhaps by the edition.
+        if default is not None and (stated := re.match(r"Default: `([^`]+)`", section)):
+            assert ast.literal_eval(stated[1]) == default, option
+
+
+@for_each_function
 def test_a_docstring_has_an_entry_for_each_parameter_and_no_other(function: Callable[..., object]) -> None:
     arguments = inspect.getdoc(function).partition("\nArgs:\n")[2]
     entries = re.findall(r"^    \**(\w+): ", arguments, re.MULTILINE)
