@@ -154,8 +154,8 @@ def is_for_users(limit: Limit) -> bool:
 def _limits() -> str:
     parts = [
         (
-            "# Limits\n\nIf a limit is reached, the caller gets an error or a reply that names it. Nothing is "
-            "dropped silently. Each package's `limits.py` has these, and its tuning constants.\n"
+            "# Limits\n\nIf a limit is reached, the caller gets an error or a reply that names it, unless "
+            "its entry says otherwise. Each package's `limits.py` has these, and its tuning constants.\n"
         )
     ]
     for path in sorted(PACKAGE.rglob("limits.py")):

@@ -165,7 +165,7 @@ QUERY_BARRIER_S: Final = 0.25
 """How long a leader waits at most for the others of a query to take their snapshots. It doubles after a failure."""
 
 QUERY_BARRIER_S_MAX: Final = 2.0
-"""The longest such wait, which only a slow network or an overloaded node causes."""
+"""The longest wait for the other leaders of a query to take their snapshots, as on a slow network."""
 
 LIVE_QUERIES_MAX: Final = 10_000
 """Live queries with different arguments or callers, for one partition in one process. Each keeps its last result."""

@@ -69,7 +69,7 @@ OUTAGE_S: Final = 8 * 3_600
 """How long an edition's jobs and steps try by default: eight hours, within the day for which providers keep keys."""
 
 OUTAGE_PAUSE_MAX_S: Final = 600
-"""The longest pause between those attempts, including jitter: ten minutes."""
+"""The longest pause between attempts with an edition's default tries, including jitter: ten minutes."""
 
 RETRYING_REPORTED_S: Final = 300
 """How long an edition's jobs or steps may keep failing before `/health` reports them: five minutes."""
