@@ -1,7 +1,7 @@
 """The folders and modules that have moved whole, with one alias each.
 
-`ropewalk.compat` imports an old path by this table. Stored values name their classes by the old path, so that
-releases from before and after the move read each other's data.
+`ropewalk.compat` imports an old path by this table. Stored values and pickles name their classes by an old path, so
+that releases from before and after the move read each other's data.
 
 Checked by: tests/compat/test_moves.py
 """
@@ -20,14 +20,33 @@ _APP_MOVES: Final = {
 }
 """For each layer of `ropewalk.app`, the entries that 0.7.0 had on top: `name`, or `old_name:name`."""
 
+_FOLDERS: Final = {
+    "cli.admin": "check cluster home_regions ignored_incidents replica_map servers",
+    "cli.background": "dead_letters jobs readers workflow_runs workflows",
+    "cli.data": """app_copies archives audit backup coordination_split link online_split purge repartition restore
+        restored_work rewind split""",
+    "cli.demos": "demo demo_output live_demo",
+    "cli.launch": """coordination_up edge_nodes foreground launcher local_cluster local_sites namespaces node_flags
+        nodes processes reloader route serve supervisor up work workers""",
+    "cli.proving": "chaos prove prove_coverage prove_workloads",
+}
+"""For each folder, the entries that 0.8.0 had in the package above it."""
+
+_SINCE_0_8: Final = {
+    f"ropewalk.{folder.partition('.')[0]}.{entry}": f"ropewalk.{folder}.{entry}"
+    for folder, entries in _FOLDERS.items()
+    for entry in entries.split()
+}
+
 MOVES: Final = {
     f"ropewalk.app.{entry.partition(':')[0]}": f"ropewalk.app.{layer}.{entry.rpartition(':')[2]}"
     for layer, entries in _APP_MOVES.items()
     for entry in entries.split()
-}
+} | _SINCE_0_8
 """Present paths by old ones. All that is inside a folder has moved with it."""
 
 _ORIGINS: Final = {new: old for old, new in MOVES.items()}
+_PATHS_IN_0_8: Final = {new: old for old, new in _SINCE_0_8.items()}
 
 
 def present_path(module: str) -> str:
@@ -38,6 +57,11 @@ def present_path(module: str) -> str:
 def stored_path(module: str) -> str:
     """Return the path of a module before the move, by which stored values name its classes."""
     return _translated(module, _ORIGINS)
+
+
+def pickled_path(module: str) -> str:
+    """Return the path that a module had in 0.8.0. Its classes keep that as `__module__`, which pickles store."""
+    return _translated(module, _PATHS_IN_0_8)
 
 
 def _translated(module: str, table: dict[str, str]) -> str:

@@ -58,7 +58,7 @@ SUPERVISORS = {
     "ropewalk/runtime/replica_set.py::ReplicaSet.try_add",
     "ropewalk/access/tokens.py::TokenVerifier._refresh",
     "ropewalk/plugins.py::load",
-    "ropewalk/cli/workers.py::Supervisor._fork",
+    "ropewalk/cli/launch/workers.py::Supervisor._fork",
     "ropewalk/host/background_loop.py::_Run._run",
     "ropewalk/app/state_machine/execution/evaluation.py::AppEvaluation.run_enqueued",
     "ropewalk/app/state_machine/execution/local_runner.py::LocalRunner.run_enqueued",

@@ -5,20 +5,20 @@ from typing import TYPE_CHECKING
 from ropewalk.exports import lazy_exports
 
 if TYPE_CHECKING:
-    from ropewalk.cli.chaos.systems import ChaosTarget, PartitionedOnNodes, SingleLogOnNodes
-    from ropewalk.cli.demo_output import DemoRun, print_figures, progress
-    from ropewalk.cli.edge_nodes import EdgeStarted, joining, run_edge, serve_edge
-    from ropewalk.cli.foreground import ExtraListener, ServeOptions, nothing, run_in_foreground, run_services
-    from ropewalk.cli.live_demo.cluster import DemoCluster, DemoLogs
-    from ropewalk.cli.live_demo.nodes import DemoNode
-    from ropewalk.cli.live_demo.page import DemoView
-    from ropewalk.cli.live_demo.runner import LiveDemo, open_live_demo
-    from ropewalk.cli.local_cluster import LocalCluster, local_cluster_of
-    from ropewalk.cli.local_sites import placed_at, sited
-    from ropewalk.cli.processes import demo_folder, start_process, start_process_with_info, stop_signal
-    from ropewalk.cli.repartition import Program
-    from ropewalk.cli.serve import PORTS, serve_options
-    from ropewalk.cli.up import partitions_option
+    from ropewalk.cli.data.repartition import Program
+    from ropewalk.cli.demos.demo_output import DemoRun, print_figures, progress
+    from ropewalk.cli.demos.live_demo.cluster import DemoCluster, DemoLogs
+    from ropewalk.cli.demos.live_demo.nodes import DemoNode
+    from ropewalk.cli.demos.live_demo.page import DemoView
+    from ropewalk.cli.demos.live_demo.runner import LiveDemo, open_live_demo
+    from ropewalk.cli.launch.edge_nodes import EdgeStarted, joining, run_edge, serve_edge
+    from ropewalk.cli.launch.foreground import ExtraListener, ServeOptions, nothing, run_in_foreground, run_services
+    from ropewalk.cli.launch.local_cluster import LocalCluster, local_cluster_of
+    from ropewalk.cli.launch.local_sites import placed_at, sited
+    from ropewalk.cli.launch.processes import demo_folder, start_process, start_process_with_info, stop_signal
+    from ropewalk.cli.launch.serve import PORTS, serve_options
+    from ropewalk.cli.launch.up import partitions_option
+    from ropewalk.cli.proving.chaos.systems import ChaosTarget, PartitionedOnNodes, SingleLogOnNodes
     from ropewalk.cli_toolkit.atomic_write import atomic_write_to
     from ropewalk.cli_toolkit.client import (
         NO_SERVICE,

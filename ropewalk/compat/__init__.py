@@ -21,6 +21,7 @@ Checked by: tests/compat/test_old_names.py, tests/compat/test_old_members.py
 import os
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial, wraps
 from importlib import import_module
 from importlib.machinery import ModuleSpec, PathFinder
@@ -29,7 +30,7 @@ from types import CodeType, ModuleType
 from typing import Any, Final, get_args
 
 from ropewalk.extensions import CompiledLoader
-from ropewalk.moves import MOVES, present_path
+from ropewalk.moves import MOVES, pickled_path, present_path
 
 
 def _read_table(name: str) -> list[list[str]]:
@@ -85,6 +86,7 @@ class _AliasFinder:
             loader = _AliasLoader()
             return ModuleSpec(fullname, loader, is_package=present.submodule_search_locations is not None)
         has_old_names = any(fullname in table for table in (NAMES, MEMBERS, SIGNATURES, _PARENTS_OF_MOVES))
+        has_old_names = has_old_names or pickled_path(fullname) != fullname
         if has_old_names and (spec := PathFinder.find_spec(fullname, path, target)) and spec.origin:
             spec.loader = _LoaderWithOldNames(fullname, spec.origin)
             return spec
@@ -141,6 +143,19 @@ class _LoaderWithOldNames(CompiledLoader):
             class_name, _, method = owner.partition(".")
             cls = getattr(module, class_name)
             setattr(cls, method, _with_old_signature(getattr(cls, method), adapter))
+        if (old_path := pickled_path(self.name)) != self.name:
+            _keep_class_paths(module, old_path)
+
+
+def _keep_class_paths(module: ModuleType, old_path: str) -> None:
+    """Give a moved module's classes their old `__module__`, so that an earlier release can unpickle their values."""
+    # `inspect`, `typing` and msgspec look for a class's module there, without importing it.
+    sys.modules[old_path] = module
+    for value in vars(module).values():
+        if isinstance(value, type) and value.__module__ == module.__name__:
+            # A compiled class is immutable.
+            with suppress(TypeError):
+                value.__module__ = old_path
 
 
 def _old_name(module: ModuleType, own_getattr: Callable[[str], object] | None, name: str) -> object:
@@ -178,9 +193,8 @@ def _honour_old_overrides(cls: Any, renamed: dict[str, str]) -> None:
         super(cls, subclass).__init_subclass__(**options)
         for old, new in renamed.items():
             if callable(vars(subclass).get(old)) and new not in vars(subclass):
-                setattr(
-                    subclass, new, _calling_old_name(old, MEMBERS[cls.__module__].get(f"{cls.__name__}.{new}", {}))
-                )
+                keywords = MEMBERS[present_path(cls.__module__)].get(f"{cls.__name__}.{new}", {})
+                setattr(subclass, new, _calling_old_name(old, keywords))
 
     cls.__init_subclass__ = classmethod(init_subclass)
 

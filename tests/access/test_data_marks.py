@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from ropewalk import open_engine
 from ropewalk.access import open_guarded_nodes
 from ropewalk.access.data_marks import may_have_grants
-from ropewalk.cli.restore import restore
+from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.runtime.backup import open_backup
 from ropewalk.storage.backup_format import Head

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.access.cli import access
-from ropewalk.cli.nodes import words_of
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.nodes import words_of
+from ropewalk.cli.launch.serve import serve
 from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
 from ropewalk.net.security.access_folder import AccessFolder

@@ -4,7 +4,7 @@ import asyncio
 from datetime import datetime
 
 from ropewalk import App, Flow, open_engine
-from ropewalk.cli.purge import _described
+from ropewalk.cli.data.purge import _described
 from ropewalk.coordination.jobs.client import submit
 from ropewalk.coordination.jobs.messages import CancelJobs
 from ropewalk.coordination.transactions.client import transact

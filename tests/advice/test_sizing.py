@@ -15,7 +15,7 @@ from ropewalk.advice.rules import Case
 from ropewalk.advice.sensitivity import HARDER, changed
 from ropewalk.advice.sizing import LARGE_CORES, NODES_MAX, Load, Size, fits
 from ropewalk.advice.workload_file import workload_of
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.serve import serve
 from ropewalk.core.limits import PARTITIONS_MAX
 from tests.advice.workloads import answers, workload
 from tests.runtime.test_scale_out import CLUSTER_COSTS, COSTS, ROUTER_COSTS

@@ -24,7 +24,7 @@ from ropewalk.app.database.rows.forms import contents
 from ropewalk.app.database.store.schema import decode_schema
 from ropewalk.app.errors import AppUsageError
 from ropewalk.app.state_machine.deploys import migrations
-from ropewalk.cli.workflows import misfit
+from ropewalk.cli.background.workflows import misfit
 from ropewalk.coordination.workflows.client import journal_page
 from ropewalk.errors import Rejected
 from ropewalk.storage.memory import MemoryEngine

@@ -15,7 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import App, Refuse
-from ropewalk.cli.prove import prove
+from ropewalk.cli.proving.prove import prove
 from ropewalk.errors import Rejected
 from ropewalk.testing.simulation.user_app import run_app
 from ropewalk.testing.verdict import SUCCEEDED, Passed, Violation

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import App, Refuse
-from ropewalk.cli.prove import prove
+from ropewalk.cli.proving.prove import prove
 from ropewalk.errors import Rejected
 from ropewalk.events.kafka import KafkaTopic
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 from ropewalk import App, Flow, Refuse
-from ropewalk.cli.prove_coverage import app_report, tell_app_report
+from ropewalk.cli.proving.prove_coverage import app_report, tell_app_report
 from ropewalk.testing.simulation.user_app import run_app
 from ropewalk.testing.verdict import SUCCEEDED, Passed, Violation
 

@@ -14,8 +14,8 @@ from pydantic.dataclasses import dataclass as pydantic_dataclass
 from ropewalk import App, Flow
 from ropewalk.app.database.rows.codecs import varying_defaults
 from ropewalk.app.database.rows.forms import differences
+from ropewalk.cli.background.workflows import misfit
 from ropewalk.cli.main import main as command_line
-from ropewalk.cli.workflows import misfit
 from ropewalk.coordination.workflows.client import cancel, journal_page, retry, wait_workflow
 from ropewalk.coordination.workflows.state import State
 from ropewalk.storage.memory import MemoryEngine

@@ -10,8 +10,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 from click.testing import CliRunner
 
+from ropewalk.cli.data.restored_work import PendingJobs, PendingWork
 from ropewalk.cli.main import main
-from ropewalk.cli.restored_work import PendingJobs, PendingWork
 from tests import patient_httpx as httpx
 from tests.access.secured import access_folder
 from tests.cli.archived_app import add, app, numbers

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 import pytest
 
-from ropewalk.cli import demo as demo_command
+from ropewalk.cli.demos import demo as demo_command
 from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx
 from tests.cli.answering import BEHIND_A_PROXY

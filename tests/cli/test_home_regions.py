@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli import cluster
-from ropewalk.cli.home_regions import wait_home
+from ropewalk.cli.admin import cluster
+from ropewalk.cli.admin.home_regions import wait_home
 from ropewalk.cli_toolkit.client import NotDone
 from tests.cli.test_status_regions import SERVERS, member
 

@@ -12,7 +12,7 @@ import pytest
 from rich.console import Console
 
 from ropewalk.cli import DemoCluster, DemoRun, DemoView, open_live_demo
-from ropewalk.cli.live_demo import runner
+from ropewalk.cli.demos.live_demo import runner
 from ropewalk.console import Arrow, Box, Chart, Meter, Tier, demo_charts
 from ropewalk.errors import Bug, NotAccepted, invariant
 from ropewalk.host import background_tasks, claim_ports, open_tasks

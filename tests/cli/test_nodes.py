@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 from ropewalk import open_node
+from ropewalk.cli.launch.nodes import local_node_words, words_of
+from ropewalk.cli.launch.serve import serve
+from ropewalk.cli.launch.supervisor import Running, keep_running
+from ropewalk.cli.launch.up import up
 from ropewalk.cli.main import main
-from ropewalk.cli.nodes import local_node_words, words_of
-from ropewalk.cli.serve import serve
-from ropewalk.cli.supervisor import Running, keep_running
-from ropewalk.cli.up import up
 from ropewalk.storage.memory import MemoryEngine
 from tests.cli.running import ROOT
 from tests.ports import consecutive_ports
@@ -192,7 +192,7 @@ def test_a_folder_for_nodes_needs_nodes() -> None:
 
 def test_a_signal_to_a_process_that_has_ended_reaches_no_other(monkeypatch: pytest.MonkeyPatch) -> None:
     reached: list[int] = []
-    monkeypatch.setattr("ropewalk.cli.supervisor.os.kill", lambda pid, _: reached.append(pid))
+    monkeypatch.setattr("ropewalk.cli.launch.supervisor.os.kill", lambda pid, _: reached.append(pid))
     Running("north", "http://north", pid=7).send(signal.SIGKILL)
     Running("north", "http://north").send(signal.SIGKILL)
     assert reached == [7]

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
 
-from ropewalk.cli.local_cluster import local_cluster_of, soon
+from ropewalk.cli.launch.local_cluster import local_cluster_of, soon
 from ropewalk.coordination.locks.client import Coordination, connected
 from ropewalk.coordination.sagas.messages import TaskView
 from ropewalk.coordination.sagas.routes import SHOW, START, NewSaga, SagaId

@@ -19,7 +19,7 @@ import pytest
 from ropewalk import App, open_engine, open_node
 from ropewalk.app.database.store.keys import encode_key
 from ropewalk.app.node.split_control.tenant_keys import readings_of
-from ropewalk.cli.online_split import _alternatives
+from ropewalk.cli.data.online_split import _alternatives
 from ropewalk.host.ports import claim_ports
 from ropewalk.http import serving
 from ropewalk.runtime.cluster import Cluster, headroom

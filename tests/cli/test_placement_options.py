@@ -3,8 +3,8 @@
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.nodes import _ports
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.nodes import _ports
+from ropewalk.cli.launch.serve import serve
 
 SERVICE = "tests.runtime.test_handles:COUNTERS"
 

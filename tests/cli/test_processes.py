@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli import processes
+from ropewalk.cli.launch import processes
+from ropewalk.cli.launch.processes import check_room, demo_folder, start_process
+from ropewalk.cli.launch.serve import serve
 from ropewalk.cli.main import main
-from ropewalk.cli.processes import check_room, demo_folder, start_process
-from ropewalk.cli.serve import serve
 from ropewalk.cli_toolkit.environment import without_access
 from ropewalk.errors import NotAccepted
 from tests.cli.test_namespaces import folder as folder_of_a_run

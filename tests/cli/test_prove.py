@@ -5,7 +5,7 @@ import json
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.prove import prove
+from ropewalk.cli.proving.prove import prove
 from ropewalk.core.reply_store import ReplyStore
 from tests.cli.running import ropewalk
 

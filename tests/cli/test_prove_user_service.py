@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk.cli.main import INTERRUPTED
-from ropewalk.cli.prove import prove
+from ropewalk.cli.proving.prove import prove
 from ropewalk.testing.verdict import Passed
 from tests.cli.running import ROOT, ropewalk
 
@@ -94,7 +94,7 @@ def test_an_interrupted_proof_tells_what_was_found(monkeypatch: pytest.MonkeyPat
         yield Passed(seeds[0], [], acknowledged=7)
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("ropewalk.cli.prove._run_own", interrupted)
+    monkeypatch.setattr("ropewalk.cli.proving.prove._run_own", interrupted)
     ran = CliRunner().invoke(prove, [f"{MISTAKEN}:sound"])
     assert ran.exit_code == INTERRUPTED
     assert f"1 simulation of {MISTAKEN}:sound in " in ran.output

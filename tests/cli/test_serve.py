@@ -16,7 +16,7 @@ from opentelemetry.proto.logs.v1.logs_pb2 import LogsData
 from opentelemetry.proto.metrics.v1.metrics_pb2 import MetricsData
 from opentelemetry.proto.trace.v1.trace_pb2 import Status, TracesData
 
-from ropewalk.cli.foreground import left_open
+from ropewalk.cli.launch.foreground import left_open
 from ropewalk.cli.main import main
 from tests import patient_httpx as httpx
 from tests.cli.running import ROOT, ropewalk, running

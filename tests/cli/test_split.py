@@ -12,7 +12,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import Service, open_engine, open_node
-from ropewalk.cli import split as module
+from ropewalk.cli.data import split as module
 from ropewalk.cli.main import main
 from ropewalk.coordination.transactions.client import transact
 from ropewalk.testing.workloads.transactions import Deposit, Move, bank

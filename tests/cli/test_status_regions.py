@@ -9,7 +9,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli import cluster
+from ropewalk.cli.admin import cluster
 from ropewalk.core.placement import RosterEntry, ServiceSize, place
 
 SERVERS = ["server-a", "server-b", "server-c"]

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli import cluster
+from ropewalk.cli.admin import cluster
 
 EQUAL = {"a": "00", "b": "00"}
 

@@ -9,7 +9,7 @@ from uuid import uuid4
 
 import pytest
 
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.serve import serve
 from tests.deploy.api_server import api_server
 from tests.deploy.test_files import DEPLOY, PROGRAMS, said
 

@@ -13,7 +13,7 @@ import pytest
 
 from ropewalk.access import create_access_folders
 from ropewalk.access.service import node_folder
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.serve import serve
 from ropewalk.core.limits import DEADLINE_MAX_S
 from ropewalk.errors import NotAccepted
 from ropewalk.host.ports import claim_ports

@@ -11,7 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import open_node
-from ropewalk.cli.cluster import status
+from ropewalk.cli.admin.cluster import status
 from ropewalk.console.monitor import Monitor
 from ropewalk.coordination.transactions.client import transact
 from ropewalk.core.chain import Position

@@ -95,5 +95,5 @@ def test_a_client_that_waits_is_invited_to_send_its_body() -> None:
 
 
 def test_the_server_does_not_depend_on_the_version_of_uvicorn() -> None:
-    program = "import sys; sys.modules['uvicorn'] = None; import ropewalk.cli.foreground, ropewalk.http.server"
+    program = "import sys; sys.modules['uvicorn'] = None; import ropewalk.cli.launch.foreground, ropewalk.http.server"
     assert subprocess.run([sys.executable, "-c", program], check=False).returncode == 0

@@ -4,7 +4,7 @@ import asyncio
 import os
 import signal
 
-from ropewalk.cli.launcher import node_engine
+from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
 from ropewalk.http.transport import HttpRequest, service_at
 from ropewalk.storage.nats.local_servers import LocalServers, Ports

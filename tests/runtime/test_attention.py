@@ -9,7 +9,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import open_node
-from ropewalk.cli.cluster import status
+from ropewalk.cli.admin.cluster import status
 from ropewalk.console.alerts import Facts
 from ropewalk.console.cluster import Picture
 from ropewalk.console.monitor import Monitor

@@ -12,7 +12,7 @@ from threading import Event, Thread
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from ropewalk.cli.launcher import node_engine
+from ropewalk.cli.launch.launcher import node_engine
 from ropewalk.host.ports import claim_ports
 from ropewalk.storage.nats.local_servers import LocalServers, Ports
 from tests import patient_httpx as httpx

@@ -9,8 +9,8 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import App, open_node
-from ropewalk.cli.foreground import node_options_of
-from ropewalk.cli.serve import serve_options
+from ropewalk.cli.launch.foreground import node_options_of
+from ropewalk.cli.launch.serve import serve_options
 from ropewalk.errors import Rejected
 from ropewalk.runtime.cluster import Placement
 from ropewalk.runtime.retention import keep_request_ids

@@ -10,7 +10,7 @@ from random import Random
 import msgspec
 import pytest
 
-from ropewalk.cli.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import WORKLOADS
 from ropewalk.core.chain import Position
 from ropewalk.core.codec import encode_value
 from ropewalk.core.machine import Batch, Machine, Received, Request

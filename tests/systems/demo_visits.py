@@ -10,8 +10,8 @@ from types import ModuleType
 import pytest
 from rich.console import Console
 
-from ropewalk.cli.demo import demo as demo_command
-from ropewalk.cli.live_demo import runner
+from ropewalk.cli.demos.demo import demo as demo_command
+from ropewalk.cli.demos.live_demo import runner
 from ropewalk.console import serving_demo
 from tests.cli.running import ROOT
 from tests.systems.logistics.map.browser import Page, opened

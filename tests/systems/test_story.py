@@ -23,7 +23,7 @@ from click.testing import CliRunner
 from rich.console import Console
 from rich.text import Text
 
-from ropewalk.cli import demo
+from ropewalk.cli.demos import demo
 from ropewalk.cli.main import main
 from ropewalk.cli_toolkit.terminal import open_console
 from ropewalk.host.tasks import background_tasks

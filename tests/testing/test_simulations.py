@@ -2,7 +2,7 @@
 
 import pytest
 
-from ropewalk.cli.prove_workloads import NAMES, run_seed
+from ropewalk.cli.proving.prove_workloads import NAMES, run_seed
 from ropewalk.testing.verdict import Violation
 
 # Some names stand for two simulations, one for odd seeds and one for even ones.

@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.serve import serve
 from ropewalk.startup.option_types import Duration, OneOf, Option, WholeNumber
 from ropewalk.startup.options import OPTIONS
 from tools.reference.markdown import table

@@ -4,9 +4,9 @@ from ropewalk.plugins import System
 
 SYSTEM = System(
     "Locks, elections, semaphores, counters, configuration.",
-    up="ropewalk.cli.coordination_up:coordination",
+    up="ropewalk.cli.launch.coordination_up:coordination",
     commands="ropewalk.coordination.locks.cli:coordination",
-    simulations="ropewalk.cli.prove_workloads:COORDINATION",
-    nodes="ropewalk.cli.chaos.systems:coordination_on_nodes",
-    repartition="ropewalk.cli.coordination_split:program",
+    simulations="ropewalk.cli.proving.prove_workloads:COORDINATION",
+    nodes="ropewalk.cli.proving.chaos.systems:coordination_on_nodes",
+    repartition="ropewalk.cli.data.coordination_split:program",
 )

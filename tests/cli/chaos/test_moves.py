@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import msgspec
 
-from ropewalk.cli.chaos.moves import ReplicaChurn
+from ropewalk.cli.proving.chaos.moves import ReplicaChurn
 from ropewalk.runtime import Placement
 from tests.runtime.test_placement import SERVICE, cluster, virtual
 

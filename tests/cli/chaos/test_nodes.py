@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from ropewalk.cli.chaos.hosts import TrialHosts
-from ropewalk.cli.chaos.sites import PROVED
-from ropewalk.cli.chaos.systems import on_nodes
+from ropewalk.cli.launch.supervisor import Running
+from ropewalk.cli.launch.up import up
 from ropewalk.cli.main import INTERRUPTED
-from ropewalk.cli.supervisor import Running
-from ropewalk.cli.up import up
+from ropewalk.cli.proving.chaos.hosts import TrialHosts
+from ropewalk.cli.proving.chaos.sites import PROVED
+from ropewalk.cli.proving.chaos.systems import on_nodes
 from ropewalk.errors import NotAccepted
 from ropewalk.testing.virtual_time import run_virtual
 from tests import patient_httpx as httpx

@@ -5,7 +5,7 @@ from html import unescape
 
 import pytest
 
-from ropewalk.cli.chaos.report import as_json_on_nodes, tell_on_nodes, timeline_page
+from ropewalk.cli.proving.chaos.report import as_json_on_nodes, tell_on_nodes, timeline_page
 from ropewalk.testing.cluster.fault_run import Ran
 from ropewalk.testing.cluster.timeline import Harm, Timeline
 from ropewalk.testing.promises import OF_SERVICES, Promise, states

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ropewalk import Flow
-from ropewalk.cli.workflows import misfit
+from ropewalk.cli.background.workflows import misfit
 from ropewalk.coordination.workflows.client import answer, journal_page, retry, start, wait_workflow
 from ropewalk.coordination.workflows.state import State, What
 from ropewalk.errors import NotAccepted, Rejected

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 import pytest
 from click.testing import CliRunner
 
+from ropewalk.cli.background.workflows import unended
 from ropewalk.cli.main import main
-from ropewalk.cli.workflows import unended
 from ropewalk.cli_toolkit.client import CommandClient
 from ropewalk.coordination.workflows.limits import EARLY_MAX
 from tests import patient_httpx as httpx

@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from nats.aio.msg import Msg
 
 from ropewalk import Applied, Entry, Service, open_node
-from ropewalk.cli.servers import remove_server
+from ropewalk.cli.admin.servers import remove_server
 from ropewalk.core.chain import START, Position
 from ropewalk.errors import Damaged, NotAccepted, OutcomeUnknown, Rejected
 from ropewalk.host.ports import claim_ports

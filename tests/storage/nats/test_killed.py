@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from ropewalk.cli.local_cluster import LocalCluster
+from ropewalk.cli.launch.local_cluster import LocalCluster
 from ropewalk.storage.nats.local_servers import LocalServers
 from ropewalk.systems.payments.demo.cluster import Burst
 from tests import patient_httpx as httpx

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ropewalk.cli.live_demo import runner
+from ropewalk.cli.demos.live_demo import runner
 from ropewalk.systems.clinical import demo
 from ropewalk.systems.clinical.demo import show_clinical
 from tests import patient_httpx as httpx

@@ -10,8 +10,8 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import open_node
-from ropewalk.cli.restore import restore
-from ropewalk.cli.split import split
+from ropewalk.cli.data.restore import restore
+from ropewalk.cli.data.split import split
 from ropewalk.http.server import serving
 from ropewalk.storage.sqlite import SqliteEngine
 from ropewalk.systems.commerce.service import commerce_with

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import open_node
-from ropewalk.cli.restore import restore
+from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.http.server import serving
 from ropewalk.storage.sqlite import SqliteEngine

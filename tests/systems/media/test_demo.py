@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from ropewalk.cli.live_demo import runner
+from ropewalk.cli.demos.live_demo import runner
 from ropewalk.systems.media import demo
 from ropewalk.systems.media.demo import show_media
 from tests.console.test_browser import READABLE, show

@@ -7,7 +7,7 @@ import pytest
 
 from ropewalk.app.database.messages import Results
 from ropewalk.app.state_machine.execution.evaluation import AppEvaluation
-from ropewalk.cli.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import WORKLOADS
 from ropewalk.core.mailbox import Evaluated
 from ropewalk.core.proposal import Proposal
 from ropewalk.runtime.handles import Answers

@@ -8,7 +8,7 @@ import msgspec
 import numpy as np
 import pytest
 
-from ropewalk.cli.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import WORKLOADS
 from ropewalk.core import partition
 from ropewalk.core.chain import Head, Link, Position
 from ropewalk.core.codec import HEADER_BYTES, Stored, checksum

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ropewalk.cli.prove_workloads import run_seed
+from ropewalk.cli.proving.prove_workloads import run_seed
 from ropewalk.replication.blobs.replicated_store import ReplicatedBlobStore
 from ropewalk.storage.blobs import files
 from ropewalk.testing.simulation.blobs import run_blobs

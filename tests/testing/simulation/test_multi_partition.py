@@ -4,7 +4,7 @@ from functools import cache
 
 import pytest
 
-from ropewalk.cli.prove_workloads import PARTITIONED_WORKLOADS, WORKLOADS, run_seed
+from ropewalk.cli.proving.prove_workloads import PARTITIONED_WORKLOADS, WORKLOADS, run_seed
 from ropewalk.testing.simulation.multi_partition import run_simulation
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import Passed, Violation

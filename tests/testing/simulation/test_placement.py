@@ -1,6 +1,6 @@
 """Simulated clusters move replicas safely under joins, losses and cuts, and the simulation finds planted bugs."""
 
-from ropewalk.cli.prove_workloads import run_seed
+from ropewalk.cli.proving.prove_workloads import run_seed
 from ropewalk.core.partitioning import log_name
 from ropewalk.core.placement import nodes_of
 from ropewalk.core.replica_moves import MovePlanner, ReplicaReport

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ropewalk.cli.prove_workloads import WORKLOADS
+from ropewalk.cli.proving.prove_workloads import WORKLOADS
 from ropewalk.testing.simulation.single_partition import run_single_partition
 from ropewalk.testing.verdict import TRACE_LINES, Violation
 

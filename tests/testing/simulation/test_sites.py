@@ -5,7 +5,7 @@ from typing import Any, cast
 
 import pytest
 
-from ropewalk.cli.prove_workloads import run_seed
+from ropewalk.cli.proving.prove_workloads import run_seed
 from ropewalk.core.event_feed import Feed
 from ropewalk.net.security.certificates import Credentials, Signer
 from ropewalk.replication.sites.authentication import SiteAuthenticator

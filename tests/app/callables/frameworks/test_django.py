@@ -16,7 +16,7 @@ def test_models_without_settings_are_refused_with_advice(project, tmp_path):
 def test_an_app_without_django_never_imports_it_even_in_a_project(project):
     script = """
 import sys
-from ropewalk.cli.serve import found_app
+from ropewalk.cli.launch.serve import found_app
 app = found_app("examples.first_app:app")
 with app.test():
     app.code.jobs["send_ticket"].call_sync("ada", "A1")
@@ -29,5 +29,5 @@ def test_an_app_that_needs_no_settings_loads_next_to_a_project_that_lacks_its_se
     (tmp_path / "manage.py").write_text('os.environ.setdefault("DJANGO_SETTINGS_MODULE", "secret_settings")')
     (tmp_path / "secret_settings.py").write_text("raise KeyError('SECRET_KEY')")
     (tmp_path / "letters.py").write_text("import django.template, ropewalk\napp = ropewalk.App('letters')")
-    script = "from ropewalk.cli.serve import found_app; found_app('letters:app')"
+    script = "from ropewalk.cli.launch.serve import found_app; found_app('letters:app')"
     assert "Django is not set up" in project.python("-c", script, folder=tmp_path)

@@ -8,8 +8,8 @@ from decimal import Decimal
 import psycopg
 import pytest
 
-from ropewalk.cli.nodes import words_of
-from ropewalk.cli.serve import serve
+from ropewalk.cli.launch.nodes import words_of
+from ropewalk.cli.launch.serve import serve
 from ropewalk.errors import Rejected
 from ropewalk.host.ports import claim_ports
 from tests import patient_httpx as httpx

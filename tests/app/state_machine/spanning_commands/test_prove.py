@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from ropewalk import App
-from ropewalk.cli.prove import prove
+from ropewalk.cli.proving.prove import prove
 from ropewalk.errors import Rejected
 from ropewalk.testing.simulation.concurrent_calls import run_concurrently
 from ropewalk.testing.verdict import Passed

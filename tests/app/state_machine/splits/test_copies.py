@@ -15,7 +15,7 @@ from ropewalk.app.data_tools.exports.export import tables_of
 from ropewalk.app.data_tools.exports.rehearsal import rehearse
 from ropewalk.app.database.transactions.link_gate import LinkLease, stored_gate
 from ropewalk.app.state_machine.machine import AppMachine
-from ropewalk.cli.restored_work import mark_restored_apps, pending_work
+from ropewalk.cli.data.restored_work import mark_restored_apps, pending_work
 from ropewalk.coordination.jobs.messages import SplitQueue
 from ropewalk.core.codec import encode_message
 from ropewalk.core.consistent_cut import check_cut, reached
@@ -114,7 +114,7 @@ def test_a_backup_of_any_stage_exports_the_rows_that_it_restores_and_the_split_e
 
 
 def test_a_restore_of_any_stage_stops_the_commands_of_a_moved_table_in_all_partitions(monkeypatch):
-    monkeypatch.setattr("ropewalk.cli.restored_work._has_moved_table", lambda _: True)
+    monkeypatch.setattr("ropewalk.cli.data.restored_work._has_moved_table", lambda _: True)
     # As with a link that is always current, each partition stores an open gate.
     lease = LinkLease()
     lease.renew(2**62, 0)

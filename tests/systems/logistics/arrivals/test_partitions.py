@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from ropewalk.cli.restore import restore
+from ropewalk.cli.data.restore import restore
 from ropewalk.errors import Rejected
 from ropewalk.systems.logistics.service import logistics, logistics_with
 from tests import patient_httpx as httpx

@@ -5,7 +5,7 @@ import re
 
 import pytest
 
-from ropewalk.cli.demo import demo
+from ropewalk.cli.demos.demo import demo
 from ropewalk.systems.payments.ach.entries import dollars
 from tests.systems.demo_visits import last_page
 

@@ -1,0 +1,1 @@
+"""`ropewalk demo`, and the helpers with which the systems build their demonstrations."""

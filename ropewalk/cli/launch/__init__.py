@@ -1,0 +1,1 @@
+"""The commands that run nodes, workers and proxies, and the supervision of their processes. Begin with `serve`."""
